@@ -42,6 +42,9 @@ SOURCE = """
         def say(self, ctx, text: str) -> None:
             ctx.publish(text)
 
+        def fill(self, ctx) -> str:
+            return ctx.key.ljust(250_000)
+
         def divide(self, ctx) -> int:
             return 1 // 0
 
@@ -113,7 +116,7 @@ class Gateway(Case):
         cls.app = App(cls, SOURCE, *options, http=True, start=False)
         web = cls.app.folder / "web"
         (web / "a/b").mkdir(parents=True)
-        for name in "index.html", "a/b/c d.js", ".hidden.json", "node.key", "../outside.txt":
+        for name in "index.html", "a/b/c d.js", ".hidden.json", "node.key", "../outside.txt", "data.json":
             (web / name).write_text(name)
         (web / "link.txt").symlink_to("../outside.txt")
         os.mkfifo(web / "pipe.txt")
@@ -125,6 +128,24 @@ class Gateway(Case):
             self.assertEqual(self.request("POST", "/Counter/forms/add", body, as_curl).read(), b"%d\n" % total)
         key = "a/b c+ü?%"
         self.assertEqual(self.app.post(f"/Counter/{quote(key, safe='+')}/name"), (200, key))
+
+    def test_quotes_around_an_idempotency_key_are_syntax(self):
+        for key in '"a \\"b\\""', 'a "b"':
+            self.assertEqual(self.app.post("/Counter/quoted/add", headers={"Idempotency-Key": key}), (200, 1))
+
+    def test_a_client_that_has_shut_down_its_sending_half_gets_responses_and_events(self):
+        call, events = (
+            f"{line} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+            for line in ("POST /Counter/half/add", "GET /Counter/half/events"))
+        subscriber = self.raw(events)
+        subscriber.shutdown(socket.SHUT_WR)
+        with http.client.HTTPResponse(subscriber) as stream:
+            stream.begin()
+            caller = self.raw(call * 2)
+            caller.shutdown(socket.SHUT_WR)
+            with caller.makefile("rb") as responses:
+                self.assertEqual(responses.read().count(b"200 OK"), 2)
+            self.assertEqual([next_event(stream)[1], next_event(stream)[1]], [1, 2])
 
     def test_errors_have_statuses_and_no_effect(self):
         for path, body, *expected in [
@@ -160,11 +181,18 @@ class Gateway(Case):
         self.assertEqual(self.app.post("/Counter/o/add", headers={"Origin": self.app.url}), (200, 1))
         self.assertEqual(self.app.post("/Counter/o/add", headers={"Host": "own.test"}), (200, 2))
 
+    def test_a_page_is_served_through_a_proxy_that_changes_the_host(self):
+        page = {"Host": "own.test", "Origin": "http://own.test:81"}
+        self.assert_error(self.request("POST", "/Counter/p/add", headers=page), 403, "forbidden", "X-Forwarded-Host")
+        for total, proof in enumerate([{"Sec-Fetch-Site": "same-origin"}, {"X-Forwarded-Host": "own.test:81"}], 1):
+            self.assertEqual(self.app.post("/Counter/p/add", headers={**page, **proof}), (200, total))
+
     def test_only_web_files_inside_the_directory_are_served(self):
         page = self.request("GET", "/?room=1", headers={"Sec-Fetch-Site": "cross-site"})
         self.assertEqual((page.read(), page.getheader("Content-Type")), (b"index.html", "text/html; charset=utf-8"))
         self.assertEqual(page.getheader("Content-Security-Policy"), "frame-ancestors 'self'")
         self.assertEqual(self.request("HEAD", "/a/b/c%20d.js").getheader("Content-Length"), "10")
+        self.assertEqual(self.request("GET", "/data.json").read(), b"data.json")
         outside = ["../outside.txt", "a%2f%2e%2e%2f..%2foutside.txt", self.app.folder / "outside.txt", "link.txt"]
         for path in *outside, ".hidden.json", "node.key", "pipe.txt", "a/", "index.html%00":
             with self.subTest(path=path):
@@ -233,12 +261,15 @@ class Faults(Case):
         number, _ = next_event(stream)
         waiting = self.send("POST", "/Counter/w/wait")
         self.assertEqual(next_event(self.subscribe("w"))[1], "waiting")
+        unanswered = self.send("POST", "/Counter/never/wait")
+        self.assertEqual(next_event(self.subscribe("never"))[1], "waiting")
         client = socket.create_connection(tuple(self.app.addresses[0].split(":")), TIMEOUT)
         self.addCleanup(client.close)
         self.app.process.terminate()
         self.assertIsNone(next_event(stream))
         client.sendall(b"@grid entities\ncall\t1\tCounter\tw\trelease\t{}\tc\t1\t1\n")
         self.assertEqual(waiting.getresponse().read(), b"7\n")
+        self.assert_error(unanswered.getresponse(), 504, "uncertain", "stopping")
         self.assertEqual(self.app.process.wait(TIMEOUT), 0)
 
         self.app.start()
@@ -278,11 +309,64 @@ class Faults(Case):
         until(lambda: self.app.post("/Counter/k/wait", headers=once) == (200, 7), "a retry gets the result")
 
         # These take all connections and never read, so the next request needs one of them to be closed.
-        (self.app.folder / "big.txt").write_bytes(bytes(12 << 20))
+        (self.app.folder / "big.png").write_bytes(bytes(12 << 20))
         for _ in range(8):
-            self.raw(b"GET /big.txt HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            self.raw(b"GET /big.png HTTP/1.1\r\nHost: localhost\r\n\r\n")
         self.assertEqual(self.request("GET", "/missing").status, 404)
         self.app.wait_for("8 HTTP connections are open")
+
+    def test_health_checks_need_no_host_and_readiness_needs_a_server(self):
+        self.app = App(self, SOURCE, http=True)
+        until(lambda: self.request("GET", "/readyz", headers={"Host": "balancer.test"}).status == 200, "it is ready")
+        server = self.app.servers()[0]
+        os.kill(server, signal.SIGSTOP)
+        self.addCleanup(os.kill, server, signal.SIGCONT)
+        until(lambda: self.request("HEAD", "/readyz").status == 503, "it is not ready")
+        self.assertEqual(self.raw(b"GET /healthz HTTP/1.0\r\n\r\n").recv(12), b"HTTP/1.0 200")
+
+    def test_data_files_beside_the_application_are_private(self):
+        for static, application in (".", "app.py"), ("site", "site/app.py"):
+            self.app = App(self, SOURCE, "--static", static, http=True, start=False)
+            root = self.app.folder / static
+            public = ["index.html", "manifest.json", "robots.txt", "public/a.json", "static/a/b.txt"]
+            private = ["credentials.json", "token.TXT", "data/users.json", "data/manifest.json"]
+            for name in public + private:
+                (root / name).parent.mkdir(parents=True, exist_ok=True)
+                (root / name).write_text(name)
+            (root / "public/link.json").symlink_to("../credentials.json")
+            self.app.file = self.app.file.replace(self.app.folder / application)
+            self.app.start()
+            self.app.wait_for("a directory of its own")
+            for name in public:
+                self.assertEqual(self.request("GET", f"/{name}").read().decode(), name)
+            for name in *private, "missing.json":
+                self.assert_error(self.request("GET", f"/{name}"), 404, "not-found", "public/")
+            self.assert_error(self.request("GET", "/public/link.json"), 404, "not-found")
+
+    def test_clients_that_never_read_are_disconnected_when_their_memory_is_needed(self):
+        self.app = App(self, SOURCE, "--http-timeout", "10m", http=True)
+        readers = []
+        # Each has a different result, and together they exceed the 128 MiB.
+        for number in range(600):
+            reader = socket.socket()
+            self.addCleanup(reader.close)
+            reader.settimeout(TIMEOUT)
+            # With these, the system buffers only a part of a result.
+            reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            reader.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+            reader.connect((self.app.host, HTTP_PORT))
+            reader.sendall(b"POST /Counter/%d/fill HTTP/1.1\r\nHost: localhost\r\n\r\n" % number)
+            readers.append(http.client.HTTPResponse(reader))
+            self.addCleanup(readers[-1].close)
+            readers[-1].begin()
+        self.assertRaises(http.client.IncompleteRead, readers[0].read)
+        self.assertEqual(json.load(readers[-1]).strip(), "599")
+
+    def test_calls_of_clients_that_have_left_make_room(self):
+        self.app = App(self, SOURCE, "--http-max-connections", "8", "--http-timeout", "10m", http=True)
+        for _ in range(8):
+            self.send("POST", "/Counter/k/wait").close()
+        self.assertEqual(self.app.post("/Counter/other/add"), (200, 1))
 
     def test_subscribers_leave_room_for_calls(self):
         self.app = App(self, SOURCE, "--http-max-connections", "8", http=True)
@@ -334,6 +418,9 @@ class Tls(Case):
         revoked, kept = (self.subscribe("k", tls=context(f"test-client-{role}")) for role in ("read", "write"))
         self.assertEqual([next_event(revoked)[1], next_event(kept)[1]], [1, 1])
 
+        waiting = self.send("POST", "/Counter/w/wait", tls=context("test-client-write"))
+        self.assertEqual(next_event(self.subscribe("w", tls=context("test-client-admin")))[1], "waiting")
+
         grid.cert("revoke", "test", folder / "test-client-read.pem")
         with contextlib.suppress(http.client.IncompleteRead, ssl.SSLEOFError):
             self.assertIsNone(next_event(revoked))
@@ -344,6 +431,8 @@ class Tls(Case):
             "entity", "call", "Counter", "k", "add", "--server", grid.addresses[0], "--timeout", "60s",
             *self.app.options[-6:])
         self.assertEqual(called.stdout, "3\n", called.stderr)
+        grid.cert("revoke", "test", folder / "test-client-write.pem")
+        self.assert_error(waiting.getresponse(), 504, "uncertain", "certificate")
 
 
 if __name__ == "__main__":

@@ -48,14 +48,27 @@ pub(crate) async fn read(
 
 /// Validates a JSON object, and removes the white space between its tokens. Numbers and strings
 /// keep their spelling, so no precision is lost.
-fn compact(body: Vec<u8>) -> Result<String, String> {
+fn compact(mut body: Vec<u8>) -> Result<String, String> {
     const EXPECTED: &str = "expected a JSON object with each argument under its name";
+    // Windows editors begin a file with it, and RFC 8259 lets a parser ignore it.
+    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+    if body.starts_with(BYTE_ORDER_MARK) {
+        body.drain(..BYTE_ORDER_MARK.len());
+    }
     match body.trim_ascii_start() {
         [] => return Ok("{}".into()),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            return Err(
+                "the body has the byte order mark of UTF-16 or UTF-32: expected UTF-8".into(),
+            );
+        }
+        [b'{', 0, ..] | [0, b'{', ..] => {
+            return Err("the body is in UTF-16 or UTF-32: expected UTF-8".into());
+        }
         [b'{', ..] => {}
         other => {
             let begin = String::from_utf8_lossy(&other[..other.len().min(40)]);
-            return Err(format!("the body begins with `{begin}`: {EXPECTED}"));
+            return Err(format!("the body begins with {begin:?}: {EXPECTED}"));
         }
     }
     let mut text = String::from_utf8(body).map_err(|error| format!("the body has {error}"))?;
@@ -114,6 +127,21 @@ mod tests {
             assert!(compact(body.into()).is_err(), "{body}");
         }
         assert!(compact(b"{\"\xff\":1}".into()).is_err());
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored_or_named() {
+        assert_eq!(compact("\u{feff} {}\r\n".into()).unwrap(), "{}");
+        assert_eq!(compact("\u{feff}".into()).unwrap(), "{}");
+        for (body, named) in [
+            (&b"\xff\xfe{\0}\0"[..], "byte order mark of UTF-16"),
+            (b"\xfe\xff\0{\0}", "byte order mark of UTF-16"),
+            (b"{\0}\0", "UTF-16"),
+            (" \u{feff}{}".as_bytes(), "\\u{feff}"),
+        ] {
+            let error = compact(body.into()).unwrap_err();
+            assert!(error.contains(named), "{error}");
+        }
     }
 
     #[test]

@@ -1,22 +1,17 @@
 //! Accepting, limiting and closing HTTP connections.
 
-use crate::response::Failure;
+use crate::client::Client;
 use crate::routes::Site;
-use crate::stream::{Socket, WriteTimeout};
+use crate::stream::WriteTimeout;
 use chatroom_tls::Role;
-use futures_lite::future::or;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use futures_lite::future::{or, pending};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
@@ -24,9 +19,6 @@ use tokio::time::{sleep, timeout};
 
 /// How many connections the system queues until they are accepted.
 const BACKLOG: u32 = 4096;
-/// The size in bytes at which an unfinished request head is refused, and at which a connection with
-/// unsent output stops fetching events.
-const MAX_BUFFER: usize = 32 << 10;
 /// The file descriptors left to the rest of the process, which must be able to restart workers.
 const RESERVED_DESCRIPTORS: u64 = 256;
 /// The pause after `accept` has failed, usually for lack of descriptors.
@@ -36,8 +28,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection discards input. Closing with unread input would reset the
 /// connection, and a client that is still sending would miss the error response.
 const LINGER: Duration = Duration::from_secs(2);
-/// How long a stopping gateway waits for open calls.
-const DRAIN: Duration = Duration::from_secs(5);
+/// The interval of the checks whether a client has gone.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Raises the limit on file descriptors for `wanted` connections, and returns how many fit.
 pub(crate) fn fit(wanted: u32) -> u32 {
@@ -71,16 +63,16 @@ pub(crate) async fn accept(listener: TcpListener, site: Rc<Site>) {
     let slots = Arc::new(Semaphore::new(limit as usize));
     let accepting = async {
         let mut has_warned = false;
-        while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+        loop {
             let Ok((socket, _)) = listener.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
+                return;
+            };
             let site = Rc::clone(&site);
-            spawn_local(async move {
-                serve(socket, &site).await;
-                drop(slot);
-            });
+            spawn_local(async move { serve(socket, &site, slot.semaphore()).await });
             if slots.available_permits() == 0 && !has_warned {
                 has_warned = true;
                 tracing::warn!(
@@ -92,22 +84,34 @@ pub(crate) async fn accept(listener: TcpListener, site: Rc<Site>) {
     };
     or(site.stopped(), accepting).await;
     drop(listener);
-    let _ = timeout(DRAIN, slots.acquire_many(limit)).await;
+    // Each connection limits its own time from here on.
+    let _ = slots.acquire_many(limit).await;
 }
 
 /// Errors are ignored here: each concerns one client, and ends with its connection.
-async fn serve(mut socket: TcpStream, site: &Rc<Site>) {
+async fn serve(mut socket: TcpStream, site: &Rc<Site>, slots: &Semaphore) {
     let _ = socket.set_nodelay(true);
-    let stream = WriteTimeout::new(&mut socket, site.timeout);
-    if let Some(tls) = &site.tls {
+    let client = Client::new(Rc::clone(site));
+    let requests = async {
+        let stream = WriteTimeout::new(&socket, site.timeout);
+        let Some(tls) = &site.tls else {
+            return client
+                .serve(Box::new(stream), Ok(Role::Speak), pending())
+                .await;
+        };
         let handshake = timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream)));
-        if let Ok(Ok((stream, peer))) = handshake.await {
-            let requests = serve_requests(stream, peer.role.clone(), site);
-            or(peer.distrusted(), requests).await;
+        let stopped = async {
+            site.stopped().await;
+            None
+        };
+        if let Some((stream, peer)) = or(async { handshake.await.ok()?.ok() }, stopped).await {
+            client
+                .serve(stream, peer.role.clone(), peer.distrusted())
+                .await;
         }
-    } else {
-        serve_requests(Box::new(stream), Ok(Role::Speak), site).await;
-    }
+    };
+    let unwanted = or(client.evicted.notified(), gone(&socket, &client, slots));
+    or(requests, unwanted).await;
     let linger = async {
         let _ = socket.shutdown().await;
         let _ = timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await;
@@ -115,33 +119,23 @@ async fn serve(mut socket: TcpStream, site: &Rc<Site>) {
     or(linger, site.stopped()).await;
 }
 
-async fn serve_requests(
-    stream: Box<dyn Socket + '_>,
-    role: Result<Role, Failure>,
-    site: &Rc<Site>,
-) {
-    let service = service_fn(|request| async {
-        let response = match &role {
-            Ok(role) => site.respond(request, *role).await,
-            Err(refusal) => Err(refusal.clone()),
-        };
-        Ok::<_, Infallible>(response.unwrap_or_else(Failure::into_response))
-    });
-    let mut connection = pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(site.timeout)
-            .max_buf_size(MAX_BUFFER)
-            .keep_alive(role.is_ok())
-            .serve_connection(TokioIo::new(stream), service)
-    );
-    let stopped = async {
-        site.stopped().await;
-        None
-    };
-    let ended = or(async { Some(connection.as_mut().await) }, stopped).await;
-    if ended.is_none() {
-        connection.as_mut().graceful_shutdown();
-        let _ = connection.await;
+/// Waits until a client has disconnected, or probably has and keeps others out.
+///
+/// The end of its input does not tell: it may have shut down only its sending half, and wait for the
+/// response. Only output tells, since a closed socket answers that with a reset.
+async fn gone(socket: &TcpStream, client: &Client, slots: &Semaphore) {
+    // Unread input, such as the last message of TLS, hides the end from `peek`.
+    while let Ok(1..) = socket.peek(&mut [0]).await
+        && let Ok(ready) = socket.ready(Interest::READABLE).await
+        && !ready.is_read_closed()
+    {
+        sleep(CHECK_INTERVAL).await;
+    }
+    client.probe.notify_one();
+    loop {
+        let reset = timeout(CHECK_INTERVAL, socket.ready(Interest::ERROR)).await;
+        if reset.is_ok() || slots.available_permits() == 0 {
+            return;
+        }
     }
 }

@@ -1,4 +1,8 @@
 //! The files of `--static`.
+//!
+//! A directory of its own holds only what is meant for browsers. One that contains the application
+//! or the working directory, as with `--static .`, also holds credentials and what handlers write.
+//! There, *data files* are served only if their path says that they are public.
 
 use crate::response::{self, Body, Failure, Response};
 use bytes::Bytes;
@@ -16,10 +20,17 @@ use tokio::task::spawn_blocking;
 const MAX_FILE: u64 = 16 << 20;
 const BUDGET: usize = 128 << 20;
 
+/// The data files that browsers and crawlers ask for, and the folders in which all are public.
+const PUBLIC_FILES: [&str; 2] = ["manifest.json", "robots.txt"];
+const PUBLIC_FOLDERS: [&str; 2] = ["public", "static"];
+const PRIVATE_DATA: &str = "it contains the application or the working directory, so .json and \
+    .txt files are served only from its folders public/ and static/";
+
 #[derive(Clone)]
 pub(crate) struct Directory {
     /// Resolved for each request, so that a deploy can switch a symbolic link.
     root: PathBuf,
+    application: Option<PathBuf>,
     budget: Arc<Semaphore>,
 }
 
@@ -36,15 +47,34 @@ impl AsRef<[u8]> for Content {
 }
 
 impl Directory {
-    pub(crate) fn new(root: &Path) -> io::Result<Self> {
+    pub(crate) fn new(root: &Path, application: Option<&Path>) -> io::Result<Self> {
         root.read_dir().map_err(|error| {
             let message = format!("cannot read the directory --static {}", root.display());
             io::Error::new(error.kind(), format!("{message}: {error}"))
         })?;
-        Ok(Self {
+        let directory = Self {
             root: root.into(),
+            application: application.map(PathBuf::from),
             budget: Arc::new(Semaphore::new(BUDGET)),
-        })
+        };
+        if directory.is_shared(&root.canonicalize()?) {
+            tracing::warn!(
+                "--static {}: {PRIVATE_DATA}; its pages, scripts, images and PDF files are all \
+                 public, so give the web page a directory of its own",
+                root.display()
+            );
+        }
+        Ok(directory)
+    }
+
+    /// Returns whether the resolved `root` contains the application or the working directory.
+    fn is_shared(&self, root: &Path) -> bool {
+        let application = self.application.as_deref();
+        // The application's file may be a symbolic link.
+        let folder = application.and_then(Path::parent);
+        let places = [Some(Path::new(".")), application, folder].into_iter();
+        let mut resolved = places.filter_map(|place| place?.canonicalize().ok());
+        resolved.any(|place| place.starts_with(root))
     }
 
     pub(crate) async fn get(&self, segments: &[Cow<'_, str>]) -> Result<Response, Failure> {
@@ -55,7 +85,7 @@ impl Directory {
         let directory = self.clone();
         let read = spawn_blocking(move || directory.read(&name)).await;
         let (content_type, content) = read.map_err(|error| Failure::new(Code::Failed, error))??;
-        let body = Body::Whole(Some(Bytes::from_owner(content)));
+        let body = Body::File(Some(Bytes::from_owner(content)));
         let mut response = response::ok(content_type, body);
         // A foreign page may link to a file, but neither frame nor embed it.
         let resource_policy = HeaderName::from_static("cross-origin-resource-policy");
@@ -69,10 +99,7 @@ impl Directory {
     }
 
     fn read(&self, name: &str) -> Result<(&'static str, Content), Failure> {
-        let (content_type, file) = self.open(name).ok_or_else(|| {
-            let message = format!("--static serves no file {name:?}; handlers expect POST");
-            Failure::new(Code::NotFound, message)
-        })?;
+        let (content_type, file) = self.open(name)?;
         let failed = |error| Failure::new(Code::Failed, format!("cannot read {name:?}: {error}"));
         let size = file.metadata().map_err(failed)?.len();
         if size > MAX_FILE {
@@ -86,21 +113,41 @@ impl Directory {
         Ok((content_type, Content { bytes, _share }))
     }
 
-    /// Opens a regular file inside the root, if it has a known type and is not hidden.
-    fn open(&self, name: &str) -> Option<(&'static str, File)> {
+    /// Opens a regular file inside the root, if it has a known type and is neither hidden nor
+    /// private. The error does not tell whether the file exists.
+    fn open(&self, name: &str) -> Result<(&'static str, File), Failure> {
+        let refusal = |hint| {
+            let message = format!("--static serves no file {name:?}{hint}");
+            Failure::new(Code::NotFound, message)
+        };
+        let missing = || refusal("; handlers expect POST".into());
         if (name.split('/')).any(|part| part.is_empty() || part.starts_with('.')) {
-            return None;
+            return Err(missing());
         }
-        let root = self.root.canonicalize().ok()?;
-        let path = root.join(name).canonicalize().ok()?;
-        if !path.starts_with(root) || !path.is_file() {
-            return None;
+        let root = self.root.canonicalize().map_err(|_| missing())?;
+        let is_private = |path: &Path| is_unpublished_data(path) && self.is_shared(&root);
+        if is_private(Path::new(name)) {
+            return Err(refusal(format!(": {PRIVATE_DATA}")));
         }
-        Some((content_type(&path)?, File::open(path).ok()?))
+        let path = root.join(name).canonicalize().map_err(|_| missing())?;
+        // A symbolic link may lead out of the root, or to a private file.
+        if path.strip_prefix(&root).ok().is_none_or(is_private) || !path.is_file() {
+            return Err(missing());
+        }
+        let content_type = content_type(&path).ok_or_else(missing)?;
+        Ok((content_type, File::open(&path).map_err(|_| missing())?))
     }
 }
 
-/// Only these types are served, so `--static .` exposes no source code, private key or log of
+/// Returns whether a path below the root is a data file's, and does not say that it is public.
+fn is_unpublished_data(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+    (extension == "json" || extension == "txt")
+        && !PUBLIC_FILES.iter().any(|name| path == Path::new(name))
+        && !PUBLIC_FOLDERS.iter().any(|folder| path.starts_with(folder))
+}
+
+/// Only these types are served, so `--static .` exposes no Python or Rust source, private key or log of
 /// entities.
 fn content_type(path: &Path) -> Option<&'static str> {
     Some(match &*path.extension()?.to_str()?.to_ascii_lowercase() {

@@ -7,6 +7,7 @@
 #![cfg(unix)]
 
 mod arguments;
+mod client;
 mod connections;
 mod events;
 mod files;
@@ -16,6 +17,7 @@ mod response;
 mod routes;
 mod stream;
 mod tls;
+mod unsent;
 mod upstream;
 
 pub use options::Options;
@@ -28,7 +30,7 @@ use std::{io, thread};
 use tokio::sync::watch;
 
 /// A running gateway. Dropping it closes the port, ends the event streams, and waits up to 5 s for
-/// open calls.
+/// the results of open calls. A call without one then gets the status 504.
 #[derive(Debug)]
 pub struct Gateway {
     url: String,
@@ -75,7 +77,8 @@ pub fn start(
     let (report, started) = mpsc::sync_channel(1);
     let run = move || {
         let serve = async {
-            let site = routes::Site::new(&options, servers, tls, stopped)?;
+            let upstream = upstream::Upstream::spawn(servers);
+            let site = routes::Site::new(&options, upstream, tls, stopped)?;
             let listener = connections::listen(address).map_err(|error| {
                 let message = format!("cannot listen on --http {address}: {error}");
                 io::Error::new(error.kind(), message)

@@ -3,7 +3,7 @@
 use chatroom_tls::rustls::pki_types::DnsName;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The options of the HTTP gateway, to be flattened into a command line.
@@ -35,6 +35,8 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 16_384)]
     #[arg(value_parser = clap::value_parser!(u32).range(8..=MAX_CONNECTIONS))]
     pub(crate) http_max_connections: u32,
+    #[arg(skip)]
+    pub(crate) application: Option<PathBuf>,
 }
 
 /// Each connection may have one request open at the server.
@@ -45,6 +47,15 @@ impl Options {
     #[must_use]
     pub const fn address(&self) -> Option<SocketAddr> {
         self.http
+    }
+
+    /// Names the application's file, so that `--static` does not publish the data beside it.
+    #[must_use]
+    pub fn with_application(&self, path: &Path) -> Self {
+        Self {
+            application: Some(path.into()),
+            ..self.clone()
+        }
     }
 
     /// Refuses to serve other hosts without TLS, unless the user has opted in.

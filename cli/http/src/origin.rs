@@ -28,14 +28,7 @@ pub(crate) fn header<'a>(
 pub(crate) fn check_host(headers: &HeaderMap, allowed: &[String]) -> Result<(), Failure> {
     let host = header(headers, &HOST)?;
     let host = host.ok_or_else(|| Failure::new(Code::Invalid, "expected a Host header"))?;
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => name,
-        _ => host,
-    };
-    if name.eq_ignore_ascii_case("localhost")
-        || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || allowed.iter().any(|own| own.eq_ignore_ascii_case(name))
-    {
+    if is_own(split_port(host).0, allowed) {
         return Ok(());
     }
     let message =
@@ -43,26 +36,77 @@ pub(crate) fn check_host(headers: &HeaderMap, allowed: &[String]) -> Result<(), 
     Err(Failure::new(Code::Forbidden, message))
 }
 
+fn is_own(name: &str, allowed: &[String]) -> bool {
+    name.eq_ignore_ascii_case("localhost")
+        || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || allowed.iter().any(|own| own.eq_ignore_ascii_case(name))
+}
+
+fn split_port(host: &str) -> (&str, Option<u16>) {
+    match host
+        .rsplit_once(':')
+        .map(|(name, port)| (name, port.parse()))
+    {
+        Some((name, Ok(port))) => (name, Some(port)),
+        _ => (host, None),
+    }
+}
+
 /// Refuses a request that a page of another origin has caused. Programs send neither header.
-pub(crate) fn check_origin(headers: &HeaderMap, has_tls: bool) -> Result<(), Failure> {
+pub(crate) fn check_origin(
+    headers: &HeaderMap,
+    allowed: &[String],
+    has_tls: bool,
+) -> Result<(), Failure> {
     static FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-    let refuse = |name, value: &str| {
-        let message = format!("{name} {value:?}: expected a page of the gateway's own origin");
-        Err(Failure::new(Code::Forbidden, message))
-    };
-    if let Some(origin) = header(headers, &ORIGIN)? {
-        let own = header(headers, &HOST)?.unwrap_or_default();
-        match origin.split_once("://") {
-            // A proxy may have terminated TLS.
-            Some(("https", host)) if host.eq_ignore_ascii_case(own) => {}
-            Some(("http", host)) if host.eq_ignore_ascii_case(own) && !has_tls => {}
-            _ => return refuse("Origin", origin),
+    const EXPECTED: &str = "expected a page of the gateway's own origin";
+    let message = match (header(headers, &FETCH_SITE)?, header(headers, &ORIGIN)?) {
+        // The browser knows the URL that it asked for, whatever a proxy has made of the Host header.
+        (Some("same-origin"), _) | (None | Some("none"), None) => return Ok(()),
+        // Browsers leave Sec-Fetch-Site out of plain HTTP to other hosts.
+        (None | Some("none"), Some(origin)) => {
+            let host = header(headers, &HOST)?.unwrap_or_default();
+            if is_origin_of(origin, split_port(host), has_tls)
+                || is_origin_of(origin, forwarded(headers, host, allowed), has_tls)
+            {
+                return Ok(());
+            }
+            format!(
+                "Origin {origin:?} at Host {host:?}: {EXPECTED}; a proxy must pass on the host and \
+                 its port, in Host or X-Forwarded-Host"
+            )
         }
-    }
-    match header(headers, &FETCH_SITE)? {
-        None | Some("same-origin" | "none") => Ok(()),
-        Some(site) => refuse("Sec-Fetch-Site", site),
-    }
+        (Some(site), _) => format!("Sec-Fetch-Site {site:?}: {EXPECTED}"),
+    };
+    Err(Failure::new(Code::Forbidden, message))
+}
+
+/// Returns the host name and the port that the browser asked a proxy for. A foreign page can't set
+/// these headers without CORS. But the name may be one that was rebound to the proxy.
+fn forwarded<'a>(
+    headers: &'a HeaderMap,
+    host: &'a str,
+    allowed: &[String],
+) -> (&'a str, Option<u16>) {
+    // Each further proxy appends its own value.
+    let first = |name| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
+    let original = first("x-forwarded-host").map(split_port);
+    let original = original.filter(|(name, _)| is_own(name, allowed));
+    let (name, port) = original.unwrap_or_else(|| split_port(host));
+    (
+        name,
+        port.or_else(|| first("x-forwarded-port")?.parse().ok()),
+    )
+}
+
+fn is_origin_of(origin: &str, (name, port): (&str, Option<u16>), has_tls: bool) -> bool {
+    let ((page_name, page_port), default) = match origin.split_once("://") {
+        // A proxy may have terminated TLS.
+        Some(("https", host)) => (split_port(host), 443),
+        Some(("http", host)) if !has_tls => (split_port(host), 80),
+        _ => return false,
+    };
+    page_name.eq_ignore_ascii_case(name) && page_port.unwrap_or(default) == port.unwrap_or(default)
 }
 
 #[cfg(test)]
@@ -112,8 +156,33 @@ mod tests {
             (("sec-fetch-site", "cross-site"), [false, false]),
         ] {
             let headers = headers(&[("host", "localhost:8"), pair]);
-            let accepted = [false, true].map(|has_tls| check_origin(&headers, has_tls).is_ok());
+            let accepted =
+                [false, true].map(|has_tls| check_origin(&headers, &[], has_tls).is_ok());
             assert_eq!(accepted, expected, "{pair:?}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_may_change_the_host_header() {
+        const SITE: &str = "sec-fetch-site";
+        const HOST: &str = "x-forwarded-host";
+        const PORT: &str = "x-forwarded-port";
+        for (origin, host, pair, is_accepted) in [
+            ("http://own.test:8", "own.test", (SITE, "same-origin"), true),
+            ("https://a.test", "[::1]:8", (SITE, "same-origin"), true),
+            ("http://own.test:9", "own.test", (SITE, "same-site"), false),
+            ("http://own.test:9", "own.test", (SITE, "none"), false),
+            ("https://own.test", "own.test:443", ("via", "proxy"), true),
+            ("http://own.test", "own.test:443", ("via", "proxy"), false),
+            ("http://own.test:8", "own.test", (PORT, "8"), true),
+            ("http://own.test:9", "own.test", (PORT, "8"), false),
+            ("http://own.test", "[::1]:8", (HOST, "own.test, b"), true),
+            ("http://own.test:9", "[::1]", (HOST, "own.test:8"), false),
+            ("http://a.test", "[::1]:8", (HOST, "a.test"), false),
+        ] {
+            let headers = headers(&[("origin", origin), ("host", host), pair]);
+            let checked = check_origin(&headers, &["own.test".into()], false);
+            assert_eq!(checked.is_ok(), is_accepted, "{headers:?}");
         }
     }
 }

@@ -16,6 +16,8 @@ pub(crate) type Response = hyper::Response<Body>;
 pub(crate) enum Body {
     /// `None` once it has been sent.
     Whole(Option<Bytes>),
+    /// The same, for bytes that count against the budget of files.
+    File(Option<Bytes>),
     Stream(BoxedLocal<Bytes>),
 }
 
@@ -28,19 +30,21 @@ impl hyper::body::Body for Body {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match self.get_mut() {
-            Self::Whole(bytes) => Poll::Ready(bytes.take()),
+            Self::Whole(bytes) | Self::File(bytes) => Poll::Ready(bytes.take()),
             Self::Stream(chunks) => chunks.as_mut().poll_next(context),
         };
         next.map(|bytes| bytes.map(Frame::data).map(Ok))
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, Self::Whole(None))
+        matches!(self, Self::Whole(None) | Self::File(None))
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Whole(bytes) | Self::File(bytes) => {
+                SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64)
+            }
             Self::Stream(_) => SizeHint::new(),
         }
     }
@@ -61,6 +65,7 @@ pub(crate) fn ok(content_type: &'static str, body: Body) -> Response {
 
 pub(crate) fn json(mut text: String) -> Response {
     // The newline keeps a shell's prompt off the output of curl.
+    text.reserve_exact(1);
     text.push('\n');
     ok("application/json", Body::Whole(Some(text.into())))
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -13,15 +13,16 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Socket for T {}
 
-/// Fails a write once the peer has accepted no byte for the time `limit`.
+/// Fails a write once the peer has accepted no byte for the time `limit`. It shares the socket, so
+/// that its owner can watch for a disconnection.
 pub(crate) struct WriteTimeout<'a> {
-    socket: &'a mut TcpStream,
+    socket: &'a TcpStream,
     limit: Duration,
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl<'a> WriteTimeout<'a> {
-    pub(crate) const fn new(socket: &'a mut TcpStream, limit: Duration) -> Self {
+    pub(crate) const fn new(socket: &'a TcpStream, limit: Duration) -> Self {
         Self {
             socket,
             limit,
@@ -30,13 +31,30 @@ impl<'a> WriteTimeout<'a> {
     }
 }
 
+fn when_ready(
+    mut poll_ready: impl FnMut() -> Poll<io::Result<()>>,
+    mut attempt: impl FnMut() -> io::Result<usize>,
+) -> Poll<io::Result<usize>> {
+    loop {
+        ready!(poll_ready())?;
+        match attempt() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            result => return Poll::Ready(result),
+        }
+    }
+}
+
 impl AsyncRead for WriteTimeout<'_> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(context, buffer)
+        let read = when_ready(
+            || self.socket.poll_read_ready(context),
+            || self.socket.try_read_buf(buffer),
+        );
+        read.map_ok(drop)
     }
 }
 
@@ -54,7 +72,10 @@ impl AsyncWrite for WriteTimeout<'_> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
+        let written = when_ready(
+            || self.socket.poll_write_ready(context),
+            || self.socket.try_write_vectored(slices),
+        );
         if written.is_ready() {
             self.stalled = None;
             return written;
@@ -74,7 +95,8 @@ impl AsyncWrite for WriteTimeout<'_> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
+    /// The socket's owner shuts it down.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }

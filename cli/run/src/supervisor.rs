@@ -124,7 +124,7 @@ pub fn run(
     }
     let site = &supervisor.site;
     let gateway = chatroom_http::start(
-        &options.http,
+        &options.http.with_application(application),
         site.config.clone(),
         site.gateway_files.as_ref(),
     );

@@ -1,0 +1,141 @@
+//! The requests of one connection, and when to stop serving them.
+//!
+//! A call must not lose its connection without a response: a browser would silently send it again,
+//! and it would take effect twice.
+
+use crate::events::COMMENT;
+use crate::response::{Body, Failure, Response};
+use crate::routes::Site;
+use crate::stream::Socket;
+use bytes::Bytes;
+use chatroom_client::entities::Code;
+use chatroom_tls::Role;
+use futures_lite::future::or;
+use futures_lite::{StreamExt, stream};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::convert::Infallible;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+/// The size in bytes at which an unfinished request head is refused, and at which a connection with
+/// unsent output stops fetching events.
+const MAX_BUFFER: usize = 32 << 10;
+/// How long a stopping gateway waits for the results of open calls.
+const DRAIN: Duration = Duration::from_secs(5);
+/// How long a client gets to take the response to a call that was given up.
+const LAST_RESPONSE: Duration = Duration::from_secs(1);
+
+pub(crate) struct Client {
+    site: Rc<Site>,
+    /// Makes an event stream send a comment at once.
+    pub(crate) probe: Notify,
+    /// Notified when the gateway needs the memory of the client's unread output.
+    pub(crate) evicted: Arc<Notify>,
+    /// Tells an open call why it gets no result.
+    give_up: watch::Sender<&'static str>,
+}
+
+impl Client {
+    pub(crate) fn new(site: Rc<Site>) -> Rc<Self> {
+        Rc::new(Self {
+            site,
+            probe: Notify::new(),
+            evicted: Arc::default(),
+            give_up: watch::Sender::default(),
+        })
+    }
+
+    /// Serves requests until the connection ends, the gateway stops, or `distrusted` completes.
+    pub(crate) async fn serve(
+        self: &Rc<Self>,
+        stream: Box<dyn Socket + '_>,
+        role: Result<Role, Failure>,
+        distrusted: impl Future<Output = ()>,
+    ) {
+        let service = service_fn(|request| async {
+            let response = match &role {
+                Ok(role) => self.respond(request, *role).await,
+                Err(refusal) => Err(refusal.clone()),
+            };
+            let response = response.unwrap_or_else(Failure::into_response);
+            Ok::<_, Infallible>(response.map(|body| self.track(body)))
+        });
+        let mut connection = pin!(
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(self.site.timeout)
+                .max_buf_size(MAX_BUFFER)
+                .keep_alive(role.is_ok())
+                .half_close(true)
+                .serve_connection(TokioIo::new(stream), service)
+        );
+        let distrusted = async {
+            distrusted.await;
+            Some("the client's certificate is no longer trusted")
+        };
+        let served = async {
+            let stopped = async {
+                self.site.stopped().await;
+                None
+            };
+            let ended = or(async { Some(connection.as_mut().await) }, stopped).await;
+            if ended.is_some() {
+                return None;
+            }
+            connection.as_mut().graceful_shutdown();
+            let drained = timeout(DRAIN, connection.as_mut()).await;
+            drained.is_err().then_some("the gateway is stopping")
+        };
+        if let Some(reason) = or(distrusted, served).await
+            && self.give_up.send(reason).is_ok()
+        {
+            connection.as_mut().graceful_shutdown();
+            let _ = timeout(LAST_RESPONSE, connection).await;
+        }
+    }
+
+    async fn respond(&self, request: Request<Incoming>, role: Role) -> Result<Response, Failure> {
+        if request.method() != Method::POST {
+            return self.site.respond(request, role).await;
+        }
+        let mut reason = self.give_up.subscribe();
+        let given_up = async {
+            let _ = reason.changed().await;
+            let message = format!("{}, and the call has no result yet", *reason.borrow());
+            Err(Failure::new(Code::Uncertain, message))
+        };
+        or(self.site.respond(request, role), given_up).await
+    }
+
+    /// Counts a body as this client's unread output, and lets an event stream carry probes.
+    fn track(self: &Rc<Self>, body: Body) -> Body {
+        match body {
+            Body::Whole(bytes) => Body::Whole(bytes.map(|bytes| self.hold(bytes))),
+            Body::File(bytes) => Body::File(bytes),
+            Body::Stream(chunks) => {
+                let start = (chunks, Rc::clone(self));
+                let tracked = stream::unfold(start, |(mut chunks, client)| async {
+                    let probe = async {
+                        client.probe.notified().await;
+                        Some(Bytes::from_static(COMMENT))
+                    };
+                    let chunk = or(chunks.next(), probe).await?;
+                    Some((client.hold(chunk), (chunks, client)))
+                });
+                Body::Stream(tracked.boxed_local())
+            }
+        }
+    }
+
+    fn hold(&self, bytes: Bytes) -> Bytes {
+        self.site.unsent.hold(bytes, &self.evicted)
+    }
+}
