@@ -15,7 +15,7 @@ from ._chat import Event
 from ._entities.context import LATER, Context
 from ._entities.definition import entity, internal
 from ._entities.events import EntityEvent
-from ._entities.harness import Harness, Sent
+from ._entities.harness import DeadLetter, Harness, Sent
 from ._entities.proxy import Ref
 from ._entities.results import FailedError, NotFoundError, Refused, Result, Retry
 from ._errors import (
@@ -39,6 +39,7 @@ __all__ = [
     "Change",
     "Chat",
     "Context",
+    "DeadLetter",
     "Entities",
     "EntityEvent",
     "Error",

@@ -10,6 +10,7 @@ from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
+from unittest.mock import ANY
 
 import chatroom
 
@@ -130,6 +131,45 @@ class Effects(unittest.TestCase):
         self.assertEqual(self.notes(), ["2", "3"])
         self.harness.advance(0.001)
         self.assertEqual(self.notes(), ["2", "3", "4"])
+
+    def test_timers_that_are_due_together_precede_what_they_send(self):
+        def set_timers(_, ctx):
+            ctx.after(1, "again").add("replaced")
+            ctx.after(1).act()
+            for note in "zyxwvutsrqpo":
+                ctx.after(1).add(note)
+            ctx.after(1, "again").add("A")
+
+        self.act(set_timers)
+        Notes._action = lambda entity, ctx: ctx.send(Notes, "a").add("S")
+        self.harness.advance(1)
+        self.assertEqual("".join(self.notes()), "zyxwvutsrqpoAS")
+
+    def test_an_error_that_nobody_receives_is_a_dead_letter(self):
+        @chatroom.entity
+        class Door:
+            def start(self, ctx):
+                ctx.send(Door, "b").knock(times=1)
+                ctx.send(Door, "c", then=self.heard).knock(times=2)
+                ctx.after(1).knock(times=0)
+
+            def knock(self, ctx, times: int):
+                raise chatroom.Refused(f"{1 / times}")
+
+            def heard(self, ctx, result):
+                raise chatroom.Refused("deaf")
+
+        harness = chatroom.Harness(Door)
+        with self.assertLogs("chatroom", "WARNING") as logs:
+            harness.get(Door, "a").start()
+            self.assertRaises(chatroom.Refused, harness.get(Door, "a").knock, 1)
+            self.assertRaises(ZeroDivisionError, harness.advance, 1)
+        letters = [
+            chatroom.DeadLetter("Door", "b", "knock", {"times": 1}, "entity", "refused", "1.0"),
+            chatroom.DeadLetter("Door", "a", "heard", {}, "callback", "refused", "deaf"),
+            chatroom.DeadLetter("Door", "a", "knock", {"times": 0}, "timer", "failed", ANY),
+        ]
+        self.assertEqual((harness.dead_letters, len(logs.records)), (letters, 3))
 
     def test_a_callback_gets_its_result_and_context(self):
         for prefix in "12":

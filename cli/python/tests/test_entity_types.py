@@ -44,6 +44,64 @@ class Positive:
             raise ValueError("not positive")
 
 
+@dataclasses.dataclass
+class Left:
+    next: "Union[Left, Right, None]"
+    side: Literal["left"] = "left"
+
+
+@dataclasses.dataclass
+class Right:
+    next: "Union[Left, Right, None]"
+    side: Literal["right"] = "right"
+
+
+@dataclasses.dataclass
+class Rows:
+    cells: "Union[list[Rows], list[Union[Rows, int]]]"
+
+
+@dataclasses.dataclass
+class Vandal:
+    next: "Union[Left, Right, None]"
+
+    def __post_init__(self):
+        self.next.next.side = "spoiled"
+        raise ValueError("never valid")
+
+
+class Unions(unittest.TestCase):
+    """Each of these would take years if every alternative started afresh."""
+
+    def test_a_deep_value_is_written_and_read(self):
+        chain, rows = None, Rows([])
+        for _ in range(60):
+            chain = Right(chain)
+        for _ in range(30):
+            rows = Rows([rows, 1])
+        for value in (chain, rows):
+            codec = codec_for(type(value))
+            for unknown in (None, {}):
+                self.assertEqual(codec.decode(codec.encode(value, unknown), unknown), value)
+
+    def test_a_deep_mistake_is_found_and_unknown_fields_are_kept(self):
+        codec, unknown = codec_for(Union[Left, Right]), {}
+        grown = json.loads('{"next":' * 60 + "null" + ',"side":"right","new":1}' * 60)
+        self.assertEqual(codec.encode(codec.decode(grown, unknown), unknown), grown)
+        with self.assertRaisesRegex(ValueError, r"expected an object \(Left\)"):
+            codec.decode(json.loads('{"next":' * 60 + "1" + "}" * 60), None)
+
+    def test_many_classes_may_contain_each_other(self):
+        classes = [dataclasses.make_dataclass(f"Node{number}", ["next"]) for number in range(30)]
+        for cls in classes:
+            cls.__annotations__["next"] = Union[(None, *classes)]
+        self.assertEqual(codec_for(classes[0]).decode({"next": None}, None), classes[0](None))
+
+    def test_a_rejected_alternative_leaves_no_trace(self):
+        data = {"next": {"next": {"next": None}}}
+        self.assertEqual(codec_for(Union[Vandal, Left]).decode(data, None), Left(Left(Left(None))))
+
+
 class Values(unittest.TestCase):
     def test_each_type_has_its_json_and_returns_from_it(self):
         cases = [

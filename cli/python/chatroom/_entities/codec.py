@@ -18,7 +18,8 @@ import types
 import typing
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, Literal, Optional, Union
+from contextvars import ContextVar
+from typing import Annotated, Any, Literal, NamedTuple, Optional, TypeVar, Union
 
 from .wire import Mismatch, expected
 
@@ -27,6 +28,7 @@ from .wire import Mismatch, expected
 # of this table, an unknown field is an error.
 Unknown = Optional[dict[int, tuple[object, dict[str, Any]]]]
 Convert = Callable[[Any, Unknown], Any]
+T = TypeVar("T")
 
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _INTEGER = re.compile("0|-?[1-9][0-9]{0,99}")
@@ -218,6 +220,48 @@ class _Dict(Codec):
         return converted
 
 
+class _Search:
+    """What the unions within one value have found out.
+
+    Each alternative of a union visits the same nested values. Without this memory, the time would grow
+    exponentially with their depth.
+    """
+
+    def __init__(self) -> None:
+        # By question and the `id` of its subject, which an entry holds so that the id is not reused.
+        self._answers: dict[tuple[object, int], tuple[object, Any]] = {}
+        self.has_shared_answers = False
+        # Whether every choice is made, and values are being built from them.
+        self.is_complete = False
+
+    def answer(self, question: Callable[[Any], T], subject: object, key: object) -> T:
+        """Returns or raises what `question(subject)` does, and asks only once for each `key`."""
+        entry = self._answers.get((key, id(subject)))
+        if entry is None:
+            try:
+                entry = subject, question(subject)
+            except Mismatch as error:
+                entry = subject, error
+            self._answers[key, id(subject)] = entry
+        else:
+            self.has_shared_answers = True
+        if isinstance(entry[1], Mismatch):
+            # Whoever catches an error extends its path.
+            raise Mismatch(entry[1].args[0], entry[1].path)
+        return typing.cast(T, entry[1])
+
+
+_SEARCH: ContextVar[_Search | None] = ContextVar("chatroom.search", default=None)
+
+
+class _Fit(NamedTuple):
+    """How an alternative of a union reads some data."""
+
+    member: Codec
+    value: Any
+    unknown: Unknown
+
+
 class _Union(Codec):
     """JSON has no tag for the alternative, so data belongs to the first one that knows most of its fields."""
 
@@ -228,11 +272,51 @@ class _Union(Codec):
         self.name = " or ".join(member.name for member in members)
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        return self._choose(data, unknown)[1]
+        if data is None and self._is_optional:
+            return None
+        search = _SEARCH.get()
+        if search is None and self._branches(data):
+            return self._decode_outermost(data, unknown)
+        fit = self._choose(data, unknown is None)
+        if search is not None and search.is_complete:
+            return fit.member.decode(data, unknown)
+        if unknown is not None and fit.unknown:
+            unknown.update(fit.unknown)
+        return fit.value
+
+    def _decode_outermost(self, data: Any, unknown: Unknown) -> Any:
+        search = _Search()
+        token = _SEARCH.set(search)
+        try:
+            found: Unknown = None if unknown is None else {}
+            value = self.decode(data, found)
+            if search.has_shared_answers:
+                # The `__post_init__` of a rejected alternative may have changed a part that it shared.
+                search.is_complete = True
+                return self.decode(data, unknown)
+            if unknown is not None and found:
+                unknown.update(found)
+            return value
+        finally:
+            _SEARCH.reset(token)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         if value is None and self._is_optional:
             return None
+        if not self._branches(value):
+            return self._encode(value, unknown)
+        search = _SEARCH.get() or _Search()
+        token = _SEARCH.set(search)
+        try:
+            return search.answer(functools.partial(self._encode, unknown=unknown), value, self)
+        finally:
+            _SEARCH.reset(token)
+
+    def _branches(self, subject: object) -> bool:
+        """Returns whether several alternatives may look inside a value."""
+        return not self._is_optional and type(subject) not in _SCALARS
+
+    def _encode(self, value: Any, unknown: Unknown) -> Any:
         errors = []
         for member in self._members:
             try:
@@ -240,32 +324,35 @@ class _Union(Codec):
             except Mismatch as error:
                 errors.append(error)
                 continue
-            if not self._is_optional and (reader := self._choose(data, {})[0]) is not member:
+            if not self._is_optional and (reader := self._choose(data, is_strict=False).member) is not member:
                 raise expected(f"a value that the union can tell from {reader.name}, as by a Literal field", value)
             return data
         raise self._mismatch(errors, value)
 
-    def _choose(self, data: Any, unknown: Unknown) -> tuple[Codec, Any]:
-        if data is None and self._is_optional:
-            return NONE, None
+    def _choose(self, data: Any, is_strict: bool) -> _Fit:
+        search = _SEARCH.get()
+        if search is None or type(data) in _SCALARS:
+            return self._best_fit(data, is_strict)
+        return search.answer(functools.partial(self._best_fit, is_strict=is_strict), data, (self, is_strict))
+
+    def _best_fit(self, data: Any, is_strict: bool) -> _Fit:
         errors, fits = [], []
         for member in self._members:
-            found: Unknown = None if unknown is None else {}
+            found: Unknown = None if is_strict else {}
             try:
                 value = member.decode(data, found)
             except Mismatch as error:
                 errors.append(error)
                 continue
+            fit = _Fit(member, value, found)
             if not found:
-                return member, value
+                return fit
             # The members are ranked by their own fields first: nested objects may have grown too.
             own = len(found[id(value)][1]) if id(value) in found else 0
-            fits.append(((own, sum(len(fields) for _, fields in found.values())), member, value, found))
-        if unknown is None or not fits:
+            fits.append(((own, sum(len(fields) for _, fields in found.values())), fit))
+        if not fits:
             raise self._mismatch(errors, data)
-        _, member, value, found = min(fits, key=lambda fit: fit[0])
-        unknown.update(found)
-        return member, value
+        return min(fits, key=lambda ranked: ranked[0])[1]
 
     def _mismatch(self, errors: list[Mismatch], found: object) -> Mismatch:
         nested = [error for error in errors if error.path]
@@ -281,10 +368,10 @@ class Fields:
         # Each function returns a value that shares nothing mutable with an earlier one.
         self.defaults: dict[str, Callable[[], Any]] = {}
 
-    def add(self, name: str, hint: Any, place: str, enclosing: dict[type, Codec] | None = None) -> None:
+    def add(self, name: str, hint: Any, place: str, known: dict[type, Codec] | None = None) -> None:
         """Adds a field, or raises `TypeError` for an unsupported annotation."""
         try:
-            self.hints[name], self.codecs[name] = hint, codec_for(hint, enclosing)
+            self.hints[name], self.codecs[name] = hint, codec_for(hint, known)
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
 
@@ -338,13 +425,14 @@ def default_of(default: Any) -> Callable[[], Any] | None:
 
 
 class _Dataclass(Codec):
-    def __init__(self, kind: type[Any], enclosing: dict[type, Codec]) -> None:
+    def __init__(self, kind: type[Any], known: dict[type, Codec]) -> None:
         self._kind, self.name = kind, f"an object ({kind.__name__})"
         self._fields = Fields()
         self._not_in_init = [field.name for field in dataclasses.fields(kind) if not field.init]
+        known[kind] = self
         hints = typing.get_type_hints(kind)
         for field in dataclasses.fields(kind):
-            self._fields.add(field.name, hints[field.name], f"{kind.__name__}.{field.name}", {**enclosing, kind: self})
+            self._fields.add(field.name, hints[field.name], f"{kind.__name__}.{field.name}", known)
             if default := default_of(field):
                 self._fields.defaults[field.name] = default
         try:
@@ -434,36 +522,39 @@ _SCALARS: dict[type, Codec] = {
 ANY, INFERRED = _Any(), _Inferred()
 
 
-def codec_for(hint: Any, enclosing: dict[type, Codec] | None = None) -> Codec:
-    """Returns the codec of an annotation, or raises `TypeError`. `enclosing` lets a dataclass contain itself."""
-    enclosing = enclosing or {}
+def codec_for(hint: Any, known: dict[type, Codec] | None = None) -> Codec:
+    """Returns the codec of an annotation, or raises `TypeError`.
+
+    `known` has the one codec of each dataclass that was met so far, which lets dataclasses contain each other.
+    """
+    known = {} if known is None else known
     kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
     if hint is Any or hint is object:
         return ANY
     if hint is None:
         return NONE
     if kind is Annotated:
-        return codec_for(arguments[0], enclosing)
+        return codec_for(arguments[0], known)
     if hasattr(hint, "__supertype__"):
-        return codec_for(hint.__supertype__, enclosing)
+        return codec_for(hint.__supertype__, known)
     if kind is Literal:
         return _Choice(arguments)
     if kind in _UNIONS:
-        return _Union([codec_for(member, enclosing) for member in arguments])
+        return _Union([codec_for(member, known) for member in arguments])
     if kind is tuple and arguments and arguments[-1] is not ...:
-        return _Tuple([codec_for(item, enclosing) for item in arguments])
+        return _Tuple([codec_for(item, known) for item in arguments])
     if kind in (list, tuple, set, frozenset):
-        return _Array(kind, codec_for(arguments[0], enclosing) if arguments else ANY)
+        return _Array(kind, codec_for(arguments[0], known) if arguments else ANY)
     if kind is dict and len(arguments) in (0, 2):
         key, item = arguments or (str, Any)
-        return _Dict(_key_codec(key), codec_for(item, enclosing))
+        return _Dict(_key_codec(key), codec_for(item, known))
     if isinstance(hint, type) and not arguments:
         if hint in _SCALARS:
             return _SCALARS[hint]
         if issubclass(hint, enum.Enum):
             return _Choice(hint)
         if dataclasses.is_dataclass(hint):
-            return enclosing.get(hint) or _Dataclass(hint, enclosing)
+            return known.get(hint) or _Dataclass(hint, known)
     if isinstance(hint, str):
         raise TypeError(f"Python before 3.11 can't resolve {hint!r} here: expected quotes around the whole annotation")
     raise TypeError(f"unsupported type {hint!r}: expected {_SUPPORTED}")

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from . import wire
 from .codec import INFERRED, STRING
-from .definition import E, EntityType
+from .definition import E, EntityType, type_of
 from .proxy import Invocation, Sender
 
 # The longest delay of a timer: a century, in seconds.
@@ -29,9 +30,25 @@ LATER = _Later()
 
 
 class Context:
-    """A handler's call. The effects of its methods commit with the new state, or not at all if the handler raises."""
+    """A handler's call. The effects of its methods commit with the new state, or not at all if the handler raises.
 
-    __slots__ = ("_effects", "_final_state", "_instance", "_is_deferred", "_kind", "_types", "id", "key", "now")
+    Once the handler has ended, they raise `RuntimeError`.
+    """
+
+    __slots__ = (
+        "_effects",
+        "_final_state",
+        "_has_ended",
+        "_instance",
+        "_is_deferred",
+        "_kind",
+        "_lock",
+        "_report_late",
+        "_types",
+        "id",
+        "key",
+        "now",
+    )
 
     def __init__(
         self, types: Mapping[str, EntityType], kind: EntityType, instance: object, key: str, call_id: str, now: float
@@ -47,6 +64,10 @@ class Context:
         self._is_deferred = False
         # The state at the call of `delete`, if there was one.
         self._final_state: dict[str, Any] | None = None
+        # With the lock, an effect from another thread either precedes the end or raises. It also names timers.
+        self._lock = threading.RLock()
+        self._has_ended = False
+        self._report_late: Callable[[BaseException], None] | None = None
 
     def send(
         self,
@@ -61,6 +82,10 @@ class Context:
         `then` is a callback of this entity. It gets the `Result`, and `context` as further arguments.
         """
         callback = self._callback(then, context)
+        if not isinstance(entity, str):
+            # A message names its receiver only by the name of the class.
+            meant = type_of(entity)
+            self._types.get(meant.name, meant).check_stands_for(meant)
 
         def send(call: Invocation) -> None:
             if call.signature is None and call.type in self._types:
@@ -87,7 +112,8 @@ class Context:
     def after(self, seconds: float, name: str | None = None) -> Sender[Any]:
         """Sets a durable timer that calls a handler of this entity: `ctx.after(60).expire()`.
 
-        A timer with a `name` replaces an earlier one of that name, and can be cancelled.
+        A timer with a `name` replaces an earlier one of that name, and can be cancelled. Timers that a
+        call sets with the same delay fire in the order in which it set them.
         """
         if not isinstance(seconds, (int, float)) or not 0 <= seconds <= _MAX_DELAY:
             raise wire.expected(f"0 to {_MAX_DELAY} seconds", seconds, "ctx.after")
@@ -97,8 +123,9 @@ class Context:
         def set_timer(call: Invocation) -> None:
             if self._final_state is not None:
                 raise wire.Mismatch("expected no timer after ctx.delete(), which would discard it", "ctx.after")
-            timer = f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
-            self._add("timer", timer, str(milliseconds), call.handler, call.arguments)
+            with self._lock:
+                timer = f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
+                self._add("timer", timer, str(milliseconds), call.handler, call.arguments)
 
         return Sender(self._kind.cls, self.key, set_timer)
 
@@ -115,11 +142,15 @@ class Context:
 
         Changing the state or setting a timer afterwards fails the call.
         """
-        self._final_state = self._kind.fields.encode(self._instance, None)
+        with self._lock:
+            self._check_running("delete")
+            self._final_state = self._kind.fields.encode(self._instance, None)
 
     def defer(self) -> str:
         """Leaves the caller waiting, and returns a token for `reply` or `refuse` in a later call of this entity."""
-        self._is_deferred = True
+        with self._lock:
+            self._check_running("defer")
+            self._is_deferred = True
         return self.id
 
     def reply(self, token: str, value: object = None) -> None:
@@ -131,7 +162,26 @@ class Context:
         self._add("reply", wire.name(token, "token"), "refused", wire.reason(reason))
 
     def _add(self, *fields: str) -> None:
-        self._effects.append("\t".join(fields))
+        with self._lock:
+            self._check_running(fields[0])
+            self._effects.append("\t".join(fields))
+
+    def _end(self, report_late: Callable[[BaseException], None] | None) -> None:
+        with self._lock:
+            self._has_ended = True
+            self._report_late = report_late
+
+    def _check_running(self, effect: str) -> None:
+        if not self._has_ended:
+            return
+        error = RuntimeError(
+            f"{self._kind.name}({self.key!r}): the effect `{effect}` came after its handler had ended, and is lost: "
+            "expected the handler to wait for the task or thread that uses its `ctx`"
+        )
+        # Nobody may ever look at the exception of a task in the background.
+        if self._report_late is not None:
+            self._report_late(error)
+        raise error
 
     def _callback(self, then: Callable[..., object] | None, context: Mapping[str, object] | None) -> tuple[str, str]:
         if then is None:

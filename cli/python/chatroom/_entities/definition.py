@@ -5,14 +5,17 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import inspect
+import os
 import re
+import sys
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
-from . import wire
+from . import shared, wire
 from .codec import ANY, INFERRED, NONE, Codec, Fields, Unknown, codec_for, default_of
+from .defaults import closure, is_constant
 from .results import Result
 from .wire import Mismatch
 
@@ -52,7 +55,7 @@ def entity(cls: type[E] | None = None, /, *, version: int = 1, upgrade: Upgrade 
 
 
 def internal(handler: F) -> F:
-    """Hides a handler from clients. Entities, timers and agents can still call it."""
+    """Hides a handler, and those that override it, from clients. Entities, timers and agents can still call it."""
     setattr(handler, _INTERNAL, True)
     return handler
 
@@ -80,9 +83,9 @@ def _hints(annotated: Any, place: str) -> dict[str, Any]:
 class Handler:
     """The signature of a handler."""
 
-    def __init__(self, owner: str, name: str, function: Callable[..., Any]) -> None:
+    def __init__(self, owner: type, name: str, function: Callable[..., Any]) -> None:
         self.name, self.function = name, function
-        self.place = place = f"{owner}.{name}"
+        self.place = place = f"{owner.__name__}.{name}"
         hints = _hints(function, place)
         parameters = self._after_context(hints)
         # The codec of the value in a callback's `Result`. Other handlers have none.
@@ -94,7 +97,9 @@ class Handler:
                 self.result = _result_codec(parameters[0].name, hints)
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
-        self.is_internal = self.result is not None or hasattr(function, _INTERNAL)
+        self.is_internal = self.result is not None or any(
+            _is_hidden(vars(base).get(name), name) for base in owner.__mro__
+        )
         self.parameters = Fields()
         self._positional = []
         for parameter in parameters if self.result is None else parameters[1:]:
@@ -153,6 +158,20 @@ class Handler:
         return (ANY if self.returns is NONE else self.returns).decode(wire.loads(text, "result"), {})
 
 
+def _is_hidden(method: Any, name: str) -> bool:
+    """Returns whether one definition of a handler is internal or a callback."""
+    if not inspect.isfunction(method):
+        return False
+    # A decorator without `functools.wraps` does not copy the mark of the function that it wraps.
+    wrapped = [cell for cell in closure(method) if inspect.isfunction(cell) and cell.__name__ == name]
+    if any(hasattr(function, _INTERNAL) for function in (method, *wrapped)):
+        return True
+    # An overridden method never had to be a valid handler.
+    with contextlib.suppress(AttributeError, IndexError, NameError, TypeError):
+        return _result_codec(list(inspect.signature(method).parameters)[2], typing.get_type_hints(method)) is not None
+    return False
+
+
 def _result_codec(parameter: str, hints: dict[str, Any]) -> Codec | None:
     hint = hints.get(parameter, Result if parameter == "result" else Any)
     if (typing.get_origin(hint) or hint) is not Result:
@@ -179,7 +198,15 @@ class EntityType:
         lowest = 1 if upgrade is None else 2
         if type(version) is not int or version < lowest:
             raise TypeError(f"{self.name}: version {version!r}: expected an integer, at least {lowest}")
-        self._members = {name: member for base in reversed(cls.__mro__[:-1]) for name, member in vars(base).items()}
+        self._members = {
+            name: shared.unguarded(member) for base in reversed(cls.__mro__[:-1]) for name, member in vars(base).items()
+        }
+        module = sys.modules.get(cls.__module__)
+        file = getattr(module, "__file__", None)
+        # Where the class is written, and the run of that file which defined it.
+        self._source = (os.path.realpath(file), cls.__qualname__) if file else object()
+        self._import = getattr(module, "__spec__", None) or module
+        self._factories: list[Callable[[], Any]] = []
         constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
         for name in (constructor, "__slots__"):
             if self._members.get(name):
@@ -194,6 +221,13 @@ class EntityType:
         except Mismatch as error:
             raise TypeError(f"the default of {error}") from None
 
+    def check_stands_for(self, other: EntityType) -> None:
+        """Raises `TypeError` unless calls that are meant for another class of this name may run on this one."""
+        is_imported_twice = self._source == other._source and self._import is not other._import
+        if other.cls not in self.cls.__mro__ and not is_imported_twice:
+            meant, served = (f"{kind.cls.__module__}.{kind.cls.__qualname__}" for kind in (other, self))
+            raise TypeError(f"{meant} and {served} are both the entity type {self.name}: expected different names")
+
     @cached_property
     def fields(self) -> Fields:
         """The fields of the state."""
@@ -206,18 +240,29 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
+            self._factories.append(default)
             fields.defaults[name] = partial(_as_stored, fields.codecs[name], default)
         for name, member in self._members.items():
             is_exempt = name in hints or name.isupper() or name.startswith("__")
             if not is_exempt and isinstance(member, (list, dict, set, dataclasses.Field)):
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
+            if name in fields.codecs or not is_exempt:
+                shared.guard(self.cls, name)
         return fields
+
+    @cached_property
+    def has_generated_default(self) -> bool:
+        """Whether two new entities may differ, so that even an unchanged one must be stored."""
+        if not all(is_constant(default) for default in self._factories):
+            return True
+        # A factory may count in a global variable.
+        return self.dump(self.load("")) != self.dump(self.load(""))
 
     @cached_property
     def handlers(self) -> dict[str, Handler]:
         """The handlers by name, including internal ones and callbacks."""
         return {
-            name: Handler(self.name, name, member)
+            name: Handler(self.cls, name, member)
             for name, member in self._members.items()
             if inspect.isfunction(member) and not name.startswith("_")
         }

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from .._errors import UncertainError
 from . import wire
 from .codec import INFERRED
-from .definition import E, type_of
+from .definition import E, EntityType, type_of
 from .proxy import Invocation, Ref
 from .results import error_for
 from .task import Task, start
@@ -73,9 +73,24 @@ class Sent:
         caller(code, result)
 
 
+@dataclass(frozen=True)
+class DeadLetter:
+    """A send, timer or callback in a `Harness` that ended in an error which nobody received."""
+
+    type: str
+    key: str
+    handler: str
+    arguments: dict[str, Any]
+    origin: str
+    """`entity` for a send, `timer` or `callback`."""
+    code: str
+    """`refused` or `failed`."""
+    error: str
+
+
 class _Call(NamedTuple):
     task: Task
-    caller: _Caller = lambda _code, _result: None
+    caller: _Caller
     timer: str = ""
     pause: int = _FIRST_PAUSE
 
@@ -103,9 +118,15 @@ class Harness:
     def __init__(self, *entities: type[Any]) -> None:
         self.sent: list[Sent] = []
         """The messages to agents and to other types, in order."""
-        self._types = {kind.name: kind for kind in map(type_of, entities)}
-        for kind in self._types.values():
+        self.dead_letters: list[DeadLetter] = []
+        """What servers would keep for an operator, in order. Each is also logged as a warning."""
+        self._types: dict[str, EntityType] = {}
+        for kind in map(type_of, entities):
             kind.check()
+            kind.check_stands_for(self._types.get(kind.name, kind))
+            self._types[kind.name] = kind
+        # The exceptions that the test has yet to see. A thread that outlives its handler adds one at any time.
+        self._errors: list[BaseException] = []
         self._entities: defaultdict[_Address, _Entity] = defaultdict(_Entity)
         # The entities whose oldest call can run, each once.
         self._ready: deque[_Address] = deque()
@@ -154,13 +175,14 @@ class Harness:
             raise ValueError(f"advance({seconds}): expected a number of seconds, at least 0")
         end, calls = self._milliseconds + round(seconds * 1000), self._settle()
         while self._timers:
-            name, timer = min(self._timers.items(), key=lambda entry: entry[1].due)
-            if timer.due > end:
+            due = min(timer.due for timer in self._timers.values())
+            if due > end:
                 break
-            if timer.due > self._milliseconds:
-                self._milliseconds, calls = timer.due, 0
-            del self._timers[name]
-            timer.fire()
+            if due > self._milliseconds:
+                self._milliseconds, calls = due, 0
+            # As on a server, all join their mailboxes before any runs, in the order in which they were set.
+            for name in [name for name, timer in self._timers.items() if timer.due == due]:
+                self._timers.pop(name).fire()
             calls = self._settle(calls)
         self._milliseconds = end
 
@@ -174,6 +196,7 @@ class Harness:
         # Workers import this module too, and should start quickly.
         from concurrent.futures import Future
 
+        self._raise_error()
         reply: Future[Any] = Future()
 
         def finish(code: str, result: str) -> None:
@@ -199,18 +222,26 @@ class Harness:
 
     def _settle(self, calls: int = 0) -> int:
         """Runs calls until none is ready, and adds their number to `calls`."""
+        self._raise_error()
         while self._ready:
             calls += 1
             if calls > _MAX_CALLS:
                 raise RuntimeError(f"{_MAX_CALLS} calls at one instant, next at {self._ready[0]}: expected an end")
             self._run_oldest(self._ready.popleft())
+            self._raise_error()
         return calls
+
+    def _raise_error(self) -> None:
+        if self._errors:
+            error = self._errors[0]
+            self._errors.clear()
+            raise error
 
     def _run_oldest(self, address: _Address) -> None:
         entity = self._entities[address]
         call = entity.mailbox[0]
-        errors: list[BaseException] = []
-        answer = start(self._types, call.task._replace(state=entity.state), lambda _, error: errors.append(error))
+        task = call.task._replace(state=entity.state)
+        answer = start(self._types, task, lambda _, error: self._errors.append(error), is_test=True)
         verb, _, *effects = (answer if isinstance(answer, str) else _await(answer)).split("\t")
         if verb == "again":
             entity.mailbox[0] = call._replace(pause=min(2 * call.pause, _MAX_PAUSE))
@@ -220,8 +251,6 @@ class Harness:
             entity.mailbox.popleft()
             if entity.mailbox:
                 self._ready.append(address)
-        if errors:
-            raise errors[0]
 
     def _commit(self, address: _Address, call: _Call, effects: list[str]) -> None:
         entity, remaining, is_deleted = self._entities[address], iter(effects), False
@@ -250,23 +279,38 @@ class Harness:
         if is_deleted:
             self._delete(address)
 
-    def _callback(self, address: _Address, handler: str, context: str) -> _Caller:
+    def _unheard(self, task: Task) -> _Caller:
+        """Returns the caller of a call whose result nobody awaits."""
+
+        def keep_error(code: str, error: str) -> None:
+            if code == "ok":
+                return
+            import logging
+
+            letter = DeadLetter(task.type, task.key, task.handler, json.loads(task.arguments), task.origin, code, error)
+            self.dead_letters.append(letter)
+            logging.getLogger("chatroom").warning("nobody received the error of a call: %s", letter)
+
+        return keep_error
+
+    def _callback(self, address: _Address, handler: str, context: str) -> _Caller | None:
         def call_back(code: str, result: str) -> None:
-            if handler:
-                task = self._task(address, "callback", handler, context)
-                self._enqueue(_Call(task._replace(code=code, result=result)))
+            task = self._task(address, "callback", handler, context)._replace(code=code, result=result)
+            self._enqueue(_Call(task, self._unheard(task)))
 
-        return call_back
+        return call_back if handler else None
 
-    def _send(self, caller: _Caller, route: str, key: str, handler: str, arguments: str) -> None:
+    def _send(self, caller: _Caller | None, route: str, key: str, handler: str, arguments: str) -> None:
         if route in self._types:
-            self._enqueue(_Call(self._task((route, key), "entity", handler, arguments), caller))
+            task = self._task((route, key), "entity", handler, arguments)
+            self._enqueue(_Call(task, caller or self._unheard(task)))
         else:
             self._record(Sent(route, key, handler, json.loads(arguments)), caller)
 
-    def _record(self, sent: Sent, caller: _Caller) -> None:
+    def _record(self, sent: Sent, caller: _Caller | None) -> None:
         def answer(code: str, result: str) -> None:
-            caller(code, result)
+            if caller is not None:
+                caller(code, result)
             self._settle()
 
         sent._caller = answer
@@ -274,7 +318,8 @@ class Harness:
 
     def _set_timer(self, address: _Address, name: str, delay: str, handler: str, arguments: str) -> None:
         self._cancel(address, name)
-        call = _Call(self._task(address, "timer", handler, arguments), timer=name)
+        task = self._task(address, "timer", handler, arguments)
+        call = _Call(task, self._unheard(task), timer=name)
         self._timers[address, name] = _Timer(self._milliseconds + int(delay), functools.partial(self._enqueue, call))
 
     def _cancel(self, address: _Address, name: str) -> None:

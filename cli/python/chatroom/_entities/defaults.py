@@ -1,0 +1,106 @@
+"""Tells a default that is always the same from one that is generated, such as a token or a date.
+
+Samples can't tell them apart: `date.today` looks constant all day. So this looks at what a factory
+refers to, and takes whatever it does not know for a source of new values. To err on that side only
+stores a state that need not be stored.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import dataclasses
+import dis
+import enum
+import functools
+from collections.abc import Iterator
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+
+_PURE_MODULES = ("builtins", "collections", "copy", "dataclasses", "math", "string")
+_IMPURE_BUILTINS = (__import__, eval, exec, globals, hash, id, input, next, open)
+_UNKNOWN = object()
+
+
+def is_constant(factory: object) -> bool:
+    """Returns whether a function can reach only data, and code that builds data."""
+    pending = [factory]
+    seen: dict[int, object] = {}
+    while pending:
+        source = pending.pop()
+        if source is _UNKNOWN:
+            return False
+        if id(source) not in seen:
+            seen[id(source)] = source
+            pending.extend(_inputs(source))
+    return True
+
+
+def closure(function: FunctionType) -> Iterator[object]:
+    """Yields the values that a function has captured."""
+    for cell in function.__closure__ or ():
+        # The variable may have no value yet.
+        with contextlib.suppress(ValueError):
+            yield cell.cell_contents
+
+
+def _inputs(source: object) -> Iterator[object]:
+    """Yields what a value consists of, or what the result of a function or a class depends on."""
+    if isinstance(source, (list, tuple, set, frozenset)):
+        yield from source
+    elif isinstance(source, dict):
+        yield from source.items()
+    elif isinstance(source, functools.partial):
+        yield from (source.func, source.args, source.keywords)
+    elif isinstance(source, BuiltinFunctionType):
+        yield _UNKNOWN if source in _IMPURE_BUILTINS else source.__self__
+    elif _is_pure(source):
+        return
+    elif isinstance(source, FunctionType):
+        yield from (source.__defaults__, source.__kwdefaults__)
+        yield from closure(source)
+        yield from _globals(source.__code__, {**vars(builtins), **source.__globals__})
+    elif not dataclasses.is_dataclass(source):
+        yield _UNKNOWN
+    elif isinstance(source, type):
+        yield from _construction(source)
+    else:
+        yield type(source)
+        yield from (getattr(source, field.name, None) for field in dataclasses.fields(source))
+
+
+def _is_pure(source: object) -> bool:
+    if isinstance(source, ModuleType):
+        return source.__name__ in _PURE_MODULES
+    if isinstance(source, (type, FunctionType)):
+        return source.__module__ in _PURE_MODULES or isinstance(source, enum.EnumMeta)
+    return source is None or source is dataclasses.MISSING or isinstance(source, (int, float, str, enum.Enum))
+
+
+def _globals(code: CodeType, scope: dict[str, object]) -> Iterator[object]:
+    for instruction in dis.get_instructions(code):
+        if instruction.opname == "LOAD_GLOBAL":
+            yield scope.get(instruction.argval, _UNKNOWN)
+        elif instruction.opname == "IMPORT_NAME":
+            yield _UNKNOWN
+        elif isinstance(instruction.argval, CodeType):
+            yield from _globals(instruction.argval, scope)
+
+
+def _construction(cls: type) -> Iterator[object]:
+    for field in dataclasses.fields(cls):
+        yield from (field.default, field.default_factory)
+    members = [(name, member) for base in cls.__mro__[:-1] for name, member in vars(base).items()]
+    hooks = [
+        member
+        for name, member in members
+        if name in ("__init__", "__post_init__") and not _is_synthetic(member)
+    ]
+    if hooks:
+        # They can reach every other member through `self`.
+        yield from hooks
+        yield from (member for name, member in members if not name.startswith("__"))
+
+
+def _is_synthetic(method: object) -> bool:
+    """Recognizes the `__init__` that `dataclass` writes, which only assigns the fields."""
+    return isinstance(method, FunctionType) and method.__code__.co_filename == "<string>"
