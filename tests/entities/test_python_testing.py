@@ -148,6 +148,18 @@ class Invariants(unittest.TestCase):
         reason = "assert thing.count < len(key), where thing.count = 3, key = 'ann' (app.py:16)"
         self.assertEqual(worker.ask("check", "Thing", "ann", '{"count":3}'), ["violated", "small", reason])
 
+    def test_an_effect_of_a_task_that_outlives_its_handler_fails_the_run(self):
+        worker = Worker(self, """
+            import asyncio
+
+            async def leave(self, ctx, amount):
+                asyncio.get_running_loop().call_later(60, ctx.publish, "late")
+
+            Thing.act = leave
+            """)
+        worker.act()
+        self.assertRegex(" ".join(worker.rest()), "violated no-exception .* `event` came after its handler had ended")
+
     def test_an_exception_fails_only_its_own_run(self):
         worker = Worker(self, "def act(): raise KeyError(7)")
         worker.act(code="failed")

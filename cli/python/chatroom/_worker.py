@@ -31,7 +31,8 @@ class _Log:
 
     def __init__(self) -> None:
         self._logged: dict[tuple[str, str, str, type], None] = {}
-        self._lock = threading.Lock()
+        # A garbage collection may report an error on the thread that holds the lock.
+        self._lock = threading.RLock()
 
     def report(self, task: Task, error: BaseException) -> None:
         exit_if_forked(error)

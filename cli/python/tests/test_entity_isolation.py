@@ -30,6 +30,7 @@ from unittest import mock
 import chatroom
 from chatroom._entities import task
 from chatroom._entities.definition import type_of
+from chatroom._entities.executor import Executor
 
 TENANT = contextvars.ContextVar("tenant", default="none")
 LIMITS = {"free": 1}
@@ -85,6 +86,11 @@ class Variables(unittest.TestCase):
             self.assertEqual(TENANT.get(), "caller")
 
         asyncio.run(calls())
+
+    def test_so_does_each_job_of_a_workers_executor(self):
+        with Executor(1) as executor:
+            executor.submit(TENANT.set, "ann")
+            self.assertEqual(executor.submit(TENANT.get).result(), "none")
 
     def test_a_cancellation_reaches_the_handler(self):
         async def cancel(self, ctx):
@@ -305,7 +311,7 @@ class Names(unittest.TestCase):
         with tempfile.TemporaryDirectory() as folder:
             file = Path(folder, "bell.py")
             file.write_text("import chatroom\n@chatroom.entity\nclass Bell:\n  def ring(self, ctx): ctx.publish(1)")
-            first, second = (runpy.run_path(str(file))["Bell"] for _ in range(2))
+            first, second = (runpy.run_path(str(file), run_name=__name__)["Bell"] for _ in range(2))
 
         @chatroom.entity
         class Ringer:

@@ -233,11 +233,12 @@ class Pool:
             if self._loop is None:
                 # These imports would double the start-up time of an application that does not need them.
                 import asyncio
-                from concurrent.futures import ThreadPoolExecutor
+
+                from .executor import Executor
 
                 self._loop = asyncio.new_event_loop()
                 # With the default of a few threads, slow calls of `asyncio.to_thread` would delay other keys.
-                self._loop.set_default_executor(ThreadPoolExecutor(thread_limit()))
+                self._loop.set_default_executor(Executor(thread_limit()))
                 self._threads.run(self._loop.run_forever)
             return self._loop
 

@@ -86,7 +86,7 @@ class _Run:
         seed(f"{self._seed}\t{call}\t{self._attempts[call]}")
         # As on real servers, a repeated call reads a later time, even in whole seconds.
         CLOCK.elapsed = int(task.time) / 1000 + self._attempts[call] + random.random()
-        answer = tasks.start(self._types, task, self._report)
+        answer = tasks.start(self._types, task, self._report, is_test=True)
         if isinstance(answer, str):
             return answer
         # Importing asyncio would double the start-up time of an application that does not need it.
