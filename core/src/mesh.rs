@@ -156,6 +156,8 @@ pub(crate) struct Mesh {
     word: &'static str,
     /// Whether messages may contain arbitrary bytes instead of one line of UTF-8.
     bytes: bool,
+    /// The release that `status` names.
+    pub(crate) release: &'static str,
     /// The version of the protocol's messages.
     pub(crate) messages: u32,
     /// The version of messages from which a peer may have a grid of another size.
@@ -229,6 +231,7 @@ impl Mesh {
             resumes: wire_options.resumes && config.incarnation != 0,
             word: wire_options.word,
             bytes: wire_options.bytes,
+            release: env!("CARGO_PKG_VERSION"),
             messages: wire_options.version,
             mixes_sizes_since: wire_options.mixes_sizes_since,
             announces_limits: true,

@@ -230,6 +230,17 @@ impl<P: Protocol> Node<P> {
         self
     }
 
+    /// Makes the server name an earlier `release` in its status, and announce that release's
+    /// `version` of messages, so that its recordings can be replayed. Must be called before anything
+    /// else.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_release(mut self, release: &'static str, version: u32) -> Self {
+        self.inner.mesh.release = release;
+        self.inner.mesh.messages = version;
+        self
+    }
+
     /// Configures this node to run as a service inside a host node, which detects failures for it.
     /// Must be called before any other method.
     pub(crate) const fn hosted(mut self) -> Self {

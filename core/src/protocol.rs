@@ -577,6 +577,14 @@ impl<E> Context<'_, E> {
         self.mesh.version_of(peer)
     }
 
+    /// Returns the version of messages that this server announces: [`Protocol::VERSION`], unless it
+    /// replays the recording of an earlier release.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn own_version(&self) -> u32 {
+        self.mesh.messages
+    }
+
     /// Returns whether this server has lost its disk: it started empty, but a peer remembers an
     /// earlier state. It may then have forgotten promises. The value changes only during a
     /// handshake, just before [`Protocol::peer_version`] is called.
@@ -595,7 +603,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns the status fields that every server has:
-    /// `id=0 servers=3 version=0.1.0 up=[0,1,2] linked-s=[-,12,5] round-trip-us=[-,213,41007] lag-bytes=[-,0,96]`,
+    /// `id=0 servers=3 version=0.1.1 up=[0,1,2] linked-s=[-,12,5] round-trip-us=[-,213,41007] lag-bytes=[-,0,96]`,
     /// followed by [`clients=[…]`](crate::Config::clients) if that is known. The lists have a value
     /// for each server: for how many seconds its session has lasted, how many microseconds it took
     /// to answer at the start of its session, and its [lag](crate::Session::lag). A hyphen stands
@@ -912,7 +920,7 @@ fn status(mesh: &Mesh, now: Instant) -> String {
              lag-bytes=[{}]{clients}",
         mesh.id(),
         mesh.servers(),
-        env!("CARGO_PKG_VERSION"),
+        mesh.release,
         up.join(","),
         linked.join(","),
         trips.join(","),

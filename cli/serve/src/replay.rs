@@ -56,7 +56,15 @@ fn replay_one<P: Protocol>(
         let (config, version) = settings::parse_with(header, &options)?;
         recorded_by = version;
         unknown = settings::unknown(header);
-        let server = Node::<P>::new(config).map_err(|error| error.to_string())?;
+        let mut server = Node::<P>::new(config).map_err(|error| error.to_string())?;
+        if recorded_by.split('+').next() == Some(settings::FIRST_RELEASES) {
+            let messages = if settings::has_agents(header) {
+                settings::AGENTS_OF_2B7BF95
+            } else {
+                P::VERSION
+            };
+            server = server.with_release(settings::FIRST_RELEASES, messages);
+        }
         Ok(if recorded_by == settings::WITHOUT_LIMITS {
             server.without_limits().without_client_budget()
         } else if recorded_by.ends_with(settings::WITHOUT_BUDGET) {

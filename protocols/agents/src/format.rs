@@ -30,8 +30,13 @@ impl Format {
 
     /// Returns `None` for the format of a later release.
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        Self::numbered(from.byte()?.into())
+    }
+
+    /// Returns the format that a version of messages stands for, unless it is a later release's.
+    pub(crate) fn numbered(version: u32) -> Option<Self> {
         [Self::V0, Self::V1, Self::V2, Self::V3]
-            .get(usize::from(from.byte()?))
+            .get(version as usize)
             .copied()
     }
 }

@@ -209,9 +209,10 @@ fn supports_checksums(cx: &Cx<'_>, peer: u32) -> bool {
     cx.version_of(peer) >= 1
 }
 
-/// Identifies how this build serialises states: the release, plus a number to increase whenever the
-/// format changes. State checksums are compared only between equal builds.
-const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
+/// Identifies how this build serialises states: the release that last changed it, plus a number to
+/// increase with each change. State checksums are compared only between builds that agree on this,
+/// which includes those of a rolling upgrade that leaves the format alone.
+const RELEASE: &str = "0.1.0+1";
 
 fn divergence_error(from: u64, to: u64) -> String {
     format!(

@@ -4,6 +4,9 @@
 //! A server that sees all others support the format adopts it, and tells its peers before it sends
 //! them anything else. Links and the write-ahead log keep their order, so whoever holds data in the
 //! new format has already stored a record that earlier releases refuse.
+//!
+//! In a grid of several releases, the servers of the oldest one see their own latest format
+//! supported, and the others adopt it from them.
 
 use super::{Agents, Cx, DISK};
 use crate::event::AgentsEvent;
@@ -23,6 +26,7 @@ impl Agents {
         if self.format == Format::LATEST || self.refusal.reason().is_some() {
             return;
         }
+        let latest = Format::numbered(cx.own_version()).unwrap_or(Format::LATEST);
         let has_waited = cx.now().since(self.started) >= self.times.patience(ABSENT_PEER_TIMEOUT);
         let has_replica = |server| {
             (0..self.replicas.len())
@@ -30,7 +34,7 @@ impl Agents {
         };
         let agrees = |server: u32| {
             if self.peers[server as usize].is_up {
-                cx.version_of(server) >= Format::LATEST as u32
+                cx.version_of(server) >= latest as u32
             } else {
                 server == self.id
                     || self.file.is_removed(server) && !has_replica(server)
@@ -38,7 +42,7 @@ impl Agents {
             }
         };
         if (0..self.peers.len() as u32).all(agrees) {
-            self.adopt_format(cx, Format::LATEST);
+            self.adopt_format(cx, latest);
         }
     }
 
