@@ -71,9 +71,9 @@ def suites(long):
         binary = {"CHATROOM_TEST_BINARY": programs["chatroom"]}
         found["store/conformance"] = ([sys.executable, "-m", "unittest", "discover", "tests/store"], ROOT,
                                       {"RUST_CLIENT": programs["store_conformance"], **binary})
-        for path in sorted((ROOT / "tests/entities").glob("test_*.py")):
-            command = [sys.executable, "-m", "unittest", "discover", "tests/entities", "--pattern", path.name]
-            found["entities/" + path.stem.removeprefix("test_")] = (command, ROOT, binary)
+        for path in sorted([*ROOT.glob("tests/entities/test_*.py"), *ROOT.glob("tests/released/test_*.py")]):
+            command = [sys.executable, "-m", "unittest", "discover", path.parent, "--pattern", path.name]
+            found[f"{path.parent.name}/{path.stem.removeprefix('test_')}"] = (command, ROOT, binary)
         found["lab"] = ([sys.executable, "grading.py", "--no-build", "--jobs", str(2 * PROCESSORS)], ROOT,
                         {"LAB_BINARY": programs["chatroom"]})
     return found

@@ -3,6 +3,7 @@
 #![cfg(unix)]
 
 mod agents;
+mod entities;
 mod moved;
 mod samples;
 #[path = "../server/mod.rs"]

@@ -21,7 +21,10 @@ impl Sample {
     fn new(from: &Path) -> Self {
         let name = from.file_name().unwrap().to_string_lossy().into_owned();
         let (host, folder) = (host(), folder());
-        let copied = Command::new("cp").arg("-rT").args([from, &folder]).status();
+        let copied = Command::new("cp")
+            .arg("-rLT")
+            .args([from, &folder])
+            .status();
         assert!(copied.unwrap().success());
         for archive in ["state.tar.xz", "files.tar.xz"] {
             if folder.join(archive).exists() {
@@ -35,9 +38,10 @@ impl Sample {
         if state.exists() {
             fs::rename(&state, state.with_file_name(host.to_string())).unwrap();
         }
-        let grid = folder.join("grid.toml");
-        if let Ok(file) = fs::read_to_string(&grid) {
-            fs::write(grid, file.replace("127.0.0.1", &host.to_string())).unwrap();
+        for grid in ["grid.toml", "one.toml"].map(|name| folder.join(name)) {
+            if let Ok(file) = fs::read_to_string(&grid) {
+                fs::write(grid, file.replace("127.0.0.1", &host.to_string())).unwrap();
+            }
         }
         let expected = fs::read(folder.join("expect.json")).unwrap();
         Self {
@@ -131,7 +135,8 @@ pub(crate) fn number(value: &Value) -> u16 {
 /// Calls `check` with a copy of each sample of a release, and returns their number.
 pub(crate) fn check_each(commit: &str, check: impl Fn(&Sample) + Sync) -> usize {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    let folders = files(&all.join(commit));
+    let mut folders = files(&all.join(commit));
+    folders.retain(|path| path.is_dir());
     let next = AtomicUsize::new(0);
     let check_next = || {
         while let Some(folder) = folders.get(next.fetch_add(1, Ordering::Relaxed)) {

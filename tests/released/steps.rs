@@ -1,4 +1,4 @@
-//! Samples whose expect.json lists `servers` to start and `steps` to take, as those of 502d186 do.
+//! Samples whose expect.json lists `servers` or `processes` to start, and `steps` to take.
 //!
 //! | step | what must hold |
 //! | --- | --- |
@@ -6,6 +6,9 @@
 //! | `soon PORT AGENT LINE REPLY` | the same for a read, which may be repeated |
 //! | `each PORT AGENT LINE COUNT DIGEST` | with each number below COUNT for `#`, the replies have this [`digest`] |
 //! | `above PORT AGENT LINE NUMBER` | the reply ends with a higher number |
+//! | `watched PORT AGENT LINE CHANGES` | the reply to a watch has these changes |
+//! | `once`, `until`, `listed` | requests about [entities](crate::entities) |
+//! | `edit FILE OLD NEW` | nothing: it replaces a text in a file |
 //! | `run ARGUMENTS STATUS PART…` | the command exits with this status, and prints these parts |
 //! | `table GRID VERSION` | all servers reach this version of the agents' table |
 //! | `kill SERVER` | the server was still running |
@@ -21,9 +24,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::{Command, Stdio};
+use std::{env, fs};
 
 /// Returns the number of replies, and the first 16 digits of their SHA-256.
-fn digest(replies: &[String]) -> String {
+pub(crate) fn digest(replies: &[String]) -> String {
     let output = run_with(&mut command("sha256sum"), replies.join("\n").as_bytes());
     let sum = output.expect("needs sha256sum").stdout;
     format!("{} {}", replies.len(), text(&sum[..16]))
@@ -33,11 +37,17 @@ impl Sample {
     fn command(&self, arguments: &str) -> Command {
         let mut command = chatroom(&arguments.replace("127.0.0.1", &self.host.to_string()));
         command.current_dir(&*self.folder);
+        // For Python, and the package that the program unpacks for it.
+        command.env("PATH", env::var_os("PATH").unwrap_or_default());
+        command.env("XDG_CACHE_HOME", &*self.folder);
         command
     }
 
     fn start(&self, id: usize, arguments: &str) -> Server {
-        let mut arguments = format!("{arguments} --metrics 127.0.0.1:{}", metrics_port(id));
+        let mut arguments = arguments.to_owned();
+        if arguments.starts_with("serve") {
+            arguments += &format!(" --metrics 127.0.0.1:{}", metrics_port(id));
+        }
         if !arguments.contains("--grid") {
             arguments += " --host 127.0.0.1";
         }
@@ -76,8 +86,28 @@ impl Sample {
                     "{context}: {reply}"
                 );
             }
+            "watched" => {
+                let reply = ask();
+                let changes = reply
+                    .strip_prefix("changes ")
+                    .and_then(|rest| rest.split_once(' '));
+                assert_eq!(
+                    changes.map(|(_, changes)| changes),
+                    step[4].as_str(),
+                    "{context}"
+                );
+            }
+            "once" | "until" | "listed" => self.check_entities(step, context),
+            "edit" => {
+                let file = self.folder.join(word(&step[1]));
+                let before = fs::read_to_string(&file).unwrap();
+                fs::write(file, before.replace(&word(&step[2]), &word(&step[3]))).unwrap();
+            }
             "run" => {
-                let arguments = word(&step[1]).replace(" 10000", " 127.0.0.1:10000");
+                let mut arguments = word(&step[1]).replace(" 10000", " 127.0.0.1:10000");
+                if arguments.starts_with("restore") && !arguments.contains("--") {
+                    arguments += " --server 127.0.0.1:10000";
+                }
                 let output = self.command(&arguments).output().unwrap();
                 let printed = [text(&output.stdout), text(&output.stderr)].concat();
                 let status = Some(number(&step[2]).into());
@@ -119,32 +149,52 @@ impl Sample {
             assert_eq!(reply, Some(word(&exchange[1])), "{}", self.name);
         }
     }
-}
 
-#[test]
-fn stored_files_of_502d186_open_whole() {
-    let count = check_each("502d186", |sample| {
-        let start = |(id, arguments)| sample.start(id, &word(arguments));
-        let mut servers: Vec<_> = sample
-            .list("servers")
-            .iter()
-            .enumerate()
-            .map(start)
-            .collect();
-        wait_until_ready(&sample.name, &mut servers);
+    /// Starts the servers or other processes that expect.json lists under `key`.
+    fn start_all(&self, key: &str) -> Vec<Server> {
+        let start = |(id, arguments)| self.start(id, &word(arguments));
+        self.list(key).iter().enumerate().map(start).collect()
+    }
+
+    /// Takes all steps, and checks that no process has ended meanwhile.
+    fn check_steps(&self, servers: Vec<Server>) {
         let mut servers = (0..).zip(servers).collect();
-        assert!(!sample.list("steps").is_empty(), "{}", sample.name);
-        for step in sample.list("steps") {
-            sample.check_step(step, &mut servers);
+        assert!(!self.list("steps").is_empty(), "{}", self.name);
+        for step in self.list("steps") {
+            self.check_step(step, &mut servers);
         }
         for (id, mut server) in servers {
             assert_eq!(
                 server.try_wait().unwrap(),
                 None,
-                "{}: server {id}",
-                sample.name
+                "{}: process {id}",
+                self.name
             );
         }
+    }
+}
+
+#[test]
+fn stored_files_of_502d186_open_whole() {
+    let count = check_each("502d186", |sample| {
+        let mut servers = sample.start_all("servers");
+        wait_until_ready(&sample.name, &mut servers);
+        sample.check_steps(servers);
+    });
+    assert_eq!(count, 19);
+}
+
+#[test]
+fn stored_files_of_2b7bf95_open_whole() {
+    let count = check_each("2b7bf95", |sample| {
+        let processes = sample.start_all("processes");
+        // The servers that `chatroom run` starts have no port for health checks.
+        for port in sample.list("ports") {
+            let mut client = Master::connect((sample.host, number(port)), TIMEOUT);
+            let status = || (&sample.name, client.ask("status"));
+            wait_for(status, |(_, status)| !status.contains(" unready="));
+        }
+        sample.check_steps(processes);
     });
     assert_eq!(count, 19);
 }

@@ -1,0 +1,80 @@
+"""Finds earlier releases, and runs ledger.py on a grid (a cluster of servers) whose processes may be of any release."""
+
+import os
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path[:0] = [str(HERE.parents[1] / folder) for folder in ("tools/kit", "cli/python")]
+
+from kit import ENVIRONMENT, PROGRAM, ROOT, Servers, until  # noqa: F401 (for the tests)
+
+COMMITS = (ROOT / ".ci/releases").read_text().split()
+# The time limit for what must happen, on a busy machine too, in seconds.
+TIMEOUT = 90
+
+
+def require(is_there, what):
+    """Skips the test if something of an earlier release is missing, except in CI."""
+    assert is_there or "REQUIRE_RELEASES" not in os.environ, what
+    if not is_there:
+        raise unittest.SkipTest(what)
+
+
+def program(commit):
+    path = ROOT / "target/releases" / commit / "chatroom"
+    require(path.exists(), f"{path} is missing: .ci/last-release builds it")
+    return path
+
+
+def package(commit, folder):
+    """Unpacks a release's Python package into `folder`, and returns the value for PYTHONPATH."""
+    unpacked = subprocess.run([ROOT / ".ci/unpack", commit, folder, "cli/python/chatroom"], check=False)
+    require(unpacked.returncode == 0, f"this clone lacks {commit}")
+    return str(folder / "cli/python")
+
+
+class Grid(Servers):
+    """Servers with the types of ledger.py and the store `house`, and a supervisor for each. They end with the test."""
+
+    def __init__(self, test, count):
+        super().__init__(count)
+        test.addCleanup(self.close)
+        self.supervisors = {}
+        entity = f'type = "entity"\nvoters = {count}\nshards = 2\n'
+        self.write(tail=f'[agent.house]\ntype = "kv"\nvoters = {count}\n[agent.Payer]\n{entity}[agent.Payee]\n{entity}')
+        # A supervisor then gives its workers the package that it carries.
+        self.environment = {**ENVIRONMENT, "XDG_CACHE_HOME": str(self.folder), "PYTHONPATH": ""}
+        self.environment.pop("VIRTUAL_ENV", None)
+
+    def serve(self, number, binary):
+        """Starts a server, in place of the one that runs."""
+        stop(self.processes.get(number))
+        self.program = binary
+        self.start(number, "--state", ".", "--log", "error", "--runtime", "smol" if number == 1 else "std")
+
+    def supervise(self, number, binary, **variables):
+        """Starts a supervisor, in place of the one that runs, and waits until it has a worker for its server."""
+        stop(self.supervisors.get(number))
+        log = self.folder / f"supervisor-{number}.log"
+        with open(log, "w") as output:
+            self.supervisors[number] = subprocess.Popen(
+                [binary, "run", HERE / "ledger.py", "--grid", self.file, "--id", str(number), "--no-reload"],
+                cwd=self.folder, env={**self.environment, "PYTHONDONTWRITEBYTECODE": "1", **variables},
+                stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        until(lambda: "ready: " in log.read_text() or self.supervisors[number].poll() is not None, "a worker", TIMEOUT)
+        assert self.supervisors[number].poll() is None, log.read_text()
+
+    def close(self):
+        for supervisor in self.supervisors.values():
+            supervisor.kill()
+            supervisor.wait()
+        super().close()
+
+
+def stop(process):
+    if process:
+        process.terminate()
+        assert process.wait(TIMEOUT) == 0, f"{process.args} did not stop cleanly"
