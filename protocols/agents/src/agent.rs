@@ -280,6 +280,8 @@ pub struct Turn<'a> {
     /// other attribute panic.
     pub(crate) declared: Option<&'a [&'a str]>,
     pub(crate) outputs: &'a mut Vec<Output>,
+    /// A line for the server's log, which only built-in types write.
+    pub(crate) warning: Option<String>,
 }
 
 /// The unique [id](Turn::id) of a message. It prints as one word of at most 64 characters.

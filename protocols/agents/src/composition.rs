@@ -4,6 +4,7 @@
 //! the configuration connects to the agents that receive its messages.
 
 use crate::agent::AgentType;
+use crate::entities::{EXPECTED_RETENTION, RETENTION, parse_retention};
 use crate::keys::{BUCKETS, ENTITY_BUCKETS};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -306,15 +307,23 @@ impl Composition {
             let (setting, value) = (format!("attrs.{name}"), format!("{value:?}"));
             check.name(setting, value, name, "attribute", &attributes);
         }
-        // All attributes of the built-in types with a quota are sizes.
+        // The other attributes of the built-in types with a quota are sizes.
         for name in kind.attributes.iter().filter(|_| kind.has_quota()) {
-            if let Some(size) = agent.attributes.get(*name)
-                && parse_size(size).is_none_or(|bytes| bytes == 0)
-            {
+            let Some(value) = agent.attributes.get(*name) else {
+                continue;
+            };
+            let (is_valid, expected) = match *name {
+                RETENTION => (parse_retention(value).is_some(), EXPECTED_RETENTION),
+                _ => (
+                    parse_size(value).is_some_and(|bytes| bytes > 0),
+                    EXPECTED_SIZE,
+                ),
+            };
+            if !is_valid {
                 check.add(
                     format!("attrs.{name}"),
-                    format!("{size:?}"),
-                    EXPECTED_SIZE.into(),
+                    format!("{value:?}"),
+                    expected.into(),
                 );
             }
         }

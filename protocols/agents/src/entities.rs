@@ -10,12 +10,17 @@
 //! Servers validate a request before they log it. Logs are replayed, so a change to what a message
 //! does here needs a new [`Format`](crate::format::Format).
 
+mod dead_letters;
 mod effects;
 mod events;
+mod fingerprint;
+mod idempotency;
 mod injected_bugs;
 mod inspect;
 mod mailbox;
+pub(crate) mod quota;
 mod records;
+mod repair;
 mod retries;
 mod sends;
 pub(crate) mod syntax;
@@ -23,15 +28,18 @@ pub(crate) mod syntax;
 mod tests;
 mod timers;
 
+pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub use injected_bugs::ENTITY_BUGS;
 pub(crate) use inspect::FILTERS;
 
 use crate::agent::{Agent, AgentType, Key, Origin, Turn};
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use crate::types::Store;
 use alloc::vec::Vec;
 use injected_bugs::Bug;
 use records::Records;
+use repair::Bulk;
 use syntax::{Failure, Fields};
 
 const SNAPSHOT_VERSION: u8 = 1;
@@ -49,7 +57,7 @@ pub const fn entity_type() -> AgentType {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Entities {
     records: Records,
-    /// The last number that was given to a call or a ticket.
+    /// The last number that was given to a call, a ticket, a callback or a dead letter.
     last_number: u64,
     /// The highest event number of any removed stream. New streams count from here, so that a
     /// subscriber can't mistake their events for the continuation of an earlier stream.
@@ -74,6 +82,7 @@ impl Entities {
     fn handle_request(&mut self, turn: &mut Turn<'_>, message: &[u8]) -> Result<(), Failure> {
         let mut fields = Fields::parse(message)?;
         let (verb, key) = (fields.next(), fields.name("key")?);
+        let is_v3 = turn.format >= Format::V3;
         match verb {
             "call" => return self.admit_call(turn, key, fields),
             "events" => return self.poll_events(turn, key, fields),
@@ -83,19 +92,40 @@ impl Entities {
             }
             "retry" => self.retry(key)?,
             "skip" => self.skip(turn, key)?,
-            "done" | "again" | "crashed" => {
-                let (epoch, ticket) = (fields.number("epoch")?, fields.number("ticket")?);
-                if epoch == turn.epoch && self.holds_ticket(key, ticket) {
-                    if verb == "done" {
-                        self.commit(turn, key, fields);
-                    } else {
-                        self.back_off(turn, key, verb == "crashed", fields.next());
-                    }
-                }
+            "done" | "again" | "crashed" => self.handle_report(turn, key, verb, fields)?,
+            "full" if is_v3 => self.handle_report(turn, key, verb, fields)?,
+            "dead" if is_v3 => {
+                turn.reply(self.list_dead_letters(turn, key, fields.number("dead letter")?));
+                return Ok(());
             }
+            "redrive" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Redrive, fields),
+            "drop" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Drop, fields),
+            "purge" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Purge, fields),
+            // These concern the whole bucket, and have a client or a route in place of the key.
+            "forget" if is_v3 => self.forget_client(key),
+            "abandon" if is_v3 => self.abandon_route(turn, key, fields.number("callback")?),
             _ => return Err(Failure::unexpected("request", verb, "one for entities")),
         }
         turn.reply("ok");
+        Ok(())
+    }
+
+    /// Handles the outcome of a run of a handler, unless its ticket is void.
+    fn handle_report(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &str,
+        verb: &str,
+        mut fields: Fields<'_>,
+    ) -> Result<(), Failure> {
+        let (epoch, ticket) = (fields.number("epoch")?, fields.number("ticket")?);
+        if epoch == turn.epoch && self.holds_ticket(key, ticket) {
+            match verb {
+                "done" => self.commit(turn, key, fields),
+                "full" => self.hold_off(turn, key, fields.next()),
+                _ => self.back_off(turn, key, verb == "crashed", fields.next()),
+            }
+        }
         Ok(())
     }
 }
@@ -103,7 +133,7 @@ impl Entities {
 impl Agent for Entities {
     const MESSAGES: &'static [&'static str] = &[];
     const ROUTES: &'static [&'static str] = &["*"];
-    const ATTRIBUTES: &'static [&'static str] = &[Store::QUOTA, events::HISTORY];
+    const ATTRIBUTES: &'static [&'static str] = &[Store::QUOTA, events::HISTORY, RETENTION];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         let handled = match &turn.sender.0 {

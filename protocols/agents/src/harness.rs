@@ -128,6 +128,7 @@ impl<A: Agent> Alone<A> {
             attributes: &self.attributes,
             outputs: &mut outputs,
             declared: self.checks_attributes.then_some(A::ATTRIBUTES),
+            warning: None,
         };
         self.agent.handle(&mut turn, message);
         self.index += 1;

@@ -938,6 +938,7 @@ impl Reference {
             attributes: &settings.attributes,
             outputs: &mut outputs,
             declared: None,
+            warning: None,
         };
         spec.kind.handle(
             &spec.name,

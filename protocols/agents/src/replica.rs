@@ -759,7 +759,7 @@ impl Replica {
     /// Updates the backpressure level. Pauses log time, the clock with which the leader timestamps
     /// values, while the group has no quorum, is too full to fire timers, or is shutting down.
     fn throttle(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        let pressure = self.state.backlog.pressure(env.bounds.high_water);
+        let pressure = self.state.pressure_at(env.bounds.high_water);
         if core::mem::replace(&mut self.pressure, pressure) < pressure {
             let backlog = self.state.backlog.describe();
             env.warn(format!("it is full, and holds off new work: {backlog}. --max-high-water scales the bounds"), outputs);

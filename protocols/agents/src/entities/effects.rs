@@ -1,10 +1,11 @@
 //! Commits the effects of a handler: all of them, or none if one is invalid.
 
 use super::Entities;
+use super::dead_letters::Work;
 use super::mailbox::{Call, Caller};
 use super::records::Kind;
-use super::sends::send;
 use super::syntax::{Effect, Failure, Fields};
+use super::timers::due_time;
 use crate::agent::Turn;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -18,19 +19,23 @@ const MAX_PENDING: usize = 1_024;
 impl Entities {
     /// Ends the oldest call of `key` with the effects in `fields`, and starts the next one.
     pub(super) fn commit(&mut self, turn: &mut Turn<'_>, key: &str, fields: Fields<'_>) {
-        let (_, call) = self
-            .records
-            .pop_first(&Kind::Call.key(key))
-            .expect("a head has a call");
+        let call = self.take_call(&Kind::Call.key(key));
         let call = Call::decode(&call);
-        if let Caller::Timer { record } = call.caller {
-            self.records.remove(record);
-        }
-        match Effect::parse_all(fields) {
-            Ok(effects) => self.apply(turn, key, &call, &effects),
-            Err(failure) => self.answer(turn, &call.caller, &failure.to_result()),
+        match Effect::parse_all(fields).as_deref() {
+            Ok([Effect::Return(result)]) => self.finish(turn, key, call, result),
+            Ok(effects) => self.apply(turn, key, &call, effects),
+            Err(failure) => self.finish(turn, key, call, &failure.to_result()),
         }
         self.start_oldest(key);
+    }
+
+    /// Ends a call that has no effect beside its result, as any that fails.
+    pub(super) fn finish(&mut self, turn: &mut Turn<'_>, key: &str, call: Call<'_>, result: &str) {
+        if call.caller.listens() || result.starts_with("ok") {
+            self.answer(turn, &call.caller, result);
+        } else {
+            self.keep_dead_letter(turn, key, Work::Call(call), result);
+        }
     }
 
     /// Checks the numbers of timers and deferred replies that the oldest call of `key` would leave
@@ -39,7 +44,10 @@ impl Entities {
         let grows = effects
             .iter()
             .any(|effect| matches!(effect, Effect::Timer { .. } | Effect::Defer));
-        let Some(call) = grows.then(|| self.oldest_call(key)).flatten() else {
+        if !grows {
+            return Ok(());
+        }
+        let Some(call) = self.oldest_call(key) else {
             return Ok(());
         };
         // Whether each record that the call touches exists after it.
@@ -78,15 +86,14 @@ impl Entities {
 
     fn apply(&mut self, turn: &mut Turn<'_>, key: &str, call: &Call<'_>, effects: &[Effect<'_>]) {
         // This comes first, because the handler may also have replied to the call that it deferred.
-        if effects.iter().any(|effect| matches!(effect, Effect::Defer))
-            && matches!(call.caller, Caller::Client { .. } | Caller::Entity(Some(_)))
-        {
+        if effects.iter().any(|effect| matches!(effect, Effect::Defer)) && call.caller.listens() {
             let mut caller = Vec::new();
             call.caller.write(&mut caller);
             self.records
                 .put(&Kind::Deferred.with(key, call.id), &caller);
         }
         let (mut events, mut is_deleted) = (Vec::new(), false);
+        let mut earlier_timers = 0;
         for effect in effects {
             match effect {
                 Effect::Return(result) => self.answer(turn, &call.caller, result),
@@ -97,13 +104,15 @@ impl Entities {
                 Effect::State("") => self.records.remove(&Kind::State.key(key)),
                 Effect::State(state) => self.records.put(&Kind::State.key(key), state.as_bytes()),
                 Effect::Delete => is_deleted = true,
-                Effect::Send(outgoing) => send(turn, key, *outgoing),
+                Effect::Send(outgoing) => self.send(turn, key, *outgoing),
                 Effect::Timer {
                     name,
                     millis,
                     invocation,
                 } => {
-                    self.set_timer(turn, &Kind::Timer.with(key, name), *millis, *invocation);
+                    let due = due_time(turn, *millis, earlier_timers);
+                    self.set_timer(&Kind::Timer.with(key, name), due, *invocation);
+                    earlier_timers += 1;
                 }
                 Effect::Cancel(name) => self.cancel_timer(&Kind::Timer.with(key, name)),
                 Effect::Event(event) => events.push(*event),
@@ -119,7 +128,7 @@ impl Entities {
 
     fn answer(&mut self, turn: &mut Turn<'_>, caller: &Caller<'_>, result: &str) {
         match caller {
-            Caller::Client { record } => self.answer_client(turn, record, result),
+            Caller::Client { record, .. } => self.answer_client(turn, record, result),
             Caller::Entity(Some(address)) => turn.answer(address, result),
             Caller::Entity(None) | Caller::Timer { .. } | Caller::Callback { .. } => {}
         }

@@ -4,30 +4,36 @@
 //! the ticket, and the call gets a new one after a backoff. A *parked* call gets none until an
 //! operator retries it.
 
-use super::records::{Kind, number_of, text};
-use super::syntax::{Failure, Fields, Invocation};
+use super::quota::size_of_call;
+use super::records::{Counter, Kind, number_of, text};
+use super::syntax::Invocation;
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
 
+/// The number of calls in a mailbox at which those of clients are refused.
+pub(super) const MAX_MAILBOX: usize = 1_024;
 /// How many workers a call may crash before it is parked.
 const MAX_CRASHES: u64 = 3;
 /// The pause after a call's first failed attempt. It doubles with each further one.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_millis(10_000);
-/// How many characters are kept of the reason for a failed attempt.
-const MAX_REASON: usize = 1_000;
+/// How many characters are kept of the reason for a failure.
+pub(super) const MAX_REASON: usize = 1_000;
 
 /// Who has made a call, and so gets its result.
 #[derive(Clone, Debug)]
 pub(super) enum Caller<'a> {
     /// A client. `record` is the key under which the result is kept for its retries.
-    Client { record: &'a [u8] },
+    Client {
+        record: &'a [u8],
+        /// Whether the shard was full when the call came, so that it counts against the reserve.
+        uses_reserve: bool,
+    },
     /// An entity or agent, with its address if it wants the result.
     Entity(Option<Address>),
     /// The timer that is stored under the key `record`.
@@ -37,10 +43,27 @@ pub(super) enum Caller<'a> {
 }
 
 impl<'a> Caller<'a> {
+    /// Returns whether anybody receives the call's result.
+    pub(super) const fn listens(&self) -> bool {
+        matches!(self, Self::Client { .. } | Self::Entity(Some(_)))
+    }
+
+    pub(super) const fn origin(&self) -> &'static str {
+        match self {
+            Self::Client { .. } => "client",
+            Self::Entity(_) => "entity",
+            Self::Timer { .. } => "timer",
+            Self::Callback { .. } => "callback",
+        }
+    }
+
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Client { record } => {
-                out.push(0);
+            Self::Client {
+                record,
+                uses_reserve,
+            } => {
+                out.push(if *uses_reserve { 4 } else { 0 });
                 out.bytes(record);
             }
             Self::Entity(address) => {
@@ -60,8 +83,9 @@ impl<'a> Caller<'a> {
 
     pub(super) fn read(from: &mut &'a [u8]) -> Option<Self> {
         Some(match from.byte()? {
-            0 => Self::Client {
+            tag @ (0 | 4) => Self::Client {
                 record: from.bytes()?,
+                uses_reserve: tag == 4,
             },
             1 => Self::Entity(from.list(Address::read)?.pop()),
             2 => Self::Timer {
@@ -85,7 +109,7 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.invocation.arguments.len() + 160);
         out.bytes(self.id.as_bytes());
         out.number(self.time);
@@ -124,10 +148,14 @@ pub(super) struct Head {
 }
 
 impl Head {
+    pub(super) const fn is_stuck(&self) -> bool {
+        self.failures > 0
+    }
+
     pub(super) const fn status(&self) -> &'static str {
         if self.crashes >= MAX_CRASHES {
             "parked"
-        } else if self.failures > 0 {
+        } else if self.is_stuck() {
             "retrying"
         } else {
             "busy"
@@ -185,12 +213,46 @@ impl Entities {
             invocation,
             caller,
         };
+        self.append(key, number, &call);
+        number
+    }
+
+    pub(super) fn append(&mut self, key: &str, number: u64, call: &Call<'_>) {
         self.records
             .put(&Kind::Call.numbered(key, number), &call.encode());
+        if let Caller::Client {
+            uses_reserve: true, ..
+        } = call.caller
+        {
+            self.records
+                .add(Counter::Reserve, size_of_call(call.invocation));
+        }
         if self.head(key).is_none() {
             self.issue_ticket(key, Head::default());
         }
-        number
+    }
+
+    /// Removes the first call whose record's key has a prefix, and returns it encoded.
+    pub(super) fn take_call(&mut self, prefix: &[u8]) -> Vec<u8> {
+        let (_, encoded) = self.records.pop_first(prefix).expect("the call exists");
+        let call = Call::decode(&encoded);
+        match call.caller {
+            Caller::Timer { record } => self.records.remove(record),
+            Caller::Client {
+                uses_reserve: true, ..
+            } => {
+                self.records
+                    .subtract(Counter::Reserve, size_of_call(call.invocation));
+            }
+            Caller::Client { .. } | Caller::Entity(_) | Caller::Callback { .. } => {}
+        }
+        encoded
+    }
+
+    /// Returns whether the oldest call of `key` is a client's.
+    pub(crate) fn serves_client(&self, key: &str) -> bool {
+        self.oldest_call(key)
+            .is_some_and(|call| matches!(call.caller, Caller::Client { .. }))
     }
 
     pub(super) fn issue_ticket(&mut self, key: &str, mut head: Head) {
@@ -238,11 +300,10 @@ impl Entities {
             caller,
         } = self.oldest_call(key)?;
         let Invocation { handler, arguments } = invocation;
-        let (origin, result) = match caller {
-            Caller::Client { .. } => ("client", "\t"),
-            Caller::Entity(_) => ("entity", "\t"),
-            Caller::Timer { .. } => ("timer", "\t"),
-            Caller::Callback { result } => ("callback", result),
+        let origin = caller.origin();
+        let result = match caller {
+            Caller::Client { .. } | Caller::Entity(_) | Caller::Timer { .. } => "\t",
+            Caller::Callback { result } => result,
         };
         let (crashes, state) = (self.head(key)?.crashes, self.state(key));
         Some(format!(
@@ -252,7 +313,7 @@ impl Entities {
 
     /// Forgets the attempts at a key, and lets its oldest call run, if it has one.
     pub(super) fn start_oldest(&mut self, key: &str) {
-        if self.void_ticket(key).failures > 0 {
+        if self.void_ticket(key).is_stuck() {
             self.records.remove(&Kind::Stuck.key(key));
         }
         if self.records.first(&Kind::Call.key(key)).is_some() {
@@ -279,29 +340,5 @@ impl Entities {
             self.records.put(&record, &head.encode());
         }
         self.records.put(&Kind::Stuck.key(key), &[]);
-    }
-
-    fn stuck_head(&self, key: &str) -> Result<Head, Failure> {
-        self.head(key)
-            .filter(|head| head.failures > 0)
-            .ok_or_else(|| {
-                let reason = format!(
-                    "the key {key:?} is not stuck: expected one that is parked or retrying"
-                );
-                Failure::new(ErrorCode::Rejected, reason)
-            })
-    }
-
-    pub(super) fn retry(&mut self, key: &str) -> Result<(), Failure> {
-        self.stuck_head(key)?;
-        self.start_oldest(key);
-        Ok(())
-    }
-
-    pub(super) fn skip(&mut self, turn: &mut Turn<'_>, key: &str) -> Result<(), Failure> {
-        let reason = self.stuck_head(key)?.reason;
-        let effects = format!("return\tfailed\tan operator skipped the call: {reason}");
-        self.commit(turn, key, Fields(&effects));
-        Ok(())
     }
 }

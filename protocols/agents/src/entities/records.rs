@@ -4,8 +4,10 @@
 //! snapshot can be written in steps while calls go on. A record may have a *deadline*, a log time
 //! in microseconds at which its owner wants to act on it.
 
+use crate::codec::{Read, Write};
 use alloc::vec::Vec;
 use chatroom_store::{Pair, Pairs};
+use core::ops::RangeInclusive;
 
 /// The bytes that a record counts towards the quota, in addition to its key and value.
 const OVERHEAD: usize = 16;
@@ -32,6 +34,18 @@ pub(super) enum Kind {
     Client = b'c',
     /// The result of a call, by its client, the owner, and the client's number for it.
     Result = b'r',
+    /// The result of a call with an idempotency key. It has no owner; see `idempotency.rs`.
+    Idempotent = b'i',
+    /// A callback that waits for its reply, by its route, the owner, and its number.
+    Awaited = b'y',
+    /// The number up to which the callbacks of a removed route, the owner, have been failed.
+    Abandoned = b'z',
+    /// A dead letter, by its number.
+    Dead = b'x',
+    /// The key of a dead letter, by its number. It has no owner.
+    DeadKey = b'j',
+    /// A [`Counter`] that is not 0. It has no owner.
+    Counter = b'b',
     /// The extent of an entity's events. It has a deadline once the entity is deleted.
     Stream = b'f',
     /// An event, by its number.
@@ -40,6 +54,24 @@ pub(super) enum Kind {
     Poll = b'p',
     /// The index of deadlines. It has no owner; the suffix is a deadline and its record's key.
     Deadline = b'd',
+}
+
+/// A total that would take too long to compute from the records.
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)]
+pub(super) enum Counter {
+    /// The size of the dead letters in bytes.
+    DeadBytes = b'd',
+    /// How many dead letters were ever evicted.
+    Evicted = b'e',
+    /// The bytes of clients' calls and results that were stored while the shard was full.
+    Reserve = b'r',
+}
+
+impl Counter {
+    const fn key(self) -> [u8; 3] {
+        [Kind::Counter as u8, 0, self as u8]
+    }
 }
 
 impl Kind {
@@ -163,6 +195,53 @@ impl Records {
         self.starting_at(prefix)
             .next()
             .filter(|pair| pair.key.starts_with(prefix))
+    }
+
+    /// Returns the number and value of each [numbered](Kind::numbered) record in a range.
+    pub(super) fn numbered(
+        &self,
+        kind: Kind,
+        owner: &str,
+        numbers: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = (u64, &[u8])> + use<'_> {
+        let last = kind.numbered(owner, *numbers.end());
+        self.starting_at(&kind.numbered(owner, *numbers.start()))
+            .take_while(move |pair| *pair.key <= *last)
+            .map(|pair| (number_of(pair.key), pair.value))
+    }
+
+    /// Returns the first record of each owner that has some of a kind, from above `after` on.
+    pub(super) fn first_of_each(
+        &self,
+        kind: u8,
+        after: &[u8],
+    ) -> impl Iterator<Item = Pair<'_>> + use<'_> {
+        let next = move |after: &[u8]| {
+            let first = self.starting_at(&[&[kind], after, &[1]].concat()).next();
+            first.filter(|pair| pair.key[0] == kind)
+        };
+        core::iter::successors(next(after), move |pair| next(owner_of(pair.key).as_bytes()))
+    }
+
+    pub(super) fn counter(&self, counter: Counter) -> usize {
+        self.read(&counter.key(), Read::small).unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, counter: Counter, amount: usize) {
+        self.set_counter(counter, self.counter(counter) + amount);
+    }
+
+    pub(super) fn subtract(&mut self, counter: Counter, amount: usize) {
+        self.set_counter(counter, self.counter(counter) - amount);
+    }
+
+    fn set_counter(&mut self, counter: Counter, total: usize) {
+        if total == 0 {
+            return self.remove(&counter.key());
+        }
+        let mut value = Vec::new();
+        value.number(total as u64);
+        self.put(&counter.key(), &value);
     }
 
     /// Removes the first record with a prefix, and returns its key and value.

@@ -1,32 +1,35 @@
 //! Admits the calls of clients, and keeps their results so that a retry takes no further effect.
 //!
 //! A client numbers its calls, and says with each which is the oldest that it may still repeat.
-//! Older results are then dropped, and a late copy of such a call is refused. An application's
-//! idempotency key is treated as a client with a single call.
+//! Older results are then dropped, and a late copy of such a call is refused. A call with an
+//! application's idempotency key has [a record of its own](super::idempotency).
 
+use super::fingerprint::hash_json;
+use super::idempotency::retention;
 use super::mailbox::Caller;
-use super::records::{Kind, number_of};
-use super::syntax::{ClientCall, Failure, Fields};
+use super::quota::size_of_text;
+use super::records::{Counter, Kind, number_of};
+use super::syntax::{ClientCall, Failure, Fields, Invocation};
 use super::timers::coarse_deadline;
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use crate::keys::{hash, mix};
-use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
 
-/// The number of calls in a mailbox at which those of clients are refused.
-const MAX_MAILBOX: usize = 1_024;
 /// How many attempts of one call wait for its result. A further one replaces the oldest, whose
 /// server then tells its client to ask again.
 const MAX_WAITERS: usize = 16;
 const HOUR: Duration = Duration::from_millis(3_600_000);
-/// How long a client's results are kept after its last attempt, at least.
-const RETENTION: Duration = HOUR.times(24);
+/// The range of how long a client's results are kept after its last attempt. It follows the type's
+/// retention, but a short one must not let a late copy of a call take effect again.
+const MIN_RETENTION: Duration = HOUR;
+const MAX_RETENTION: Duration = HOUR.times(24);
 
 /// What is known of a client's call.
 struct Outcome {
@@ -35,6 +38,8 @@ struct Outcome {
     /// Empty until the call has ended.
     result: String,
     waiters: Vec<Address>,
+    /// Whether the shard was full when the result came, so that it counts against the reserve.
+    uses_reserve: bool,
 }
 
 impl Outcome {
@@ -43,6 +48,7 @@ impl Outcome {
         out.checksum(self.fingerprint);
         out.bytes(self.result.as_bytes());
         out.list(&self.waiters, |out, waiter| waiter.write(out));
+        out.extend(self.uses_reserve.then_some(1));
         out
     }
 
@@ -51,8 +57,17 @@ impl Outcome {
             fingerprint: from.checksum()?,
             result: from.text()?.into(),
             waiters: from.list(Address::read)?,
+            uses_reserve: from.byte().is_some(),
         })
     }
+}
+
+fn fingerprint(key: &str, invocation: Invocation<'_>, hash_arguments: fn(&str) -> u64) -> u64 {
+    let names = [key, invocation.handler].map(|name| hash(name.as_bytes()));
+    mix(
+        names.into_iter().fold(0, mix),
+        hash_arguments(invocation.arguments),
+    )
 }
 
 impl Entities {
@@ -75,18 +90,42 @@ impl Entities {
             client
         };
         let known_oldest = self.records.read(&Kind::Client.key(client), Read::number);
+        // Earlier formats treat an idempotency key as a client with a single call.
+        if number == 0 && known_oldest.is_none() && turn.format >= Format::V3 {
+            let record = self.idempotent_record(client);
+            let fingerprint = fingerprint(key, invocation, hash_json);
+            if self.attach(turn, key, invocation, &record, fingerprint)? {
+                self.renew_idempotent(turn, &record);
+            }
+            return Ok(());
+        }
         let oldest = oldest.max(known_oldest.unwrap_or(0));
         if number < oldest {
             let reason = format!("call {number} is forgotten: expected a number from {oldest} on");
             return Err(Failure::new(ErrorCode::Expired, reason));
         }
+        // The results that this drops may be what the reserve lacks.
+        if known_oldest.is_some() && turn.format >= Format::V3 && self.is_full(turn) {
+            self.remember_client(turn, client, oldest);
+        }
         let record = Kind::Result.numbered(client, number);
-        let parts = [key, invocation.handler, invocation.arguments];
-        let fingerprint = parts
-            .map(|part| hash(part.as_bytes()))
-            .into_iter()
-            .fold(0, mix);
-        let known = self.records.read(&record, Outcome::read);
+        let fingerprint = fingerprint(key, invocation, |text| hash(text.as_bytes()));
+        self.attach(turn, key, invocation, &record, fingerprint)?;
+        self.remember_client(turn, client, oldest);
+        Ok(())
+    }
+
+    /// Lets the sender wait for the call whose outcome is under the key `record`, and adds that
+    /// call if it is new. Returns whether it has already ended.
+    fn attach(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &str,
+        invocation: Invocation<'_>,
+        record: &[u8],
+        fingerprint: u64,
+    ) -> Result<bool, Failure> {
+        let known = self.records.read(record, Outcome::read);
         let mut outcome = match known.filter(|_| self.injected_bug != Some(Bug::ForgetsRetries)) {
             Some(outcome) if outcome.fingerprint == fingerprint => outcome,
             Some(_) => {
@@ -95,58 +134,48 @@ impl Entities {
             }
             None => {
                 self.check_room(turn, key)?;
-                self.enqueue(turn, key, invocation, Caller::Client { record: &record });
+                let caller = Caller::Client {
+                    record,
+                    uses_reserve: self.is_full(turn),
+                };
+                self.enqueue(turn, key, invocation, caller);
                 Outcome {
                     fingerprint,
                     result: String::new(),
                     waiters: Vec::new(),
+                    uses_reserve: false,
                 }
             }
         };
-        self.remember_client(turn, client, oldest);
-        if outcome.result.is_empty() {
-            if outcome.waiters.len() == MAX_WAITERS {
-                outcome.waiters.remove(0);
-            }
-            outcome.waiters.push(turn.sender.clone());
-            self.records.put(&record, &outcome.encode());
-        } else {
+        if !outcome.result.is_empty() {
             turn.reply(outcome.result);
+            return Ok(true);
         }
-        Ok(())
-    }
-
-    fn check_room(&self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
-        let (used, quota) = (
-            turn.used_by_others + self.used(),
-            Store::quota(turn.attributes),
-        );
-        let calls = self.records.count(Kind::Call.key(key));
-        let reason = if used >= quota {
-            format!(
-                "the shard holds {used} bytes, and its quota is {quota}: raise the agent's `attrs.quota` with `chatroom grid apply`"
-            )
-        } else if calls >= MAX_MAILBOX {
-            format!(
-                "{calls} calls already wait for the key {key:?}: expected fewer than {MAX_MAILBOX}"
-            )
-        } else {
-            return Ok(());
-        };
-        Err(Failure::new(ErrorCode::Full, reason))
+        if outcome.waiters.len() == MAX_WAITERS {
+            outcome.waiters.remove(0);
+        }
+        outcome.waiters.push(turn.sender.clone());
+        self.records.put(record, &outcome.encode());
+        Ok(false)
     }
 
     /// Renews a client's record, and drops its results with numbers below `oldest`.
     fn remember_client(&mut self, turn: &Turn<'_>, client: &str, oldest: u64) {
-        let (mut value, results) = (Vec::new(), Kind::Result.key(client));
+        let mut value = Vec::new();
         value.number(oldest);
-        let expiry = coarse_deadline(turn, RETENTION, HOUR);
+        let retention = if turn.format >= Format::V3 {
+            retention(turn).clamp(MIN_RETENTION, MAX_RETENTION)
+        } else {
+            MAX_RETENTION
+        };
+        let expiry = coarse_deadline(turn, retention, HOUR);
         self.records
             .put_until(&Kind::Client.key(client), &value, expiry);
+        let results = Kind::Result.key(client);
         while let Some(first) = self.records.first(&results)
             && number_of(first.key) < oldest
         {
-            self.records.remove(&Vec::from(first.key));
+            self.remove_result(&Vec::from(first.key));
         }
     }
 
@@ -162,19 +191,54 @@ impl Entities {
             let oldest = self.records.read(&Kind::Client.key(client), Read::number);
             return self.remember_client(turn, client, oldest.unwrap_or(0));
         }
+        self.forget_client(client);
+    }
+
+    /// Drops all records of a client.
+    pub(super) fn forget_client(&mut self, client: &str) {
         self.records.remove(&Kind::Client.key(client));
-        self.records.remove_all(&prefix);
+        while let Some(first) = self.records.first(&Kind::Result.key(client)) {
+            self.remove_result(&Vec::from(first.key));
+        }
+    }
+
+    pub(super) fn remove_result(&mut self, record: &[u8]) {
+        if let Some(outcome) = self.records.read(record, Outcome::read)
+            && outcome.uses_reserve
+        {
+            self.records
+                .subtract(Counter::Reserve, size_of_text(&outcome.result));
+        }
+        self.records.remove(record);
     }
 
     /// Stores a result under the key `record`, and sends it to the attempts that wait for it. Does
     /// nothing if the client has given the call up.
     pub(super) fn answer_client(&mut self, turn: &mut Turn<'_>, record: &[u8], result: &str) {
-        if let Some(mut outcome) = self.records.read(record, Outcome::read) {
-            for waiter in outcome.waiters.drain(..) {
-                turn.answer(&waiter, result);
+        let Some(mut outcome) = self.records.read(record, Outcome::read) else {
+            return;
+        };
+        for waiter in outcome.waiters.drain(..) {
+            turn.answer(&waiter, result);
+        }
+        outcome.result = result.into();
+        outcome.uses_reserve = turn.format >= Format::V3 && self.is_full(turn);
+        if outcome.uses_reserve {
+            self.records.add(Counter::Reserve, size_of_text(result));
+        }
+        self.records.put(record, &outcome.encode());
+        if Kind::Idempotent.is_kind_of(record) {
+            self.renew_idempotent(turn, record);
+        }
+    }
+
+    /// Ends a call as if it had never been admitted, so that its client may make it again.
+    pub(super) fn refuse_client(&mut self, turn: &mut Turn<'_>, record: &[u8], refusal: &Failure) {
+        if let Some(outcome) = self.records.read(record, Outcome::read) {
+            for waiter in &outcome.waiters {
+                turn.answer(waiter, refusal.to_result());
             }
-            outcome.result = result.into();
-            self.records.put(record, &outcome.encode());
+            self.remove_result(record);
         }
     }
 }

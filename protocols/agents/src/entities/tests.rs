@@ -1,5 +1,8 @@
 //! The limits and expiry of entities' records, with `|` in place of tabs.
 
+mod dead_letters;
+mod quota;
+
 use super::Entities;
 use crate::Agent;
 use crate::harness::Alone;
@@ -33,7 +36,7 @@ fn an_idempotency_key_lasts_a_day_and_belongs_to_one_call_of_one_entity() {
     assert!(ask(host, "call|ann|take|{}|k|0|0").starts_with("rejected|"));
     assert_eq!(ask(host, "call|bob|add|{}|k|0|0"), "");
     report(host, "done", "return|ok|2");
-    host.wait(HOUR.times(25));
+    host.wait(HOUR.times(27));
     assert_eq!(host.agent.used(), 0);
 }
 
@@ -44,6 +47,47 @@ fn an_idempotency_key_lasts_as_long_as_its_call_waits() {
     host.wait(HOUR.times(72));
     ask(host, "call|ann|add|{}|k|0|0");
     assert_eq!(host.agent.count_calls(), 1);
+}
+
+#[test]
+fn an_idempotency_key_is_small_and_lasts_for_the_retention_after_each_attempt() {
+    let host = &mut Alone::default();
+    host.attributes.insert("retention".into(), "8m".into());
+    let call = |host: &mut _, id, arguments| {
+        ask(
+            host,
+            &format!("call|account-17|add|{arguments}|{id:036}|0|0"),
+        )
+    };
+    for id in 0..2_000 {
+        call(host, id, r#"{"a":1,"b":2}"#);
+        report(host, "done", "return|ok|12345");
+    }
+    assert_eq!(host.agent.used() / 2_000, 87);
+    let minute = Duration::from_millis(60_000);
+    for _ in 0..3 {
+        host.wait(minute.times(7));
+        assert_eq!(call(host, 5, r#"{"b": 2.0, "a": 1}"#), "ok|12345");
+    }
+    assert!(host.agent.used() < 200);
+    host.wait(minute.times(9));
+    assert_eq!(host.agent.used(), 0);
+}
+
+#[test]
+fn timers_with_one_delay_fire_in_the_order_in_which_they_were_set() {
+    let host = &mut Alone::default();
+    ask(host, "call|ann|h|{}|c|1|1");
+    report(
+        host,
+        "done",
+        "return|ok|0|timer|b|5|one|{}|timer|c|5|two|{}|timer|a|5|three|{}",
+    );
+    host.wait(HOUR);
+    for handler in ["one", "two", "three"] {
+        assert!(ask(host, "show|ann").ends_with(&format!("|{handler}|{{}}|")));
+        report(host, "done", "return|ok|0");
+    }
 }
 
 #[test]
@@ -59,14 +103,12 @@ fn a_client_keeps_only_its_last_result_and_a_late_copy_is_refused() {
 }
 
 #[test]
-fn a_full_mailbox_or_shard_refuses_new_calls_but_not_retries() {
+fn a_full_mailbox_refuses_new_calls_but_not_retries() {
     let host = &mut Alone::default();
     let call = |host: &mut _, key, number| ask(host, &format!("call|{key}|h|{{}}|c|{number}|1"));
     assert!((1..=1_024).all(|number| call(host, "ann", number).is_empty()));
     assert!(call(host, "ann", 1_025).starts_with("full|1024 calls"));
     assert_eq!(call(host, "bob", 1_026), "");
-    host.attributes.insert("quota".into(), "1KiB".into());
-    assert!(call(host, "bob", 1_027).contains("attrs.quota"));
     assert_eq!(call(host, "ann", 1), "");
 }
 

@@ -8,6 +8,7 @@ use super::syntax::Invocation;
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
@@ -24,24 +25,41 @@ pub(super) fn coarse_deadline(turn: &Turn<'_>, delay: Duration, step: Duration) 
         .next_multiple_of(step.as_micros())
 }
 
+/// Returns when a timer is due, in microseconds. Equal deadlines expire in the order of their names,
+/// so each is a microsecond later for each of the `earlier` timers that the same call has set.
+pub(super) fn due_time(turn: &Turn<'_>, millis: u64, earlier: u64) -> u64 {
+    let due = turn.now() + Duration::from_millis(millis.min(MAX_DELAY));
+    let rank = if turn.format >= Format::V3 {
+        earlier
+    } else {
+        0
+    };
+    due.as_micros().max(1) + rank
+}
+
 /// A timer's record has the number of its call once it has fired. Before, it has 0, a handler and
 /// arguments.
+fn read_timer(mut from: &[u8]) -> Option<Invocation<'_>> {
+    from.number().filter(|call| *call == 0)?;
+    Some(Invocation {
+        handler: from.text()?,
+        arguments: from.text()?,
+    })
+}
+
 impl Entities {
-    pub(super) fn set_timer(
-        &mut self,
-        turn: &Turn<'_>,
-        record: &[u8],
-        millis: u64,
-        invocation: Invocation<'_>,
-    ) {
+    /// Returns what a timer will call, unless it has fired.
+    pub(super) fn pending_timer(&self, key: &str, name: &str) -> Option<Invocation<'_>> {
+        read_timer(self.records.get(&Kind::Timer.with(key, name))?)
+    }
+
+    pub(super) fn set_timer(&mut self, record: &[u8], due: u64, invocation: Invocation<'_>) {
         self.cancel_timer(record);
         let mut timer = Vec::new();
         timer.number(0);
         timer.bytes(invocation.handler.as_bytes());
         timer.bytes(invocation.arguments.as_bytes());
-        let due = turn.now() + Duration::from_millis(millis.min(MAX_DELAY));
-        self.records
-            .put_until(record, &timer, due.as_micros().max(1));
+        self.records.put_until(record, &timer, due);
     }
 
     /// Removes a timer, and its call if it has fired. That call can't be running, because only a
@@ -58,9 +76,7 @@ impl Entities {
 
     fn fire_timer(&mut self, turn: &Turn<'_>, record: &[u8]) -> Option<()> {
         let timer = Vec::from(self.records.get(record)?);
-        let mut from = &*timer;
-        let (_, handler, arguments) = (from.number()?, from.text()?, from.text()?);
-        let invocation = Invocation { handler, arguments };
+        let invocation = read_timer(&timer)?;
         let mut fired = Vec::new();
         fired.number(self.enqueue(turn, owner_of(record), invocation, Caller::Timer { record }));
         self.records.put(record, &fired);
@@ -82,6 +98,8 @@ impl Entities {
                 self.issue_ticket(owner, self.head(owner).expect("it has a deadline"));
             } else if Kind::Stream.is_kind_of(&record) {
                 self.remove_stream(owner);
+            } else if Kind::Idempotent.is_kind_of(&record) {
+                self.expire_generation(&record);
             } else if Kind::Client.is_kind_of(&record) {
                 self.expire_client(turn, owner);
             } else {

@@ -7,7 +7,9 @@
 
 mod calls;
 mod dispatch;
+mod goodbyes;
 mod listings;
+mod removals;
 mod results;
 mod supervisors;
 
@@ -25,6 +27,7 @@ use chatroom_core::{ErrorCode, NamedGauge};
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use chatroom_replica::framing;
 use dispatch::Dispatcher;
+use goodbyes::Visits;
 use listings::Listings;
 use supervisors::Supervisors;
 
@@ -45,6 +48,7 @@ pub(super) struct EntityHost {
     connections: BTreeMap<Conn, usize>,
     open: usize,
     calls: Calls,
+    visits: Visits,
     listings: Listings,
     supervisors: Supervisors,
     dispatcher: Dispatcher,
@@ -86,6 +90,7 @@ impl EntityHost {
 
     pub(super) fn disconnect(&mut self, client: Conn) {
         self.connections.remove(&client);
+        self.visits.take(client);
         self.dismiss(client);
     }
 
@@ -149,11 +154,11 @@ impl Agents {
         mut fields: Fields<'_>,
     ) -> Result<(), Failure> {
         let role = match verb {
-            "ping" | "types" | "keys" | "show" | "events" => Role::Read,
+            "ping" | "types" | "keys" | "show" | "dead" | "events" | "bye" => Role::Read,
             "call" => Role::Speak,
-            "retry" | "skip" | "work" => Role::Admin,
+            "retry" | "skip" | "redrive" | "drop" | "purge" | "work" => Role::Admin,
             _ => {
-                let expected = "call, events, types, keys, show, retry, skip, ping or work";
+                let expected = "call, events, types, keys, show, dead, retry, skip, redrive, drop, purge, ping, bye or work";
                 return Err(Failure::unexpected("request", verb, expected));
             }
         };
@@ -162,6 +167,15 @@ impl Agents {
         }
         match verb {
             "ping" => self.entities.answer(cx, waiter, "ok"),
+            "bye" => {
+                self.say_goodbye(cx, waiter.client);
+                self.entities.answer(cx, waiter, "ok");
+            }
+            "dead" | "redrive" | "drop" | "purge" if self.format < Format::V3 => {
+                let reason =
+                    "the grid is starting, or not all of its servers have version 0.1.1 or later";
+                return Err(Failure::new(ErrorCode::Unavailable, reason));
+            }
             "types" => {
                 let reply =
                     Vec::from_iter(["ok"].into_iter().chain(self.entity_types())).join("\t");
@@ -219,6 +233,7 @@ impl Agents {
 
     pub(super) fn sweep_entities(&mut self, cx: &mut Cx<'_>) {
         self.expire_calls(cx);
+        self.abandon_removed_routes(cx);
         let host = &mut self.entities;
         host.expire_listings(cx);
         host.expire_supervisors();
@@ -261,6 +276,16 @@ impl Agents {
                 "entity_stuck",
                 "Entities whose oldest call is parked or being retried",
                 Entities::count_stuck,
+            ),
+            gauge(
+                "entity_dead_letters",
+                "Calls that have failed with nobody to tell, and wait for an operator",
+                Entities::count_dead_letters,
+            ),
+            gauge(
+                "entity_dead_letters_evicted",
+                "Dead letters that were ever removed to make room for newer ones",
+                Entities::count_evicted,
             ),
         ]
         .into_iter()

@@ -57,7 +57,7 @@ impl Bounds {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backlog {
     /// The total size in bytes of unacknowledged messages to agents.
-    outboxes: usize,
+    pub(crate) outboxes: usize,
     pub(super) timers: usize,
     pub(super) replies: ReplySizes,
 }
@@ -92,7 +92,7 @@ pub(crate) enum Backpressure {
 }
 
 impl Backlog {
-    pub(crate) fn pressure(&self, high_water: usize) -> Backpressure {
+    fn pressure(&self, high_water: usize) -> Backpressure {
         let load = (self.outboxes / MAX_OUTBOXES).max(self.timers / MAX_TIMERS);
         if load < high_water {
             Backpressure::None
@@ -175,6 +175,15 @@ impl Bucket {
 }
 
 impl State {
+    /// Returns which work the group holds off under a [`Bounds::high_water`].
+    pub(crate) fn pressure_at(&self, high_water: usize) -> Backpressure {
+        if self.has_outboxes_in_quota() {
+            Backpressure::None
+        } else {
+            self.backlog.pressure(high_water)
+        }
+    }
+
     /// Computes the backlog's sizes after a restore, since snapshots don't store them.
     pub(super) fn count_backlog(&mut self) {
         let held = self

@@ -4,12 +4,10 @@
 
 use super::{Scope, State};
 use crate::entities::Entities;
+use crate::entities::quota::MESSAGE_LIMIT;
+use crate::format::Format;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
-
-/// The multiple of its quota at which a shard of entities also delays the messages of other agents.
-/// Clients are refused at the quota, so the calls that were accepted have room to finish.
-const OVERDRAFT: usize = 2;
 
 impl State {
     pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
@@ -22,9 +20,17 @@ impl State {
         changed.unwrap_or_else(|| self.buckets.keys().copied().collect())
     }
 
+    /// Returns whether the outboxes count against the quota, instead of having limits of their own.
+    /// Those limits would refuse the results that drain a shard's messages to itself.
+    pub(crate) fn has_outboxes_in_quota(&self) -> bool {
+        let any = self.buckets.values().next();
+        self.format >= Format::V3
+            && any.is_some_and(|bucket| bucket.agent_as::<Entities>().is_some())
+    }
+
     /// Returns whether this is a shard of entities that is too full for calls from other agents.
     pub(crate) fn is_overdrawn(&self, scope: Scope<'_>) -> bool {
         scope.agent.kind.is_entity()
-            && self.used() / OVERDRAFT > Store::quota(&self.settings.attributes)
+            && self.used() / MESSAGE_LIMIT > Store::quota(&self.settings.attributes)
     }
 }

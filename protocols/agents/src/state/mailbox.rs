@@ -135,7 +135,7 @@ impl State {
 
     fn pressure(&self) -> Backpressure {
         self.active_bounds().map_or(Backpressure::None, |bounds| {
-            self.backlog.pressure(bounds.high_water)
+            self.pressure_at(bounds.high_water)
         })
     }
 

@@ -146,6 +146,7 @@ impl State {
                 attributes: &self.settings.attributes,
                 outputs: &mut outputs,
                 declared: None,
+                warning: None,
             };
             (kind.handle(name, agent, &mut turn, message) == Outcome::Done)
                 .then(|| only_reply(outputs, sender))?

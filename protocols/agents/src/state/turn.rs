@@ -82,9 +82,14 @@ impl State {
             attributes: &self.settings.attributes,
             outputs: &mut effects.outputs,
             declared: None,
+            warning: None,
         };
         let Agent { kind, name, .. } = scope.agent;
-        match kind.handle(name, bucket.agent_mut(), &mut turn, message) {
+        let outcome = kind.handle(name, bucket.agent_mut(), &mut turn, message);
+        if let Some(warning) = turn.warning {
+            effects.warn(warning);
+        }
+        match outcome {
             Outcome::Done => {}
             Outcome::Panicked => effects.panicked = true,
             Outcome::EchoedError => effects.warn(format!(
@@ -421,6 +426,7 @@ pub(crate) fn read(
         attributes: &settings.attributes,
         outputs: &mut outputs,
         declared: None,
+        warning: None,
     };
     if spec.kind.handle(&spec.name, agent, &mut turn, message) == Outcome::Panicked {
         return None;

@@ -5,7 +5,6 @@
 
 use super::Waiter;
 use crate::agent::BucketAddress;
-use crate::entities::Entities;
 use crate::entities::syntax::{ClientCall, Failure, Fields};
 use crate::gateway::Availability;
 use crate::message::Endpoint;
@@ -53,12 +52,6 @@ struct Open {
 }
 
 impl Agents {
-    /// Returns the local replica's entities in a bucket. They may lag behind the leader's.
-    pub(super) fn local_entities(&self, address: BucketAddress) -> Option<&Entities> {
-        let replica = self.replicas[self.group_of(Endpoint::Agent(address))?].as_ref()?;
-        replica.state.entities(address.bucket)
-    }
-
     /// Validates and logs a request, whose `fields` begin with the entity's key.
     pub(super) fn submit_call(
         &mut self,
@@ -70,8 +63,10 @@ impl Agents {
     ) -> Result<(), Failure> {
         let message = [verb, fields.0].join("\t");
         let key = fields.name("key")?;
+        let call = (verb == "call")
+            .then(|| ClientCall::parse(fields))
+            .transpose()?;
         let after = match verb {
-            "call" => ClientCall::parse(fields).map(|_| None)?,
             "events" => fields.position()?,
             _ => None,
         };
@@ -100,6 +95,11 @@ impl Agents {
             .or_else(|| self.gateway.overload(address.agent))
         {
             return Err(Failure::new(ErrorCode::Unavailable, reason));
+        }
+        if let Some(call) = call.filter(|call| call.number > 0) {
+            self.entities
+                .visits
+                .note(waiter.client, call.client, address);
         }
         let request = self.submit_detached(cx, waiter.client, address, message.as_bytes());
         let Calls { open, polls } = &mut self.entities.calls;

@@ -27,13 +27,22 @@ pub(super) struct Task {
     pub(super) key: String,
 }
 
+#[derive(Debug)]
+struct Logging {
+    task: Task,
+    group: GroupId,
+    growth: usize,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Dispatcher {
     last_task: u64,
     /// The tickets of the tasks that are with a supervisor, in `logging` or in `unsettled`.
     pub(super) taken: BTreeSet<Ticket>,
     /// The tasks whose results are on their way through the log, by request number.
-    pub(super) logging: BTreeMap<u64, Task>,
+    logging: BTreeMap<u64, Logging>,
+    /// By how many bytes those results will grow each replica group.
+    growth: BTreeMap<GroupId, usize>,
     /// The tasks whose results may be lost. They are handed out again after a pause.
     pub(super) unsettled: Vec<Task>,
     /// The buckets that may have tickets to hand out, each with its replica group.
@@ -53,6 +62,42 @@ impl Dispatcher {
         }
     }
 
+    pub(super) fn begin_logging(
+        &mut self,
+        request: u64,
+        task: Task,
+        group: GroupId,
+        growth: usize,
+    ) {
+        *self.growth.entry(group).or_default() += growth;
+        self.logging.insert(
+            request,
+            Logging {
+                task,
+                group,
+                growth,
+            },
+        );
+    }
+
+    /// Returns the task whose result a request carried, if any.
+    pub(super) fn end_logging(&mut self, request: u64) -> Option<Task> {
+        let Logging {
+            task,
+            group,
+            growth,
+        } = self.logging.remove(&request)?;
+        match self.growth_of(group) - growth {
+            0 => self.growth.remove(&group),
+            left => self.growth.insert(group, left),
+        };
+        Some(task)
+    }
+
+    pub(super) fn growth_of(&self, group: GroupId) -> usize {
+        self.growth.get(&group).copied().unwrap_or(0)
+    }
+
     pub(super) fn release_unsettled(&mut self) {
         let tasks = core::mem::take(&mut self.unsettled);
         self.release(tasks);
@@ -70,7 +115,7 @@ impl Dispatcher {
 
 impl Agents {
     /// Returns whether this server should hand out the calls of a replica group now.
-    fn executes(&self, group: usize) -> bool {
+    pub(super) fn executes(&self, group: usize) -> bool {
         self.shutdown.is_none()
             && self.replicas[group]
                 .as_ref()

@@ -41,7 +41,11 @@ impl Agents {
     ) -> Result<(), Failure> {
         let filter = fields.next();
         let Some((_, prefix)) = FILTERS.into_iter().find(|(name, _)| *name == filter) else {
-            return Err(Failure::unexpected("filter", filter, "all, busy or stuck"));
+            return Err(Failure::unexpected(
+                "filter",
+                filter,
+                "all, busy, stuck or dead",
+            ));
         };
         let after = if fields.0.is_empty() {
             ""

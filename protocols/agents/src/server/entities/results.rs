@@ -1,17 +1,65 @@
 //! Validates the results that supervisors report for their tasks, and logs them.
 
 use super::dispatch::{Task, Ticket};
-use crate::agent::MAX_MESSAGE;
+use crate::agent::{BucketAddress, MAX_MESSAGE};
 use crate::directory::Agent;
+use crate::entities::Entities;
+use crate::entities::quota::no_room;
 use crate::entities::syntax::{Body, Effect, Failure, Fields, Outgoing};
 use crate::event::AgentsEvent;
+use crate::keys::GroupId;
+use crate::message::Endpoint;
 use crate::server::{Agents, Cx};
+use crate::state::State;
+use crate::types::Store;
 use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
 
+/// Why a worker's result is not logged as it is.
+enum Objection {
+    /// Running the handler again would not help, so the call fails.
+    Invalid(Failure),
+    /// A message has no route yet. The call waits for the change of the grid that adds it.
+    NoRoute(Failure),
+    /// The result would grow a shard that is full.
+    NoRoom(String),
+}
+
+impl From<Failure> for Objection {
+    fn from(failure: Failure) -> Self {
+        Self::Invalid(failure)
+    }
+}
+
+/// This server's replica of a shard, and the entities in one of its buckets.
+#[derive(Clone, Copy)]
+struct Shard<'a> {
+    agent: &'a Agent,
+    group: GroupId,
+    state: &'a State,
+    entities: &'a Entities,
+}
+
 impl Agents {
+    fn local_shard(&self, address: BucketAddress) -> Option<Shard<'_>> {
+        let group = self.group_of(Endpoint::Agent(address))?;
+        let state = &self.replicas[group].as_ref()?.state;
+        Some(Shard {
+            agent: self.directory.agent_of(group),
+            group: self.directory.group(group).id,
+            state,
+            entities: state.entities(address.bucket)?,
+        })
+    }
+
+    /// Returns the local replica's entities in a bucket. They may lag behind the leader's.
+    pub(super) fn local_entities(&self, address: BucketAddress) -> Option<&Entities> {
+        Some(self.local_shard(address)?.entities)
+    }
+
     /// Handles a supervisor's `done`, `again` or `crashed`. Ignores it if the supervisor does not
     /// have the task, which may have been taken from it.
     pub(super) fn handle_result(
@@ -28,93 +76,111 @@ impl Agents {
         else {
             return;
         };
-        let Task {
-            ticket:
-                Ticket {
-                    address,
-                    epoch,
-                    number,
-                },
-            key,
-        } = &task;
-        let Some(agent) = self.directory.agent(address.agent) else {
+        let Ticket {
+            address,
+            epoch,
+            number,
+        } = task.ticket;
+        // If the bucket has left this server, the result can't be checked, and the call runs again.
+        let Some(shard) = self.local_shard(address) else {
             return self.entities.dispatcher.release([task]);
         };
-        let agent = &self.directory.agents[agent];
-        let message = match self.check_result(agent, &task, verb, result) {
-            Ok(result) => format!("{verb}\t{key}\t{epoch}\t{number}\t{result}"),
-            Err(failure) => {
-                // The worker has seen no error, and a timer or a one-way send has no caller to tell.
-                cx.emit(AgentsEvent::Warning {
-                    agent: Arc::clone(&agent.name),
-                    text: format!("a call of the key {key:?} failed: {}", failure.reason),
-                });
-                let result = Failure {
-                    code: "failed",
-                    ..failure
-                }
-                .to_result();
-                format!("done\t{key}\t{epoch}\t{number}\treturn\t{result}")
-            }
+        let key = &task.key;
+        let report = |verb, fields: &str| format!("{verb}\t{key}\t{epoch}\t{number}\t{fields}");
+        // The worker has seen no error, so only this log can tell.
+        let mut warn = |what, reason: &str| {
+            cx.emit(AgentsEvent::Warning {
+                agent: Arc::clone(&shard.agent.name),
+                text: format!("a call of the key {key:?} {what}: {reason}"),
+            });
         };
-        let request = self.submit_detached(cx, client, *address, message.as_bytes());
-        self.entities.dispatcher.logging.insert(request, task);
+        let (message, growth) = match self.check_result(shard, client, &task, verb, result) {
+            Ok((fields, growth)) => (report(verb, fields), growth),
+            Err(Objection::Invalid(mut failure)) => {
+                warn("failed", &failure.reason);
+                failure.code = "failed";
+                (
+                    report("done", &format!("return\t{}", failure.to_result())),
+                    0,
+                )
+            }
+            Err(Objection::NoRoute(failure)) => {
+                warn("waits", &failure.reason);
+                (report("again", &failure.reason), 0)
+            }
+            Err(Objection::NoRoom(reason)) => (report("full", &reason), 0),
+        };
+        let group = shard.group;
+        let request = self.submit_detached(cx, client, address, message.as_bytes());
+        self.entities
+            .dispatcher
+            .begin_logging(request, task, group, growth);
     }
 
+    /// Returns the fields of a result that may be logged, and by how many bytes it grows its shard.
     fn check_result<'a>(
         &self,
-        agent: &Agent,
+        shard: Shard<'_>,
+        supervisor: Conn,
         task: &Task,
         verb: &str,
         result: &'a [u8],
-    ) -> Result<&'a str, Failure> {
+    ) -> Result<(&'a str, usize), Objection> {
         if result.len() > MAX_MESSAGE {
             let reason = format!(
                 "effects of {} bytes: expected at most {MAX_MESSAGE}",
                 result.len()
             );
-            return Err(Failure::new(ErrorCode::TooLong, reason));
+            return Err(Failure::new(ErrorCode::TooLong, reason).into());
         }
         let fields = Fields::parse(result)?;
-        if verb == "done" {
-            let effects = Effect::parse_all(fields)?;
-            if let Some(entities) = self.local_entities(task.ticket.address) {
-                entities.check_limits(&task.key, &effects)?;
-            }
-            for effect in effects {
-                if let Effect::Send(outgoing) = effect {
-                    Self::check_route(agent, outgoing)?;
-                }
-            }
+        if verb != "done" {
+            return Ok((fields.0, 0));
         }
-        Ok(fields.0)
-    }
-
-    /// Checks that a message can be delivered, because its sender's other effects rely on that.
-    fn check_route(sender: &Agent, outgoing: Outgoing<'_>) -> Result<(), Failure> {
-        let wants_entity = matches!(outgoing.body, Body::ToEntity { .. });
-        let targets = sender.settings.routes.get(outgoing.route);
-        if let Some(targets) = targets
-            && targets
-                .iter()
-                .all(|target| (target.kind == sender.settings.kind) == wants_entity)
-        {
-            return Ok(());
+        let effects = Effect::parse_all(fields)?;
+        let Shard {
+            agent,
+            state,
+            entities,
+            ..
+        } = shard;
+        entities.check_limits(&task.key, &effects)?;
+        for effect in &effects {
+            let Effect::Send(outgoing) = effect else {
+                continue;
+            };
+            let is_fit = route_fits(agent, state, *outgoing);
+            if is_fit == Some(true) {
+                continue;
+            }
+            // Only a client can be told of a misspelt name. It waits too if the name is right.
+            let types = &self.entities.supervisors.by_client[&supervisor].types;
+            let may_come = !entities.serves_client(&task.key)
+                || types.contains(outgoing.route)
+                || agent.settings.routes.contains_key(outgoing.route);
+            let failure = wrong_route(agent, *outgoing);
+            return Err(if is_fit.is_none() && may_come {
+                Objection::NoRoute(failure)
+            } else {
+                Objection::Invalid(failure)
+            });
         }
-        let expected = if wants_entity {
-            "an entity type of the grid's file".into()
-        } else {
-            format!(
-                "a route of agent.{} in the grid's file, to an agent that is no entity type",
-                sender.name
-            )
+        let growth = entities.growth(&task.key, &effects);
+        let Some(growth) = growth.filter(|_| state.has_outboxes_in_quota()) else {
+            return Ok((fields.0, 0));
         };
-        Err(Failure::unexpected("route", outgoing.route, &expected))
+        let quota = Store::quota(&state.settings.attributes);
+        let coming = self.entities.dispatcher.growth_of(shard.group);
+        let used = state.used() + state.backlog.outboxes + coming;
+        if used / growth.limit >= quota {
+            return Err(Objection::NoRoom(no_room(used, quota)));
+        }
+        Ok((fields.0, growth.bytes))
     }
 
     /// Handles the end of a logged request. Returns `false` if it did not carry a task's result.
     pub(super) fn finish_result(&mut self, request: u64) -> bool {
-        let Some(task) = self.entities.dispatcher.logging.remove(&request) else {
+        let Some(task) = self.entities.dispatcher.end_logging(request) else {
             return false;
         };
         let local = self.local_entities(task.ticket.address);
@@ -125,4 +191,25 @@ impl Agents {
         }
         true
     }
+}
+
+/// Returns whether a message's route leads to the right kind of receiver, or `None` if there is no
+/// such route. The sender's other effects rely on the delivery, so the grid must have the route
+/// and the shard must have logged it.
+fn route_fits(sender: &Agent, state: &State, outgoing: Outgoing<'_>) -> Option<bool> {
+    let wants_entity = matches!(outgoing.body, Body::ToEntity { .. });
+    state.settings.routes.get(outgoing.route)?;
+    let mut targets = sender.settings.routes.get(outgoing.route)?.iter();
+    Some(targets.all(|target| (target.kind == sender.settings.kind) == wants_entity))
+}
+
+fn wrong_route(sender: &Agent, outgoing: Outgoing<'_>) -> Failure {
+    let expected = match outgoing.body {
+        Body::ToEntity { .. } => "an entity type of the grid's file".into(),
+        Body::ToAgent(_) => format!(
+            "a route of agent.{} in the grid's file, to an agent that is no entity type",
+            sender.name
+        ),
+    };
+    Failure::unexpected("route", outgoing.route, &expected)
 }

@@ -150,6 +150,60 @@ fn an_invalid_effect_voids_all_others() {
 }
 
 #[test]
+fn a_timer_that_sends_to_an_unknown_type_waits_for_it() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
+    grid.exchange(supervisor, "done|1|return|ok|1|timer|t|0|tick|{}");
+    let again = grid.exchange(supervisor, "done|2|return|ok|1|send|B|bob|note|{}");
+    assert_eq!(calls(&again), ["0|timer|tick|{}"]);
+    assert!(grid.warnings.pop().unwrap().contains("waits: route \"B\""));
+}
+
+#[test]
+fn an_agents_error_without_a_callback_is_a_dead_letter_that_can_be_sent_again() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
+    grid.exchange(
+        supervisor,
+        "done|1|return|ok|1|ask|store|put a 1|||ask|store|nonsense",
+    );
+    grid.news(client);
+    for _ in 0..2 {
+        assert!(grid.warnings.pop().unwrap().contains("has a dead letter"));
+        grid.warnings.clear();
+        assert_eq!(grid.exchange(client, "keys|k|A|dead"), ["k|ok|ann|1"]);
+        let letters = grid.exchange(client, "dead|d|A|ann|0").concat();
+        assert!(
+            letters.contains("|ask|store|nonsense|refused|"),
+            "{letters}"
+        );
+        assert!(grid.exchange(client, "redrive|r|A|ann|0")[0].starts_with("r|ok|1|"));
+    }
+}
+
+#[test]
+fn a_goodbye_leaves_nothing_in_any_shard() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    for number in 1..=8 {
+        grid.exchange(
+            client,
+            &format!("call|a|A|{number}|h|{{}}|c|{number}|{number}"),
+        );
+        grid.exchange(supervisor, &format!("done|{number}|return|ok|1"));
+    }
+    let used = |grid: &Grid| {
+        let [used, _] = grid.nodes[&2].protocol().usage_gauges();
+        used.values.iter().map(|(_, bytes)| bytes).sum::<u64>()
+    };
+    assert!(used(&grid) > 0);
+    grid.exchange(client, "bye|b");
+    assert_eq!(used(&grid), 0);
+}
+
+#[test]
 fn subscribers_get_an_event_at_servers_with_and_without_a_replica() {
     let mut grid = Grid::with_entities();
     let subscribers = [0, 0, 2].map(|server| grid.greet(server));
@@ -183,7 +237,9 @@ fn metrics_count_a_stuck_call() {
         [
             ("entity_keys", 0_u64),
             ("entity_calls", 1),
-            ("entity_stuck", 1)
+            ("entity_stuck", 1),
+            ("entity_dead_letters", 0),
+            ("entity_dead_letters_evicted", 0)
         ]
     );
 }

@@ -1,0 +1,156 @@
+//! A hash of a call's arguments that is the same however a client has spelled their JSON: with its
+//! fields in any order, any white space and escapes, and `5.0` for `5`.
+
+use crate::keys::{hash, mix};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// Deeper values are no valid arguments, and must not exhaust the stack.
+const MAX_DEPTH: usize = 64;
+
+/// Returns the hash of a JSON value, or that of the text if it is none.
+pub(super) fn hash_json(text: &str) -> u64 {
+    let mut rest = text;
+    value(&mut rest, 0)
+        .filter(|_| rest.trim_ascii().is_empty())
+        .unwrap_or_else(|| hash(text.as_bytes()))
+}
+
+/// Skips white space and `symbol`, if that comes next.
+fn skip(rest: &mut &str, symbol: char) -> bool {
+    let after = rest.trim_ascii_start().strip_prefix(symbol);
+    *rest = after.unwrap_or(rest.trim_ascii_start());
+    after.is_some()
+}
+
+fn value(rest: &mut &str, depth: usize) -> Option<u64> {
+    if depth > MAX_DEPTH {
+        None
+    } else if skip(rest, '{') {
+        let fields = items(rest, '}', |rest| {
+            let name = value(rest, depth + 1)?;
+            skip(rest, ':').then_some(())?;
+            Some(mix(name, value(rest, depth + 1)?))
+        })?;
+        let sum = fields.into_iter().fold(0, u64::wrapping_add);
+        Some(mix('{'.into(), sum))
+    } else if skip(rest, '[') {
+        let elements = items(rest, ']', |rest| value(rest, depth + 1))?;
+        Some(elements.into_iter().fold('['.into(), mix))
+    } else if skip(rest, '"') {
+        string(rest)
+    } else {
+        let end = rest.find([',', ']', '}', ' ']).unwrap_or(rest.len());
+        let word;
+        (word, *rest) = rest.split_at(end);
+        match word {
+            "true" | "false" | "null" => Some(hash(word.as_bytes())),
+            _ => number(word),
+        }
+    }
+}
+
+/// Reads items that are separated by commas, and the symbol `end`.
+fn items(
+    rest: &mut &str,
+    end: char,
+    mut item: impl FnMut(&mut &str) -> Option<u64>,
+) -> Option<Vec<u64>> {
+    let mut hashes = Vec::new();
+    while !skip(rest, end) {
+        if !hashes.is_empty() && !skip(rest, ',') {
+            return None;
+        }
+        hashes.push(item(rest)?);
+    }
+    Some(hashes)
+}
+
+/// Reads the rest of a string. It is hashed as UTF-16, which is how its escapes spell it.
+fn string(rest: &mut &str) -> Option<u64> {
+    let mut bytes = Vec::new();
+    loop {
+        let (plain, special) = rest.split_at(rest.find(['"', '\\'])?);
+        bytes.extend(plain.encode_utf16().flat_map(u16::to_be_bytes));
+        if let Some(after) = special.strip_prefix('"') {
+            *rest = after;
+            return Some(mix('"'.into(), hash(&bytes)));
+        }
+        let (unit, length) = match *special.as_bytes().get(1)? {
+            b'u' => (u16::from_str_radix(special.get(2..6)?, 16).ok()?, 6),
+            b'b' => (0x8, 2),
+            b't' => (0x9, 2),
+            b'n' => (0xa, 2),
+            b'f' => (0xc, 2),
+            b'r' => (0xd, 2),
+            symbol @ (b'"' | b'\\' | b'/') => (symbol.into(), 2),
+            _ => return None,
+        };
+        bytes.extend(u16::to_be_bytes(unit));
+        *rest = &special[length..];
+    }
+}
+
+/// Hashes a number as its sign, its significant digits and their power of ten.
+fn number(word: &str) -> Option<u64> {
+    let (decimal, exponent) = word.split_once(['e', 'E']).unwrap_or((word, "0"));
+    let unsigned = decimal.strip_prefix('-');
+    let decimal = unsigned.unwrap_or(decimal);
+    let (whole, fraction) = decimal.split_once('.').unwrap_or((decimal, ""));
+    let digits = String::from_iter([whole, fraction]);
+    if whole.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let exponent: i32 = exponent.parse().ok()?;
+    let significant = digits.trim_matches('0');
+    if significant.is_empty() {
+        return Some(0);
+    }
+    let zeros = digits.len() - digits.trim_end_matches('0').len();
+    let power = i64::from(exponent) + zeros as i64 - fraction.len() as i64;
+    let magnitude = mix(hash(significant.as_bytes()), power.cast_unsigned());
+    Some(mix(unsigned.is_some().into(), magnitude))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::hash_json;
+
+    #[test]
+    fn only_the_spelling_does_not_matter() {
+        let values: &[&[&str]] = &[
+            &[r#"{"a":1,"b":[2,3]}"#, r#" { "b" : [ 2 , 3 ] , "a" : 1 } "#],
+            &[r#"{"a":1,"b":[3,2]}"#],
+            &[r#"{"b":1,"a":[2,3]}"#],
+            &[r#""ë/😀\n""#, r#""\u00EB\/\ud83d\ude00\u000a""#],
+            &["50", "50.0", "5e1", "0.5E+02"],
+            &["5"],
+            &["-5"],
+            &[r#""5""#],
+            &["0", "-0.0"],
+            &["9007199254740992"],
+            &["9007199254740993"],
+            &["{}"],
+            &["[]"],
+            &["null"],
+            &["{\"a\":"],
+            &["5 5"],
+        ];
+        let numbered = values.iter().enumerate();
+        let all = numbered.flat_map(|(value, texts)| texts.iter().map(move |text| (value, text)));
+        for (value, text) in all.clone() {
+            for (other_value, other) in all.clone() {
+                let is_equal = hash_json(text) == hash_json(other);
+                assert_eq!(is_equal, value == other_value, "{text} and {other}");
+            }
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_has_a_hash(text in r#"[\[\]{}",:\\u0-9eE. ë-]{0,40}"#) {
+            let padded = alloc::format!("{}{text}", "[".repeat(100_000));
+            assert_ne!(hash_json(&text), hash_json(&padded));
+        }
+    }
+}

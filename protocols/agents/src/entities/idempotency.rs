@@ -1,0 +1,98 @@
+//! Stores the results of calls with an idempotency key, of which a shard may have millions.
+//!
+//! A deadline for each would double its size. So the records are grouped into *generations* that
+//! expire together. A record's key begins with its generation's expiry, and one record without a
+//! name has the deadline. A call without a result is in the generation 0, which never expires.
+
+use super::Entities;
+use super::records::Kind;
+use super::timers::coarse_deadline;
+use crate::agent::Turn;
+use alloc::vec::Vec;
+use chatroom_machine::Duration;
+
+/// The attribute that says how long a result is kept after the last attempt of its call.
+pub(crate) const RETENTION: &str = "retention";
+pub(crate) const EXPECTED_RETENTION: &str =
+    "expected a time from 1s to 3650d, such as 90s, 10m, 24h or 7d";
+const SECOND: u64 = 1_000_000;
+const DAY: u64 = 86_400;
+/// The retention spans this many generations. More would expire records sooner, but make each call
+/// look in more places.
+const GENERATIONS: u64 = 8;
+/// How many records expire in one step.
+const MAX_EXPIRED: usize = 16;
+/// The length of a generation's prefix: the kind, a zero byte, and the expiry in seconds.
+const PREFIX: usize = 6;
+
+pub(crate) fn parse_retention(text: &str) -> Option<Duration> {
+    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", DAY)];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
+        number.checked_mul(seconds)
+    })?;
+    (1..=3_650 * DAY)
+        .contains(&seconds)
+        .then(|| Duration::from_micros(seconds * SECOND))
+}
+
+pub(super) fn retention(turn: &Turn<'_>) -> Duration {
+    turn.attribute(RETENTION)
+        .and_then(parse_retention)
+        .unwrap_or(Duration::from_micros(DAY * SECOND))
+}
+
+fn record_in(generation: u32, name: &[u8]) -> Vec<u8> {
+    Kind::Idempotent.with("", [&generation.to_be_bytes(), name].concat())
+}
+
+impl Entities {
+    /// Returns the key of the record with this name or, if there is none, that for a new call.
+    pub(super) fn idempotent_record(&self, name: &str) -> Vec<u8> {
+        let mut next = Some(0);
+        while let Some(generation) = next.and_then(|from| self.first_generation(from)) {
+            let record = record_in(generation, name.as_bytes());
+            if self.records.get(&record).is_some() {
+                return record;
+            }
+            next = generation.checked_add(1);
+        }
+        record_in(0, name.as_bytes())
+    }
+
+    fn first_generation(&self, from: u32) -> Option<u32> {
+        let first = self.records.starting_at(&record_in(from, &[])).next()?;
+        let generation = first.key.strip_prefix(&[Kind::Idempotent as u8, 0])?;
+        Some(u32::from_be_bytes(*generation.first_chunk()?))
+    }
+
+    /// Moves a record to the generation that outlasts the retention from now on.
+    pub(super) fn renew_idempotent(&mut self, turn: &Turn<'_>, record: &[u8]) {
+        let retention = retention(turn);
+        let step = (retention.as_micros() / GENERATIONS).next_multiple_of(SECOND);
+        let expiry = coarse_deadline(turn, retention, Duration::from_micros(step));
+        let generation = u32::try_from(expiry / SECOND).unwrap_or(u32::MAX);
+        let value = Vec::from(self.records.get(record).expect("the record exists"));
+        self.records.remove(record);
+        self.records
+            .put(&record_in(generation, &record[PREFIX..]), &value);
+        self.records
+            .put_until(&record_in(generation, &[]), &[], expiry);
+    }
+
+    /// Removes some records of the expired generation `prefix`, and at last its deadline.
+    pub(super) fn expire_generation(&mut self, prefix: &[u8]) {
+        let records = self.records.starting_at(prefix).skip(1);
+        let expired = records
+            .take_while(|record| record.key.starts_with(prefix))
+            .take(MAX_EXPIRED)
+            .map(|record| Vec::from(record.key));
+        let expired = Vec::from_iter(expired);
+        for record in &expired {
+            self.remove_result(record);
+        }
+        if expired.len() < MAX_EXPIRED {
+            self.records.remove(prefix);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! What a full shard still does. It refuses growth, but serves reads, deletions and the results
+//! that drain it.
+//!
+//! Only its result shows whether a call grows the shard. So a full shard admits clients' calls, and
+//! the server that runs a handler judges the result before it logs it. The calls themselves, and
+//! the results that are kept for their retries, come out of a bounded *reserve*.
+
+use super::Entities;
+use super::mailbox::{Call, Caller, MAX_MAILBOX};
+use super::records::{Counter, Kind, number_of};
+use super::syntax::{Body, Effect, Failure, Invocation};
+use crate::agent::Turn;
+use crate::format::Format;
+use crate::keys::ENTITY_BUCKETS;
+use crate::types::Store;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+
+/// The multiples of its quota up to which a shard lets each kind of work grow it. Clients' calls to a
+/// full shard stop first, so that earlier ones, timers and deletions have room to finish. Calls
+/// between entities stop last, because they drain the mailboxes that [`MESSAGE_LIMIT`] has let fill.
+const NEW_WORK_LIMIT: usize = 1;
+const ACCEPTED_LIMIT: usize = 2;
+const CALL_LIMIT: usize = 3;
+/// The multiple of its quota at which a shard leaves incoming messages with their senders.
+pub(crate) const MESSAGE_LIMIT: usize = 2;
+/// The smallest reserve of a bucket in bytes, which holds a few of the largest results.
+const MIN_RESERVE: usize = 1 << 20;
+/// About how many bytes a call, message, timer, event or result takes beside its text. All count
+/// alike, so that a call which only sets a timer or passes a message on does not grow the shard.
+const OVERHEAD: usize = 64;
+
+/// By how much a result would grow its shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    pub(crate) bytes: usize,
+    /// The multiple of the quota up to which the shard has room for it.
+    pub(crate) limit: usize,
+}
+
+/// Returns the error or the reason to wait for a shard without room.
+pub(crate) fn no_room(used: usize, quota: usize) -> String {
+    format!(
+        "the shard holds {used} bytes, and its quota is {quota}: delete entities, or raise the agent's `attrs.quota` with `chatroom grid apply`"
+    )
+}
+
+pub(super) const fn size_of_text(text: &str) -> usize {
+    OVERHEAD + text.len()
+}
+
+pub(super) const fn size_of_call(invocation: Invocation<'_>) -> usize {
+    size_of_text(invocation.arguments) + invocation.handler.len()
+}
+
+impl Entities {
+    pub(super) fn is_full(&self, turn: &Turn<'_>) -> bool {
+        turn.used_by_others + self.used() >= Store::quota(turn.attributes)
+    }
+
+    /// Checks that a client's new call may join the mailbox of `key`.
+    pub(super) fn check_room(&self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
+        let quota = Store::quota(turn.attributes);
+        let reserve = MIN_RESERVE.max(quota / usize::from(ENTITY_BUCKETS));
+        let has_reserve =
+            || turn.format >= Format::V3 && self.records.counter(Counter::Reserve) < reserve;
+        let calls = self.records.count(Kind::Call.key(key));
+        let reason = if self.is_full(turn) && !has_reserve() {
+            no_room(turn.used_by_others + self.used(), quota)
+        } else if calls >= MAX_MAILBOX {
+            format!(
+                "{calls} calls already wait for the key {key:?}: expected fewer than {MAX_MAILBOX}"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(ErrorCode::Full, reason))
+    }
+
+    /// Returns the growth that `effects` of the oldest call of `key` would cause, if any.
+    pub(crate) fn growth(&self, key: &str, effects: &[Effect<'_>]) -> Option<Growth> {
+        let Call {
+            invocation, caller, ..
+        } = self.oldest_call(key)?;
+        let deletes = effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Delete));
+        let (mut freed, limit) = match caller {
+            Caller::Client { uses_reserve, .. } if uses_reserve && !deletes => (0, NEW_WORK_LIMIT),
+            Caller::Client { .. } => (0, ACCEPTED_LIMIT),
+            Caller::Timer { .. } => (size_of_call(invocation), ACCEPTED_LIMIT),
+            Caller::Entity(_) => (size_of_call(invocation), CALL_LIMIT),
+            Caller::Callback { result } => (size_of_call(invocation) + result.len(), CALL_LIMIT),
+        };
+        let old_state = self.state(key);
+        let mut new_state = old_state;
+        let mut added = 0;
+        for effect in effects {
+            match effect {
+                Effect::State(state) => new_state = state,
+                Effect::Return(result) if matches!(caller, Caller::Entity(Some(_))) => {
+                    added += result.len();
+                }
+                Effect::Return(_) | Effect::Delete => {}
+                Effect::Defer => added += OVERHEAD,
+                Effect::Reply { result, .. } => added += result.len(),
+                Effect::Send(outgoing) => {
+                    added += outgoing.callback.map_or(0, size_of_call);
+                    added += match outgoing.body {
+                        Body::ToEntity { invocation, .. } => size_of_call(invocation),
+                        Body::ToAgent(message) => size_of_text(message),
+                    };
+                }
+                Effect::Timer {
+                    name, invocation, ..
+                } => {
+                    added += size_of_call(*invocation);
+                    freed += self.pending_timer(key, name).map_or(0, size_of_call);
+                }
+                Effect::Cancel(name) => {
+                    freed += self.pending_timer(key, name).map_or(0, size_of_call);
+                }
+                Effect::Event(event) => added += size_of_text(event),
+            }
+        }
+        freed += old_state.len();
+        added += if deletes { 0 } else { new_state.len() };
+        (added > freed).then(|| Growth {
+            bytes: added - freed,
+            limit,
+        })
+    }
+
+    /// Handles the report that the shard has no room for the result of the oldest call of `key`.
+    /// A client is refused. Any other call waits, but lets clients pass, who may make room.
+    pub(super) fn hold_off(&mut self, turn: &mut Turn<'_>, key: &str, reason: &str) {
+        let Some((number, call)) = self.first_client_call(key) else {
+            return self.back_off(turn, key, false, reason);
+        };
+        let oldest = self.records.first(&Kind::Call.key(key));
+        let oldest = number_of(oldest.expect("a head has a call").key);
+        let record = Kind::Call.numbered(key, number);
+        if number > oldest {
+            self.records.remove(&record);
+            self.records
+                .put(&Kind::Call.numbered(key, oldest - 1), &call);
+        } else if let Caller::Client { record: kept, .. } = Call::decode(&call).caller {
+            self.take_call(&record);
+            self.refuse_client(turn, kept, &Failure::new(ErrorCode::Full, reason));
+        }
+        self.start_oldest(key);
+    }
+
+    /// Returns the number and the encoding of the oldest call that a client has made to `key`.
+    fn first_client_call(&self, key: &str) -> Option<(u64, Vec<u8>)> {
+        self.records
+            .numbered(Kind::Call, key, 0..=u64::MAX)
+            // No client's call is admitted further back.
+            .take(MAX_MAILBOX)
+            .find(|(_, call)| matches!(Call::decode(call).caller, Caller::Client { .. }))
+            .map(|(number, call)| (number, call.into()))
+    }
+}
