@@ -145,6 +145,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, agent: store/1}
             exp_annotations: {summary: a has used 80% of a quota}
+  - name: Dead letters appear, and later some are evicted
+    interval: 1m
+    input_series:
+      - {series: 'chatroom_entity_dead_letters{instance="a", agent="Account/0"}', values: "0 3x10"}
+      - {series: 'chatroom_entity_dead_letters_evicted{instance="a", agent="Account/0"}', values: "0x5 1x5"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ChatroomDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, agent: Account/0}
+            exp_annotations: {summary: "3 sends, timers or callbacks of Account/0 have failed"}
+      - eval_time: 2m
+        alertname: ChatroomDeadLettersEvicted
+      - eval_time: 8m
+        alertname: ChatroomDeadLettersEvicted
+        exp_alerts:
+          - exp_labels: {severity: critical, agent: Account/0}
+            exp_annotations: {summary: Account/0 has no room for all its dead letters}
   - name: Entities are stuck on both replicas of a shard
     interval: 1m
     input_series:

@@ -68,6 +68,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} entities of {{ $labels.agent }} can't finish a call"
+      - alert: ChatroomDeadLetters
+        expr: max without (instance) (chatroom_entity_dead_letters) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} sends, timers or callbacks of {{ $labels.agent }} have failed"
+      - alert: ChatroomDeadLettersEvicted
+        expr: max without (instance) (delta(chatroom_entity_dead_letters_evicted[10m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.agent }} has no room for all its dead letters"
       - alert: ChatroomOutOfResources
         expr: increase(chatroom_starved_accepts_total[5m]) > 0
         labels: {severity: warning}

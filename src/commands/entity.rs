@@ -1,10 +1,13 @@
 //! `chatroom entity`: calls, inspects and repairs entities from a shell.
 
+mod dead_letters;
+
 use super::client_options::ClientOptions;
 use crate::people::escape::escape_untrusted;
 use chatroom_cli::failure::Failure;
 use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
 use clap::{Args, Subcommand};
+use dead_letters::{Listing, Selection};
 use serde_json::{Map, Value};
 use std::io::{self, ErrorKind, IsTerminal, Write, stdout};
 use std::process::ExitCode;
@@ -17,7 +20,8 @@ const UNCERTAIN: u8 = 4;
 /// Call, inspect and repair the entities of a running application.
 ///
 /// An entity is a durable state with a type and a key, which `chatroom run` serves. Its calls wait
-/// in a mailbox and run one at a time. A key is stuck if its oldest call cannot finish.
+/// in a mailbox and run one at a time. A key is stuck if its oldest call cannot finish. A send, timer
+/// or callback that fails with nobody to tell is kept as a dead letter.
 ///
 /// The fields of an output line are separated by tabs.
 #[derive(Debug, Args)]
@@ -26,6 +30,7 @@ EXAMPLE
     chatroom entity call Account ann deposit '{\"amount\": 5}'
     chatroom entity keys --stuck
     chatroom entity show Account ann
+    chatroom entity dead-letters
 
 EXIT STATUS
     0  success
@@ -80,7 +85,7 @@ enum Action {
     /// Call a handler, and print its result as JSON.
     Call {
         /// Calls to one entity with the same idempotency key take effect once, so the command can
-        /// be repeated safely for 24 hours.
+        /// be repeated safely for 24 hours, or the type's attrs.retention.
         #[arg(long, value_name = "TEXT")]
         idempotency_key: Option<String>,
         #[command(flatten)]
@@ -107,6 +112,16 @@ enum Action {
     Retry(Target),
     /// Fail a stuck call, so that the next one runs. With TLS, this needs the role `admin`.
     Skip(Target),
+    /// Fail all calls in a mailbox, and print their number. With TLS, this needs the role `admin`.
+    ///
+    /// Clients and callbacks get an error, and the other calls become dead letters.
+    Purge(Target),
+    /// Print `TYPE KEY NUMBER AGE ORIGIN HANDLER ARGUMENTS CODE REASON` for each dead letter.
+    DeadLetters(Listing),
+    /// Run dead letters again, and print their number. With TLS, this needs the role `admin`.
+    Redrive(Selection),
+    /// Delete dead letters, and print their number. With TLS, this needs the role `admin`.
+    Drop(Selection),
 }
 
 /// Why an action ends early.
@@ -156,7 +171,10 @@ impl Action {
             | Self::Call { target, .. }
             | Self::Events { target, .. }
             | Self::Retry(target)
-            | Self::Skip(target) => &target.client,
+            | Self::Skip(target)
+            | Self::Purge(target) => &target.client,
+            Self::DeadLetters(listing) => &listing.client,
+            Self::Redrive(selection) | Self::Drop(selection) => &selection.client,
         }
     }
 
@@ -187,7 +205,7 @@ impl Action {
                 if *state {
                     print(&[summary.state.as_deref().unwrap_or("null")])
                 } else {
-                    print_summary(&summary)
+                    print_summary(client, target, &summary)
                 }
             }
             Self::Call {
@@ -212,6 +230,12 @@ impl Action {
             } => print_events(client, target, after.unwrap_or(0), *follow),
             Self::Retry(target) => Ok(client.retry(&target.entity_type, &target.key)?),
             Self::Skip(target) => Ok(client.skip(&target.entity_type, &target.key)?),
+            Self::Purge(target) => {
+                print(&[&client.purge(&target.entity_type, &target.key)?.to_string()])
+            }
+            Self::DeadLetters(listing) => listing.run(client),
+            Self::Redrive(selection) => selection.run(client, Entities::redrive),
+            Self::Drop(selection) => selection.run(client, Entities::drop_dead_letters),
         }
     }
 
@@ -229,8 +253,8 @@ impl Action {
                 "look for a stuck call with `chatroom entity show`, or raise the type's attrs.quota"
             }
             (Code::Forbidden, _) => {
-                "set --tls-cert, --tls-key and --tls-ca; `call` needs the role write, `retry` and \
-                 `skip` need admin"
+                "set --tls-cert, --tls-key and --tls-ca; `call` needs the role write, and repairs \
+                 need admin"
             }
             (Code::Unavailable, _) => {
                 "check that `chatroom run` is running, and name its servers with --server or \
@@ -250,6 +274,9 @@ impl Action {
             ) => "use a new --idempotency-key for each different call",
             (Code::Rejected, Self::Retry(_) | Self::Skip(_)) => {
                 "`chatroom entity keys --stuck` lists the keys to retry or skip"
+            }
+            (Code::Rejected, Self::Redrive(_) | Self::Drop(_)) => {
+                "`chatroom entity dead-letters` lists the numbers"
             }
             (Code::Expired, Self::Events { .. }) => {
                 "without --after, the output begins at the oldest retained event"
@@ -272,12 +299,24 @@ fn arguments(text: &str) -> Result<String, String> {
     }
 }
 
-/// Prints all pages of a type's keys. Each line begins with the fields in `prefix`.
+/// Prints a type's keys. Each line begins with the fields in `prefix`.
 fn print_keys(
     client: &Entities,
     entity_type: &str,
     filter: Filter,
     prefix: &[&str],
+) -> Result<(), Stop> {
+    for_each_key(client, entity_type, filter, |key, detail| {
+        print(&[prefix, &[key, detail]].concat())
+    })
+}
+
+/// Calls `visit` with each key of a type that passes `filter`, and with its detail.
+fn for_each_key(
+    client: &Entities,
+    entity_type: &str,
+    filter: Filter,
+    mut visit: impl FnMut(&str, &str) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
     let mut after = String::new();
     loop {
@@ -286,13 +325,22 @@ fn print_keys(
             return Ok(());
         }
         for (key, detail) in page {
-            print(&[prefix, &[&key, &detail]].concat())?;
+            visit(&key, &detail)?;
             after = key;
         }
     }
 }
 
-fn print_summary(summary: &Summary) -> Result<(), Stop> {
+fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Result<(), Stop> {
+    let mut dead_letters = String::new();
+    if summary.dead_letters > 0
+        && let Some(oldest) = client
+            .dead_letters(&target.entity_type, &target.key, 0)?
+            .first()
+    {
+        let oldest = dead_letters::describe(oldest);
+        dead_letters = format!("{}; the oldest is {oldest}", summary.dead_letters);
+    }
     let rows = [
         ("state:", summary.state.as_deref().unwrap_or("none")),
         ("status:", &summary.status),
@@ -305,6 +353,7 @@ fn print_summary(summary: &Summary) -> Result<(), Stop> {
             &format!("{} {}", summary.handler, summary.arguments),
         ),
         ("reason:", &summary.reason),
+        ("dead letters:", &dead_letters),
     ];
     rows.iter()
         .filter(|(_, value)| !value.trim().is_empty())

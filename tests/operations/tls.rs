@@ -350,6 +350,8 @@ fn connections_without_a_valid_certificate_are_refused() {
                 "chatroom_used_bytes",
                 "chatroom_quota_bytes",
                 "chatroom_entity_stuck",
+                "chatroom_entity_dead_letters",
+                "chatroom_entity_dead_letters_evicted",
             ];
             let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
             for name in names.filter(of_all) {

@@ -17,7 +17,7 @@ mod session;
 mod threads;
 
 pub use error::{Code, Error};
-pub use reply::{Event, Summary};
+pub use reply::{DeadLetter, Event, Summary};
 pub use request::Filter;
 
 /// The client without its threads, for the HTTP gateway. This is not a stable interface.
@@ -69,7 +69,8 @@ impl Entities {
     /// breaks.
     ///
     /// Calls of one entity with the same `idempotency_key` take effect once and get the same
-    /// result, even if different processes make them, for 24 hours after the last attempt.
+    /// result, even if different processes make them, for the type's retention after the last
+    /// attempt: 24 hours by default.
     pub fn call(
         &self,
         entity_type: &str,
@@ -140,6 +141,74 @@ impl Entities {
     pub fn skip(&self, entity_type: &str, key: &str) -> Result<(), Error> {
         let request = Request::repair("skip", entity_type, key)?;
         self.ask(request).map(drop)
+    }
+
+    /// Fails all calls in an entity's mailbox, and returns their number. Clients and callbacks get
+    /// an error, and the other calls become dead letters. Needs the role `admin`.
+    pub fn purge(&self, entity_type: &str, key: &str) -> Result<u64, Error> {
+        self.repair_in_bulk("purge", entity_type, key, None)
+    }
+
+    /// Returns the next page of an entity's dead letters above the number `after`, which is 0 at
+    /// first. An empty page is the end.
+    pub fn dead_letters(
+        &self,
+        entity_type: &str,
+        key: &str,
+        after: u64,
+    ) -> Result<Vec<DeadLetter>, Error> {
+        reply::parse_dead_letters(&self.ask(Request::dead_letters(entity_type, key, after)?)?)
+    }
+
+    /// Runs an entity's dead letter with this number again or, without one, all of them. Returns
+    /// how many there were, without waiting for them to run. Needs the role `admin`.
+    ///
+    /// # Errors
+    /// [`Code::Rejected`] if no dead letter of the entity has that number.
+    pub fn redrive(&self, entity_type: &str, key: &str, number: Option<u64>) -> Result<u64, Error> {
+        self.repair_in_bulk("redrive", entity_type, key, number)
+    }
+
+    /// Deletes the dead letters that [`Self::redrive`] would run.
+    pub fn drop_dead_letters(
+        &self,
+        entity_type: &str,
+        key: &str,
+        number: Option<u64>,
+    ) -> Result<u64, Error> {
+        self.repair_in_bulk("drop", entity_type, key, number)
+    }
+
+    /// Repeats a request, which takes a batch of records at a time, until none is left.
+    fn repair_in_bulk(
+        &self,
+        verb: &'static str,
+        entity_type: &str,
+        key: &str,
+        number: Option<u64>,
+    ) -> Result<u64, Error> {
+        let mut last = number;
+        let mut total = 0;
+        loop {
+            let request = Request::bulk(verb, entity_type, key, number.unwrap_or(0), last)?;
+            let reply = self.ask(request).map_err(|mut error| {
+                if total > 0 {
+                    error.code = Code::Uncertain;
+                }
+                error
+            })?;
+            let (count, end) = reply::parse_batch(&reply)?;
+            if let (0, Some(number)) = (count, number) {
+                let message =
+                    format!("the key {key:?} has no dead letter with the number {number}");
+                return Err(Error::new(Code::Rejected, message));
+            }
+            total += count;
+            if count == 0 || number.is_some() {
+                return Ok(total);
+            }
+            last = Some(end);
+        }
     }
 
     fn ask(&self, request: Request) -> Result<String, Error> {

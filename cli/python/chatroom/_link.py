@@ -292,6 +292,10 @@ class Core:
         """Handles a call that was interrupted. The next one must not get its reply."""
         self.link.close()
 
+    def close(self) -> None:
+        """Ends the connection because the user has asked for it."""
+        self.link.close()
+
     def forget(self) -> None:
         """Gives up what can't be shared with another process."""
         self.link.close()

@@ -141,5 +141,5 @@ class Turns(Generic[C]):
             self.core.cancel()
             self._is_unfinished = False
         if self._must_close:
-            self.core.link.close()
+            self.core.close()
             self._must_close = False

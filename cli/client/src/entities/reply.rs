@@ -2,6 +2,7 @@
 
 use super::{Code, Error};
 use crate::words::number;
+use std::time::Duration;
 
 /// The maximum size of a frame in bytes, far above what servers send, and its number of digits.
 const MAX_FRAME: usize = 64 << 20;
@@ -38,6 +39,28 @@ pub struct Summary {
     /// The arguments of the oldest pending call, or empty.
     pub arguments: String,
     /// Why the oldest pending call is stuck, or empty.
+    pub reason: String,
+    /// The number of dead letters.
+    pub dead_letters: u64,
+}
+
+/// A send, timer or callback that has failed with nobody to tell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// Identifies it among those of its entity. Later ones have higher numbers.
+    pub number: u64,
+    /// The log time since the failure.
+    pub age: Duration,
+    /// `entity`, `timer`, `callback`, or `ask` for the entity's own message to an agent.
+    pub origin: String,
+    /// The handler, or the route of a message to an agent.
+    pub handler: String,
+    /// The arguments, or the message to an agent.
+    pub arguments: String,
+    /// The error's code.
+    pub code: String,
+    /// The error's reason.
     pub reason: String,
 }
 
@@ -97,7 +120,37 @@ pub(super) fn parse_summary(reply: &str) -> Result<Summary, Error> {
         handler: next().into(),
         arguments: next().into(),
         reason: next().into(),
+        dead_letters: match next() {
+            "" => 0,
+            field => count(field)?,
+        },
     })
+}
+
+pub(super) fn parse_dead_letters(reply: &str) -> Result<Vec<DeadLetter>, Error> {
+    let mut fields = reply.split_terminator('\t').peekable();
+    let number = |field: &str| field.parse().map_err(|_| Error::unexpected(reply));
+    let mut letters = Vec::new();
+    while fields.peek().is_some() {
+        let mut next = || fields.next().unwrap_or_default();
+        letters.push(DeadLetter {
+            number: number(next())?,
+            age: Duration::from_millis(number(next())?),
+            origin: next().into(),
+            handler: next().into(),
+            arguments: next().into(),
+            code: next().into(),
+            reason: next().into(),
+        });
+    }
+    Ok(letters)
+}
+
+/// Parses the reply to a repair in bulk into the number of records, and the end of their range.
+pub(super) fn parse_batch(reply: &str) -> Result<(u64, u64), Error> {
+    let mut numbers = reply.split('\t').map(|field| field.parse().ok());
+    let batch = numbers.next().flatten().zip(numbers.next().flatten());
+    batch.ok_or_else(|| Error::unexpected(reply))
 }
 
 #[test]

@@ -20,6 +20,8 @@ pub enum Filter {
     Busy,
     /// The keys whose status is `retrying` or `parked`, each with that status.
     Stuck,
+    /// The keys that have dead letters, each with their number.
+    Dead,
 }
 
 /// Whether and why a request can be repeated safely.
@@ -90,6 +92,7 @@ impl Request {
             Filter::All => "all",
             Filter::Busy => "busy",
             Filter::Stuck => "stuck",
+            Filter::Dead => "dead",
         });
         if after.is_empty() {
             return Ok(request);
@@ -103,6 +106,24 @@ impl Request {
 
     pub(super) fn repair(verb: &'static str, entity_type: &str, key: &str) -> Result<Self, Error> {
         Self::new(verb, Kind::Repair).entity(entity_type, key)
+    }
+
+    pub(super) fn dead_letters(entity_type: &str, key: &str, after: u64) -> Result<Self, Error> {
+        let request = Self::new("dead", Kind::Read).entity(entity_type, key)?;
+        Ok(request.field(&after.to_string()))
+    }
+
+    /// Creates a repair of the records with numbers from `first` to `last`, or to the newest.
+    pub(super) fn bulk(
+        verb: &'static str,
+        entity_type: &str,
+        key: &str,
+        first: u64,
+        last: Option<u64>,
+    ) -> Result<Self, Error> {
+        let last = last.map(|last| last.to_string()).unwrap_or_default();
+        let request = Self::repair(verb, entity_type, key)?;
+        Ok(request.field(&first.to_string()).field(&last))
     }
 
     fn new(verb: &'static str, kind: Kind) -> Self {

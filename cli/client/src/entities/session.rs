@@ -36,6 +36,7 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
 const GREETING: &[u8] = b"5-codes14-@grid entities";
 /// Requests have tags from 1, so the reply to a ping matches none.
 const PING: &[u8] = b"6-ping\t0";
+const GOODBYE: &[u8] = b"5-bye\t0";
 
 /// The fields after `ok` in a reply, or why the request failed.
 pub type Outcome = Result<String, Error>;
@@ -109,6 +110,9 @@ pub struct Session<W> {
     config: Config,
     deliver: fn(W, Outcome),
     numbering: Numbering,
+    /// Whether a connection has failed that may have carried calls, so that a copy of one may still
+    /// be on its way.
+    has_strays: bool,
     last_tag: u64,
     open: BTreeMap<u64, Open<W>>,
     /// The tags of the open requests to send now, and of those to send at `retry_at`.
@@ -142,6 +146,7 @@ impl<W> Session<W> {
             config,
             deliver,
             numbering: Numbering::new(),
+            has_strays: false,
             last_tag: 0,
             open: BTreeMap::new(),
             ready: BTreeSet::new(),
@@ -207,6 +212,12 @@ impl<W> Session<W> {
             reasons.extend(self.describe_failures());
             self.give_up(tag, Error::new(Code::Unavailable, reasons.join("; ")));
         }
+    }
+
+    /// Returns what to write last, so that servers drop the results that they keep for this
+    /// session's retries. They must keep them if a stray copy of a call could take effect again.
+    pub(super) fn goodbye(&self) -> Option<&'static [u8]> {
+        (self.link == Link::Up && self.owed == 0 && !self.has_strays).then_some(GOODBYE)
     }
 
     /// Returns whether the last `Step::Wait` must end early.
@@ -396,6 +407,7 @@ impl<W> Session<W> {
         if matches!(self.link, Link::Down { .. }) {
             return;
         }
+        self.has_strays |= self.link == Link::Up;
         (self.owed, self.probed, self.ping_at) = (0, None, None);
         self.input.clear();
         let mut unrepeatable = Vec::new();

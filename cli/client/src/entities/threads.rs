@@ -35,6 +35,8 @@ struct State {
     session: Session<SyncSender<Outcome>>,
     /// Counts the connections, so that the reader of an earlier one is ignored.
     connection: u64,
+    /// The current connection, for the goodbye.
+    stream: Option<Stream>,
     is_started: bool,
     is_dropped: bool,
 }
@@ -45,6 +47,7 @@ impl Threads {
         let state = Mutex::new(State {
             session: Session::new(config, deliver),
             connection: 0,
+            stream: None,
             is_started: false,
             is_dropped: false,
         });
@@ -74,7 +77,14 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        lock(&self.0.state).is_dropped = true;
+        let mut state = lock(&self.0.state);
+        // The writer can't do this, since the process may exit before it runs.
+        if let Some((goodbye, stream)) = state.session.goodbye().zip(state.stream.as_mut()) {
+            stream.socket.deadline = Some(Instant::now() + MARGIN);
+            // Without a goodbye, the results expire.
+            let _ = stream.write_all(goodbye);
+        }
+        state.is_dropped = true;
         self.0.changed.notify_one();
     }
 }
@@ -123,6 +133,7 @@ impl Shared {
         let mut stream = Stream::new(socket, tls.as_ref())?;
         stream.socket.deadline = None;
         stream.socket().set_read_timeout(None)?;
+        lock(&self.state).stream = Some(stream.clone());
         let (shared, reader) = (Arc::clone(self), stream.clone());
         spawn("entities-reader", move || shared.read(reader, connection))?;
         Ok(stream)

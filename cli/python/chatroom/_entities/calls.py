@@ -51,6 +51,8 @@ class Calls(Core):
         self._client = os.urandom(16).hex().encode()
         self._last_number = 0
         self._exchange: Exchange | None = None
+        # How many connections the identity has used. A copy of a call may still be on its way from an earlier one.
+        self._connections = 0
         # The unanswered requests of that exchange by tag. A server answers each within seconds.
         self._sent: dict[str, _CallRequest] = {}
         # When to leave a server that could not serve a call, and why. Other calls may finish until then.
@@ -63,7 +65,23 @@ class Calls(Core):
     def forget(self) -> None:
         """Gives up the identity too."""
         super().forget()
+        self._renew_identity()
+
+    def close(self) -> None:
+        """Says goodbye first, unless a call of this identity may still be repeated."""
+        exchange = self._exchange
+        requests = (driver.request for driver in self.callers[:])
+        is_idle = not any(isinstance(request, _CallRequest) and request.number for request in requests)
+        if exchange is not None and exchange.connection is self.link.connection and is_idle:
+            has_strays = self._connections > 1
+            self._renew_identity()
+            if not has_strays:
+                exchange.say_goodbye()
+        super().close()
+
+    def _renew_identity(self) -> None:
         self._client = os.urandom(16).hex().encode()
+        self._connections = 0
 
     def cancel(self) -> None:
         """Keeps the connection for the other calls, if possible."""
@@ -76,6 +94,7 @@ class Calls(Core):
         def attempt(connection: Connection) -> Steps[None]:
             if self._exchange is None or self._exchange.connection is not connection:
                 self._sent, self._leave_at = {}, math.inf
+                self._connections += 1
                 self._exchange = Exchange(connection)
             try:
                 yield from self._pump(self._exchange, own)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
 from time import monotonic
 from typing import NamedTuple
@@ -52,6 +53,13 @@ class Exchange:
             self._silent_since = monotonic()
         self.unanswered += len(requests)
         yield from self._write(b"".join(map(counted, requests)), call)
+
+    def say_goodbye(self) -> None:
+        """Lets the server drop the results of this connection's calls. Never waits: they also expire."""
+        if not self._is_sending:
+            self._is_sending = True
+            with contextlib.suppress(Error):
+                next(self.connection.channel.send(counted("bye\t0"), monotonic()), None)
 
     def receive(self, until: float, call: Call) -> Steps[None]:
         """Waits once for replies, and raises `UnavailableError` if the server hangs."""

@@ -210,3 +210,20 @@ fn open_and_abandoned_requests_are_bounded() {
     let refused = script.session.submit(call(), channel().0);
     assert_eq!(refused.unwrap_err().code, Code::Full);
 }
+
+#[test]
+fn a_session_says_goodbye_unless_a_copy_of_a_call_may_still_arrive() {
+    let call = || Request::call("A", "k", "h", "{}", None).unwrap();
+    let (mut script, _outcome, _) = Script::sent(2, call());
+    assert_eq!(script.session.goodbye(), None);
+    script.reply("1 ok 1");
+    assert_eq!(script.session.goodbye(), Some(GOODBYE));
+
+    let _outcome = script.submit(call());
+    script.next();
+    script.session.receive(script.now, Ok(&[]));
+    script.accept(2);
+    script.next();
+    script.reply("2 ok 2");
+    assert_eq!(script.session.goodbye(), None);
+}
