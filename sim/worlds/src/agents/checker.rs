@@ -39,7 +39,7 @@ pub struct Judge {
     availability: Availability,
     locks: Locks,
     retries: Retries,
-    /// Only in the scenario whose keys never change.
+    /// Only in the scenarios whose keys never change.
     reads: Option<Reads>,
     writes: Writes,
     history: History,
@@ -158,7 +158,11 @@ impl Judge {
             availability: Availability::new(plan),
             locks: Locks::default(),
             retries: Retries::default(),
-            reads: matches!(Scenario::of(plan), Ok(Some(Scenario::Reads))).then(Reads::default),
+            reads: matches!(
+                Scenario::of(plan),
+                Ok(Some(Scenario::Reads | Scenario::Cuts))
+            )
+            .then(Reads::default),
             writes: Writes::default(),
             history: History::default(),
             servers: matches!(Scenario::of(plan), Ok(Some(Scenario::Servers)))

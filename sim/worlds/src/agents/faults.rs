@@ -25,8 +25,11 @@ pub(super) struct Faults {
     /// When each server was down.
     outages: Vec<Vec<Range<Instant>>>,
     /// All faults other than outages: the two servers of the faulty link (or the faulty server
-    /// twice), and the interval.
+    /// twice), and the interval. A link that carries nothing is here only while servers adapt to
+    /// the beginning and the end of that.
     others: Vec<([u32; 2], Range<Instant>)>,
+    /// When links carried nothing, in one or both directions.
+    cuts: Vec<([u32; 2], Range<Instant>)>,
     jumps: Vec<(Instant, Duration)>,
     /// The largest drift of any clock, in parts per million.
     drift: u64,
@@ -96,12 +99,14 @@ impl Faults {
         let mut faults = Self {
             outages: vec![Vec::from_iter(Some(Instant::ZERO..NEVER)); plan.hosts.into()],
             others: Vec::new(),
+            cuts: Vec::new(),
             jumps: Vec::new(),
             drift: 0,
             initial_servers: initial_servers(plan).unwrap_or(plan.hosts).into(),
             warm_up: BOOTSTRAP + slow::allowance(plan).times(3),
         };
         let heal = plan.phases.heal;
+        let detection = slow::times(plan).suspicion + slow::allowance(plan);
         let next = |change: &Change, from: Instant| {
             let later = plan
                 .events
@@ -129,7 +134,17 @@ impl Faults {
             };
             if let [Some(one), other] = event.change.hosts() {
                 let ends = [one, other.unwrap_or(one)].map(|host| host.0.into());
-                faults.others.push((ends, event.at..end + AFTERMATH));
+                let mut start = event.at;
+                if matches!(event.change, Change::Cut(_) | Change::Clog(_))
+                    && start + detection < end
+                {
+                    faults
+                        .others
+                        .push((ends, start..start + detection + AFTERMATH));
+                    faults.cuts.push((ends, start..end));
+                    start = end;
+                }
+                faults.others.push((ends, start..end + AFTERMATH));
             }
         }
         faults
@@ -198,10 +213,41 @@ impl Faults {
         if running.iter().any(|id| self.was_down(*id, during)) {
             return Some("exempt: a server of the group had just ended or started");
         }
-        let mut active = self.others.iter().filter(|(_, time)| overlap(time, during));
-        active
-            .any(|(ends, _)| ends.iter().all(|id| running.contains(id)))
-            .then_some("exempt: a link, disk or process of the group was faulty")
+        let concerns_group = |(ends, time): &&([u32; 2], _)| {
+            overlap(time, during) && ends.iter().all(|id| running.contains(id))
+        };
+        let mut cuts = self.cuts.iter().filter(concerns_group);
+        if self.others.iter().any(|fault| concerns_group(&fault)) {
+            Some("exempt: a link, disk or process of the group was faulty")
+        } else {
+            cuts.any(|(ends, _)| !self.has_detour(*ends, during))
+                .then_some("exempt: a link of the group was cut, and had no steady detour")
+        }
+    }
+
+    /// Returns whether other links connected two servers throughout an interval. Servers may choose
+    /// any path, so nothing else may have happened in the grid.
+    fn has_detour(&self, [from, to]: [u32; 2], during: &Range<Instant>) -> bool {
+        let servers = 0..self.outages.len() as u32;
+        let up = Vec::from_iter(servers.filter(|id| !self.stayed_down(*id, during)));
+        if up.iter().any(|id| self.was_down(*id, during))
+            || self.others.iter().any(|(_, time)| overlap(time, during))
+        {
+            return false;
+        }
+        let is_cut = |one, other| {
+            self.cuts.iter().any(|(ends, time)| {
+                ends.contains(&one) && ends.contains(&other) && overlap(time, during)
+            })
+        };
+        let mut reached = vec![from];
+        while let Some(&next) = up
+            .iter()
+            .find(|id| !reached.contains(id) && reached.iter().any(|known| !is_cut(*known, **id)))
+        {
+            reached.push(next);
+        }
+        reached.contains(&to)
     }
 
     /// Returns the moments at which an interval without new faults may begin.

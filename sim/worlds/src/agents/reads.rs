@@ -4,7 +4,9 @@
 //! An *agent* here is a named key-value store, and a *page* is one reply to a watch. *Steps* number
 //! the events of a simulated run.
 
+use super::availability::TRUE_ERRORS;
 use super::clients::{Exchange, Request};
+use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
@@ -59,6 +61,15 @@ impl Reads {
         counts: &mut Sometimes,
     ) -> Result<(), Violation> {
         let (request, step) = (&exchange.request, exchange.step);
+        if exchange.code() == Some(ErrorCode::Invalid) {
+            // The requests are well-formed, so the server denies that the agent exists.
+            return self
+                .check_missed(exchange, |_| true)
+                .map_err(|violation| Violation {
+                    property: TRUE_ERRORS,
+                    ..violation
+                });
+        }
         let shown = match (
             &*request.words(),
             &*Vec::from_iter(exchange.reply.split(' ')),

@@ -3,6 +3,7 @@
 //! dense faults of other plans no lock expires undisturbed, and the checker can demand little
 //! availability.
 
+mod cuts;
 mod reads;
 mod retries;
 mod servers;
@@ -45,6 +46,8 @@ impl Scenario {
         // A flood needs a server without replicas, and one for the agent that is down.
         let hosts = if self == Self::Flood {
             5
+        } else if self == Self::Cuts {
+            choice.on("hosts").between(3, 5) as u16
         } else {
             3 + u16::from(self == Self::Servers) + u16::from(choice.on("hosts").chance(300))
         };
@@ -66,7 +69,11 @@ impl Scenario {
             script.spread_faults(families, choice.on("faults"));
         }
         match self {
-            Self::Reads => script.add_reads(choice),
+            Self::Reads => {
+                let goal = self.composition(&script.plan);
+                script.add_reads(goal, choice);
+            }
+            Self::Cuts => script.add_cuts(families, choice),
             Self::Locks => script.add_locks(choice),
             Self::Retries => script.add_retries(choice),
             Self::Keys => script.add_keys(families, choice),

@@ -9,7 +9,7 @@ use super::VARIANT;
 use agents::{Bank, Broker, Tally, Wallet};
 use chatroom_agents::{AgentSpec, AgentType, Composition, types};
 use chatroom_core::Limits;
-use chatroom_sim::generate::Profile;
+use chatroom_sim::generate::{Families, Profile};
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::random::Choice;
 use std::ops::RangeInclusive;
@@ -48,6 +48,9 @@ pub(super) enum Scenario {
     Flood,
     /// Servers restart with a new release of an agent's handler, which behaves differently.
     Deploy,
+    /// Links stay cut for longer than any timeout, while clients read and write, agents call each
+    /// other, a store is split and an agent is added.
+    Cuts,
 }
 
 impl Scenario {
@@ -60,6 +63,7 @@ impl Scenario {
             Self::Servers => "servers",
             Self::Flood => "flood",
             Self::Deploy => "deploy",
+            Self::Cuts => "cuts",
         }
     }
 
@@ -74,6 +78,7 @@ impl Scenario {
             4 => Some(Self::Flood),
             5 => Some(Self::Deploy),
             13 => Some(Self::Retries),
+            14 if Families::of(profile, Choice::seed(seed).on("cuts")).cut => Some(Self::Cuts),
             15 => Some(Self::Servers),
             _ => None,
         }
@@ -91,12 +96,13 @@ impl Scenario {
             Self::Servers,
             Self::Flood,
             Self::Deploy,
+            Self::Cuts,
         ];
         match all.into_iter().find(|scenario| scenario.name() == name) {
             None => fault(
                 0,
                 format!(
-                    "note {SCENARIO} {name:?}: expected locks, reads, retries, keys, servers, flood or deploy"
+                    "note {SCENARIO} {name:?}: expected locks, reads, retries, keys, servers, flood, deploy or cuts"
                 ),
             ),
             found => Ok(found),
@@ -185,6 +191,18 @@ impl Scenario {
                 single,
             ],
             Self::Deploy => vec![routed("wallet", "bank"), replicated("bank", "bank")],
+            Self::Cuts => {
+                let mut agents = Self::Reads.composition(plan).agents;
+                let broker = AgentSpec {
+                    routes: [("store".into(), vec!["leases".into()])].into(),
+                    ..replicated("broker", "broker")
+                };
+                agents.extend([broker, replicated("leases", "kv")]);
+                for agent in &mut agents {
+                    agent.servers.clear();
+                }
+                agents
+            }
         };
         let mut types = types();
         types.extend([

@@ -2,7 +2,7 @@
 //! others create them.
 
 use super::Script;
-use crate::agents::scenario::Scenario;
+use chatroom_agents::Composition;
 use chatroom_sim::generate::{MS, WARM_UP};
 use chatroom_sim::names::Client;
 use chatroom_sim::plan::Change;
@@ -11,15 +11,18 @@ use chatroom_sim::random::Choice;
 /// The operator's client number. Each watcher has one of the numbers after it.
 const OPERATOR: u8 = 2;
 const WATCHERS: u8 = 5;
+/// The lowest client number that is left for others.
+pub(super) const FREE_CLIENT: u8 = OPERATOR + WATCHERS + 1;
 
 impl Script {
-    pub(super) fn add_reads(&mut self, choice: Choice) {
+    /// Adds the clients, and an operator who applies `goal` with a third shard of its first agent.
+    /// Returns the time of that change.
+    pub(super) fn add_reads(&mut self, mut goal: Composition, choice: Choice) -> u64 {
         // Over tiny buffers, deadlines are lenient.
         (self.plan.net.read, self.plan.net.buffer) = (16 << 10, 64 << 10);
         let split_at = choice
             .on("split")
             .between(WARM_UP, self.plan.phases.heal.as_micros());
-        let mut goal = Scenario::Reads.composition(&self.plan);
         goal.agents[0].shards = Some(3);
         self.say_as(
             OPERATOR,
@@ -71,9 +74,10 @@ impl Script {
                 );
             }
         }
+        split_at
     }
 
-    fn say_as(&mut self, number: u8, at: u64, choice: Choice, lines: String) {
+    pub(super) fn say_as(&mut self, number: u8, at: u64, choice: Choice, lines: String) {
         let host = self.host(choice);
         self.push(at, Change::Say(Client { host, number }, lines.into()));
     }
