@@ -10,6 +10,8 @@
 //!   response. A later request of the same kind for the same group replaces it.
 //! - Other messages between replicas are small, and wait in a lane. Tables and announcements wait
 //!   ahead of all lanes. Neither may be dropped, so the link is closed if they overflow.
+//! - Nor may the packets of tunnels, which carry other pairs' sessions. Each tunnel's ends limit
+//!   how much of it is under way.
 //!
 //! An *item* is one encoded message to the peer. An *envelope* is an item that servers forward to a
 //! replica group's leader or to a client's server, and a *table* is a version of the cluster
@@ -32,8 +34,14 @@ const HEADER: usize = 128;
 /// envelopes, so that a flood of envelopes does not delay commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    Replicas { agent: u64 },
-    Envelopes { agent: u64 },
+    Replicas {
+        agent: u64,
+    },
+    Envelopes {
+        agent: u64,
+    },
+    /// The packets of all tunnels that use the link.
+    Tunnels,
 }
 
 /// A replica's request whose answer may be large.

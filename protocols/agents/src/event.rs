@@ -160,6 +160,15 @@ pub enum AgentsEvent {
         /// The estimated size in bytes. It equals `received` only at the end.
         expected: u64,
     },
+    /// This server has no working link to a peer, and now exchanges its messages with that peer
+    /// through another server.
+    #[non_exhaustive]
+    Tunnel {
+        /// The peer.
+        peer: u32,
+        /// The server that passes the messages on.
+        relay: u32,
+    },
 }
 
 impl Event for AgentsEvent {
@@ -172,7 +181,7 @@ impl Event for AgentsEvent {
             | Self::Answered { .. }
             | Self::Read { .. }
             | Self::Handled { .. } => Level::Debug,
-            Self::Table(_) | Self::Receiving { .. } => Level::Info,
+            Self::Table(_) | Self::Receiving { .. } | Self::Tunnel { .. } => Level::Info,
             Self::Lost { .. }
             | Self::Outdated
             | Self::EarlierRelease { .. }
@@ -199,6 +208,7 @@ impl Event for AgentsEvent {
             Self::Differs { peer } => ("differs", Some(*peer)),
             Self::Disagreement { .. } => ("disagreement", None),
             Self::Receiving { .. } => ("receiving", None),
+            Self::Tunnel { peer, .. } => ("tunnel", Some(*peer)),
             Self::Restored { .. } => ("restored", None),
             Self::Asked { .. } => ("asked", None),
             Self::InSession { .. } => ("in_session", None),
@@ -257,6 +267,9 @@ impl fmt::Display for AgentsEvent {
                 received >> 10,
                 expected >> 10
             ),
+            Self::Tunnel { peer, relay } => {
+                write!(f, "server {peer} is reached through server {relay}, until their link works")
+            }
             Self::Restored { agent, shard } => {
                 write!(f, "{agent}, shard {shard}, goes on with a peer's state")
             }

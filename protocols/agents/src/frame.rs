@@ -67,6 +67,84 @@ pub(crate) enum Item<'a> {
     /// The groups of entities whose calls the sender can run now: it has a worker for their type,
     /// and a replica that follows the log.
     Runnable(Vec<GroupId>),
+    /// The sender has a session with `server` that crosses `hops` links, and can relay for a tunnel
+    /// to it. With 0 hops, that session has ended.
+    Reaches { server: u32, hops: u32 },
+    /// A packet between the two ends of a tunnel, on its way to or from their relay.
+    Tunnel(Packet<'a>),
+}
+
+/// What one end of the tunnel `id` sends to the other. A *tunnel* carries the session of two
+/// servers that have no link, through a third server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Packet<'a> {
+    pub(crate) from: u32,
+    pub(crate) to: u32,
+    pub(crate) id: u64,
+    pub(crate) payload: Payload<'a>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Payload<'a> {
+    /// Asks for a tunnel. `version` is that of the sender's messages, as in a link's handshake.
+    Open {
+        version: u32,
+    },
+    Accept {
+        version: u32,
+    },
+    /// Ends a tunnel, or refuses one.
+    Close,
+    Frame(&'a [u8]),
+    /// The sender has received a frame of this many bytes.
+    Ack(usize),
+}
+
+impl<'a> Packet<'a> {
+    fn write(&self, out: &mut Vec<u8>) {
+        for number in [self.from.into(), self.to.into(), self.id] {
+            out.number(number);
+        }
+        match self.payload {
+            Payload::Open { version } => {
+                out.push(0);
+                out.number(version.into());
+            }
+            Payload::Accept { version } => {
+                out.push(1);
+                out.number(version.into());
+            }
+            Payload::Close => out.push(2),
+            Payload::Frame(frame) => {
+                out.push(3);
+                out.bytes(frame);
+            }
+            Payload::Ack(length) => {
+                out.push(4);
+                out.number(length as u64);
+            }
+        }
+    }
+
+    fn read(from: &mut &'a [u8]) -> Option<Self> {
+        Some(Self {
+            from: from.small()?,
+            to: from.small()?,
+            id: from.number()?,
+            payload: match from.byte()? {
+                0 => Payload::Open {
+                    version: from.small()?,
+                },
+                1 => Payload::Accept {
+                    version: from.small()?,
+                },
+                2 => Payload::Close,
+                3 => Payload::Frame(from.bytes()?),
+                4 => Payload::Ack(from.small()?),
+                _ => return None,
+            },
+        })
+    }
 }
 
 /// The handshake in which a server describes itself to a peer.
@@ -143,6 +221,15 @@ impl<'a> Item<'a> {
             Self::Runnable(groups) => {
                 out.push(60);
                 out.numbers(groups);
+            }
+            Self::Reaches { server, hops } => {
+                out.push(70);
+                out.number((*server).into());
+                out.number((*hops).into());
+            }
+            Self::Tunnel(packet) => {
+                out.push(71);
+                packet.write(out);
             }
             Self::Follows(group) => {
                 out.push(4);
@@ -223,6 +310,11 @@ impl<'a> Item<'a> {
             8 => Self::Elects(from.number()?, from.flag()?),
             9 => Self::Format(Format::read(from)?),
             60 => Self::Runnable(from.numbers()?),
+            70 => Self::Reaches {
+                server: from.small()?,
+                hops: from.small()?,
+            },
+            71 => Self::Tunnel(Packet::read(from)?),
             40 => Self::Listed(from.small()?),
             41 => Self::Offer {
                 group: from.number()?,

@@ -483,6 +483,7 @@ impl Reference {
             | AgentsEvent::Warning { .. }
             | AgentsEvent::Panicked { .. }
             | AgentsEvent::Receiving { .. }
+            | AgentsEvent::Tunnel { .. }
             | AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
             | AgentsEvent::Differs { .. } => {}

@@ -4,12 +4,14 @@
 //! A *group* is the replicas of one shard of an agent, which share a log and hold some of its key
 //! buckets. The *table of agents* is the versioned cluster metadata that places replicas and
 //! buckets. The *journal* is the write-ahead log that all local replicas share. A *session* with a
-//! peer lasts while the two servers are connected, and begins with a handshake, the *hello*.
+//! peer lasts while the two servers are connected, by a link or through other servers, and begins
+//! with a handshake, the *hello*.
 
 mod backup;
 mod balance;
 mod chains;
 mod clients;
+mod denials;
 mod entities;
 mod inbound;
 #[doc(hidden)]
@@ -34,6 +36,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timeouts;
+mod tunnels;
 mod upgrade;
 mod usage;
 mod versions;
@@ -69,12 +72,14 @@ use chatroom_core::{
     ServiceList, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
+use denials::Denials;
 use entities::EntityHost;
 use isolation::Parked;
 use membership::Membership;
 use preload::Preload;
 use shutdown::Shutdown;
 use storage::Pacing;
+use tunnels::Tunnels;
 use versions::{Versions, owner};
 
 /// The server's only storage volume, which holds the journal.
@@ -140,6 +145,7 @@ pub struct Agents {
     owners: BTreeMap<Owner, usize>,
     /// The session with each peer, by server id.
     peers: Vec<Peer>,
+    tunnels: Tunnels,
     /// The last known leader's server id, by group index.
     routes: Vec<Option<u32>>,
     /// Where each key bucket has moved during the current reconfiguration, as (move number, group).
@@ -148,6 +154,7 @@ pub struct Agents {
     sizes: BTreeMap<GroupId, u64>,
     gateway: Gateway,
     entities: EntityHost,
+    denials: Denials,
     /// When each recent warning about an agent's answers was given, by (agent id, warning).
     answer_warnings: BTreeMap<(u64, &'static str), Instant>,
     journal: Journal,
@@ -212,6 +219,8 @@ struct Peer {
     /// The groups of entities whose calls the peer can run. This server's own entry lists those
     /// that it has announced.
     runnable: Vec<GroupId>,
+    /// The servers with which the peer has a session, each with the number of links that it crosses.
+    reaches: BTreeMap<u32, u32>,
     /// The encoded items of the next frame to the peer.
     frame: Vec<u8>,
     backlog: Backlog,
@@ -279,9 +288,11 @@ impl Protocol for Agents {
             sizes: BTreeMap::new(),
             replicas: (0..groups).map(|_| None).collect(),
             peers: (0..config.servers).map(|_| Peer::default()).collect(),
+            tunnels: Tunnels::default(),
             routes: (0..groups).map(|_| None).collect(),
             gateway: Gateway::new(config.id, config.incarnation, &config.limits),
             entities: EntityHost::default(),
+            denials: Denials::default(),
             answer_warnings: BTreeMap::new(),
             journal: Journal::new(config.limits.high_water),
             recovery: Recovery::default(),
@@ -459,25 +470,11 @@ impl Protocol for Agents {
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.follow_file(cx);
-        self.peers[peer as usize] = Peer {
-            is_up: true,
-            since: cx.now(),
-            ..Peer::default()
-        };
-        self.send_hello(cx, peer);
+        self.link_up(cx, peer);
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.peers[peer as usize] = Peer {
-            since: cx.now(),
-            ..Peer::default()
-        };
-        self.versions.has_news = true;
-        self.forget_backup_peer(cx.now(), peer);
-        self.pair_all(peer);
-        for group in 0..self.routes.len() {
-            self.forget_leader(group, peer);
-        }
+        self.link_down(cx, peer);
     }
 
     fn message(
@@ -485,17 +482,12 @@ impl Protocol for Agents {
         cx: &mut Cx<'_>,
         peer: u32,
         _: Conn,
-        mut body: &[u8],
+        body: &[u8],
     ) -> Result<Receipt, CloseReason> {
-        if self.exclude_if_outdated(cx, peer) {
-            return Ok(Receipt::Kept);
-        }
-        match self.handle_frame(cx, peer, &mut body) {
-            Some(()) => Ok(Receipt::Kept),
-            // A later release puts what it adds at the end of a frame.
-            None if cx.version_of(peer) > Self::VERSION => Ok(Receipt::Kept),
-            None => Err(CloseReason::Malformed),
-        }
+        self.close_tunnel(cx, peer);
+        self.receive_frame(cx, peer, body)
+            .map(|()| Receipt::Kept)
+            .ok_or(CloseReason::Malformed)
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
@@ -618,6 +610,8 @@ impl Protocol for Agents {
         alarm
             .into_iter()
             .chain(self.balancer.due)
+            .chain(self.tunnels.next_timeout())
+            .chain(self.denials.asks_at)
             .chain(self.entities.sweeps_at)
             .chain(self.ticks_at)
             .chain(self.works_at)

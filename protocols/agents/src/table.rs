@@ -26,7 +26,9 @@ mod steps;
 
 pub(crate) use chain::{Chain, Servers};
 pub use outline::Placement;
-pub(crate) use register::{REPLACEMENT, Register, put, register_disk};
+pub(crate) use register::{
+    REPLACEMENT, Register, VERSION_QUERY, put, register_disk, reported_version,
+};
 pub(crate) use steps::{amount, servers};
 
 use crate::codec::Write;

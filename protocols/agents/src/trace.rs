@@ -199,6 +199,7 @@ impl AgentsEvent {
             | Self::Differs { .. }
             | Self::Read { .. }
             | Self::Receiving { .. }
+            | Self::Tunnel { .. }
             | Self::Restored { .. } => return None,
         }
         Some(out)

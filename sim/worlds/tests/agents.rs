@@ -115,6 +115,8 @@ const DEFECTS: &[(Defect, &str)] = &[
     (Defect::RemovalIgnored, "drained"),
     (Defect::NeverBalanced, "balanced"),
     (Defect::LeadersFlap, "balanced"),
+    (Defect::NoTunnels, PROGRESS),
+    (Defect::StaleDenial, "true-errors"),
 ];
 
 /// Returns the property that the plan violates with the injected bug, and without it.

@@ -76,6 +76,14 @@ impl Agents {
         counts
     }
 
+    /// Returns how many peers this server reaches without a detour.
+    fn count_links(&self) -> usize {
+        let peers = self.hellos();
+        peers
+            .filter(|(id, _)| self.tunnels.get(*id).is_none())
+            .count()
+    }
+
     /// Returns whether this server leads a group that could have another leader just as well.
     fn can_offer(&self, index: usize) -> bool {
         let group = self.directory.group(index);
@@ -91,7 +99,7 @@ impl Agents {
     /// Makes one round of offers.
     pub(super) fn balance_leaders(&mut self, cx: &mut Cx<'_>) {
         let (directory, now, own) = (Arc::clone(&self.directory), cx.now(), self.id as usize);
-        let (before, links) = (self.leader_counts(), self.hellos().count());
+        let (before, links) = (self.leader_counts(), self.count_links());
         let (mut counts, mut receivers) = (before.clone(), BTreeSet::new());
         let (groups, first) = (directory.groups.len(), self.balancer.cursor);
         for index in (first..first + groups).map(|index| index % groups) {
@@ -134,7 +142,7 @@ impl Agents {
     pub(super) fn handle_offer(&mut self, cx: &Cx<'_>, peer: u32, group: GroupId, links: u32) {
         if self.shutdown.is_none()
             && cx.storing_time() < SLOW_DISK
-            && self.hellos().count() >= links as usize
+            && self.count_links() >= links as usize
             && let Some(group) = self.directory.find_group(group)
             && self.leader(group) == Some(peer)
             && let Some(replica) = &mut self.replicas[group]

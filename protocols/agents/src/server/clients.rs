@@ -1,6 +1,7 @@
 //! Passes clients' requests to the *gateway*, which tracks each request until its reply is ready,
 //! and writes the replies to the clients' connections.
 
+use super::denials::Asker;
 use super::{Agents, COUNT_LINES, Command, Cx, TICK, entities, timeouts};
 use crate::agent::BucketAddress;
 use crate::envelope::Content;
@@ -45,7 +46,7 @@ impl Agents {
                 if self.directory.find(name).is_none() {
                     let names: Vec<_> = self.directory.names().take(20).collect();
                     let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
-                    self.refuse_request(cx, client, ErrorCode::Invalid, why);
+                    self.deny_chosen(cx, client, Asker::Choice, why);
                 }
             }
         }

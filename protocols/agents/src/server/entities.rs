@@ -13,6 +13,7 @@ mod removals;
 mod results;
 mod supervisors;
 
+use super::denials::Asker;
 use super::{Agents, Cx};
 use crate::entities::Entities;
 use crate::entities::syntax::{Failure, Fields};
@@ -57,7 +58,7 @@ pub(super) struct EntityHost {
 
 /// A request that waits for its reply.
 #[derive(Clone, Debug)]
-struct Waiter {
+pub(super) struct Waiter {
     client: Conn,
     tag: String,
 }
@@ -110,7 +111,7 @@ impl EntityHost {
         Ok(())
     }
 
-    fn answer(&mut self, cx: &mut Cx<'_>, waiter: &Waiter, result: impl AsRef<[u8]>) {
+    pub(super) fn answer(&mut self, cx: &mut Cx<'_>, waiter: &Waiter, result: impl AsRef<[u8]>) {
         self.open -= 1;
         if let Some(open) = self.connections.get_mut(&waiter.client) {
             *open -= 1;
@@ -141,8 +142,13 @@ impl Agents {
         };
         let handled = (self.entities.open(client))
             .and_then(|()| self.handle_entity_request(cx, &waiter, verb, Fields::parse(rest)?));
-        if let Err(failure) = handled {
-            self.entities.answer(cx, &waiter, failure.to_result());
+        match handled {
+            Ok(()) => {}
+            Err(failure) if failure.code == "not-found" && self.may_be_stale(cx) => {
+                let name = Fields::parse(rest).map_or("", |mut fields| fields.next());
+                self.deny(cx, Asker::Entities(waiter), name, failure.reason);
+            }
+            Err(failure) => self.entities.answer(cx, &waiter, failure.to_result()),
         }
     }
 

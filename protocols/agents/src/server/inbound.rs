@@ -10,15 +10,24 @@ use crate::keys::GroupId;
 use crate::message::Endpoint;
 use crate::replica::ToReplica;
 use alloc::sync::Arc;
+use chatroom_core::Protocol;
 
 impl Agents {
-    /// Handles a peer's frame. Returns `None` if it is invalid.
-    pub(super) fn handle_frame(
+    /// Handles a frame from a link or a tunnel. Returns `None` if it is invalid.
+    pub(super) fn receive_frame(
         &mut self,
         cx: &mut Cx<'_>,
         peer: u32,
-        from: &mut &[u8],
+        mut frame: &[u8],
     ) -> Option<()> {
+        let is_valid = self.exclude_if_outdated(cx, peer)
+            || self.handle_frame(cx, peer, &mut frame).is_some()
+            // A later release puts what it adds at the end of a frame.
+            || self.version_of(cx, peer) > Self::VERSION;
+        is_valid.then_some(())
+    }
+
+    fn handle_frame(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
         while !from.is_empty() && self.refusal.reason().is_none() {
             let (session, table) = (&mut self.peers[peer as usize], &self.directory.table);
             // For a group with a local replica, consensus knows the leader better than
@@ -44,6 +53,11 @@ impl Agents {
                 Item::Format(format) => self.adopt_format(cx, format),
                 Item::Listed(servers) => session.listed = Some(servers),
                 Item::Runnable(groups) => session.runnable = groups,
+                Item::Reaches { server, hops } => {
+                    session.hello.as_ref()?;
+                    self.handle_reach(cx, peer, server, hops);
+                }
+                Item::Tunnel(packet) => self.handle_packet(cx, peer, packet),
                 Item::Offer { group, links } => self.handle_offer(cx, peer, group, links),
                 Item::Hello(hello) => {
                     self.gateway.last_hello_at = cx.now();

@@ -174,6 +174,10 @@ injected_bugs! {
     NeverBalanced: "never-balanced",
     /// A server takes over the leadership of replica groups whose leaders have not offered it.
     LeadersFlap: "leaders-flap",
+    /// Two servers without a link don't reach each other through a third.
+    NoTunnels: "no-tunnels",
+    /// A server that has not heard of a new agent says that it does not exist.
+    StaleDenial: "stale-denial",
 }
 
 /// The options of [`Flawed`].
@@ -271,7 +275,10 @@ impl Flawed {
                     .write(&mut out);
                 }
                 Item::Table { .. } if self.has(Flaw::TableKeptSecret) => {}
+                Item::Reaches { .. } if self.defect == Some(Defect::NoTunnels) => {}
                 item @ (Item::Replica(..)
+                | Item::Reaches { .. }
+                | Item::Tunnel(_)
                 | Item::Hello(_)
                 | Item::Leads { .. }
                 | Item::Follows(_)

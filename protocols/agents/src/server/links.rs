@@ -26,7 +26,9 @@ impl Agents {
     /// Returns how large the next item for a peer may be after `staged` bytes. An idle link takes
     /// any size.
     fn room(&self, cx: &Cx<'_>, peer: u32, staged: usize) -> usize {
-        match cx.queued_for(peer) + staged {
+        let tunnel = self.tunnels.get(peer);
+        let queued = tunnel.map_or_else(|| cx.queued_for(peer), |tunnel| tunnel.unacknowledged);
+        match queued + staged {
             0 => usize::MAX,
             used => self.window().saturating_sub(used),
         }
@@ -69,6 +71,8 @@ impl Agents {
             } else {
                 self.peers[peer].backlog.push(lane, encoded);
             }
+        } else if let Item::Tunnel(_) = item {
+            self.peers[peer].backlog.push(Lane::Tunnels, encoded);
         } else if let Item::Table { .. } = item {
             self.peers[peer].backlog.push_barrier(encoded);
         } else {
@@ -117,8 +121,9 @@ impl Agents {
                 .push_barrier(core::mem::take(&mut session.frame));
         }
         // On overflow, send everything: the node then closes the link, and reports that the peer
-        // fell too far behind.
-        let has_overflowed = session.backlog.has_overflowed(self.lag);
+        // fell too far behind. A tunnel must not pass its overflow on to the relay's link.
+        let has_overflowed =
+            session.backlog.has_overflowed(self.lag) && self.tunnels.get(peer).is_none();
         loop {
             let staged = self.peers[peer as usize].frame.len();
             let room = if has_overflowed {
@@ -142,7 +147,12 @@ impl Agents {
 
     fn transmit(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let frame = &mut self.peers[peer as usize].frame;
-        if !frame.is_empty() {
+        if frame.is_empty() {
+            return;
+        }
+        if self.tunnels.get(peer).is_some() {
+            self.transmit_in_tunnel(cx, peer);
+        } else {
             cx.send(peer, frame);
             frame.clear();
             frame.shrink_to(2 * FRAME);

@@ -122,7 +122,7 @@ impl Agents {
 
     fn send_stranded(&mut self, cx: &mut Cx<'_>, peer: u32, group: GroupId, is_stranded: bool) {
         // The item is neither stored nor passed on, so only its receiver must support it.
-        if self.peers[peer as usize].is_up && cx.version_of(peer) >= Format::V1 as u32 {
+        if self.peers[peer as usize].is_up && self.version_of(cx, peer) >= Format::V1 as u32 {
             let version = self.directory.table.version;
             self.push(
                 cx,

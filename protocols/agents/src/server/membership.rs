@@ -56,12 +56,13 @@ impl Agents {
             for peer in 0..cx.servers() {
                 self.announce_file(cx, peer);
             }
+            self.resize_tunnels(cx);
         }
     }
 
     pub(super) fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
         // The item is neither stored nor passed on, so only its receiver must support it.
-        if cx.version_of(peer) >= Format::V2 as u32 {
+        if self.version_of(cx, peer) >= Format::V2 as u32 {
             self.push(cx, peer, &Item::Listed(cx.servers()));
         }
     }

@@ -206,6 +206,9 @@ impl Agents {
             return;
         }
         let Some(&client) = self.gateway.readers.by_batch.get(&id.batch) else {
+            if self.directory.find_group(group) == self.directory.register_group() {
+                self.confirm_denials(cx, id.batch, &result);
+            }
             return self.entities.handle_page(cx, id.batch, &result);
         };
         // Many clients may have asked before the first replies used up their memory budget. A read

@@ -38,10 +38,9 @@ impl Agents {
                 || (self.is_ephemeral
                     || !directory.agent_of(group).durable
                     || directory.register.is_none())
-                    && directory
-                        .group(group)
-                        .hosts()
-                        .all(|host| host == self.id || cx.version_of(host) >= Format::V1 as u32),
+                    && directory.group(group).hosts().all(|host| {
+                        host == self.id || self.version_of(cx, host) >= Format::V1 as u32
+                    }),
             observes: trace::observes(cx),
             generation: self.replicas[group]
                 .as_ref()

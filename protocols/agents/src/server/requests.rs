@@ -4,6 +4,7 @@
 //! type. In a client *session*, a retried request takes effect only once.
 
 use super::backup::{is_backup_command, is_store_backup};
+use super::denials::Asker;
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
 use crate::event::AgentsEvent;
@@ -32,13 +33,15 @@ impl Agents {
         if self.entities.serves(client) {
             return self.handle_entity_message(cx, client, input);
         }
-        let routed = self.selected_agent(client).and_then(|agent| {
-            if is_backup_command(input) {
-                return self.queue_backup_command(cx, client, input);
-            }
-            let request = self.parse_request(cx, client, agent, input)?;
-            self.route_request(cx, client, agent, request)
-        });
+        let Some(agent) = self.require_agent(cx, client) else {
+            return;
+        };
+        let routed = if is_backup_command(input) {
+            self.queue_backup_command(cx, client, input)
+        } else {
+            self.parse_request(cx, client, agent, input)
+                .and_then(|request| self.route_request(cx, client, agent, request))
+        };
         if let Err((code, why)) = routed {
             self.refuse_request(cx, client, code, why);
         }
@@ -47,27 +50,28 @@ impl Agents {
     /// Handles a request that was held back until its client's earlier requests were handled, or
     /// until its session's id was verified.
     pub(super) fn resume_request(&mut self, cx: &mut Cx<'_>, client: Conn, request: Request<'_>) {
-        let agent = self.selected_agent(client);
-        if let Err((code, why)) =
-            agent.and_then(|agent| self.route_request(cx, client, agent, request))
+        if let Some(agent) = self.require_agent(cx, client)
+            && let Err((code, why)) = self.route_request(cx, client, agent, request)
         {
             self.refuse_request(cx, client, code, why);
         }
     }
 
-    /// Returns the agent that a client has selected, or else the first one.
-    pub(super) fn selected_agent(&self, client: Conn) -> Result<usize, Refusal> {
+    /// Returns the agent that a client has selected, or else the first one. If there is none,
+    /// answers the client's request with an error.
+    fn require_agent(&mut self, cx: &mut Cx<'_>, client: Conn) -> Option<usize> {
         let first = self.directory.agents.first().map(|agent| &*agent.name);
         let Some(name) = self.gateway.agent_of(client).or(first) else {
-            return Err((
-                ErrorCode::Unavailable,
-                "the grid's file has no agents".into(),
-            ));
+            let why = "the grid's file has no agents";
+            self.refuse_request(cx, client, ErrorCode::Unavailable, why.into());
+            return None;
         };
-        let why = "the agent that was chosen last does not exist";
-        self.directory
-            .find(name)
-            .ok_or_else(|| (ErrorCode::Invalid, why.into()))
+        let agent = self.directory.find(name);
+        if agent.is_none() {
+            let why = "the agent that was chosen last does not exist";
+            self.deny_chosen(cx, client, Asker::Message, why.into());
+        }
+        agent
     }
 
     fn parse_request<'a>(

@@ -21,6 +21,7 @@ impl Agents {
     /// it.
     pub(super) fn process_pending(&mut self, cx: &mut Cx<'_>) {
         self.follow_file(cx);
+        self.maintain_tunnels(cx);
         self.negotiate_format(cx);
         for _ in 0..MAX_STEPS {
             self.dispatch(cx);
@@ -39,6 +40,7 @@ impl Agents {
                 self.maintain_table(cx);
                 self.advance_backups(cx);
                 self.send_again_to_reachable(cx.now());
+                self.review_denials(cx);
                 self.start_reads(cx);
                 self.dispatch(cx);
                 self.serve_entities(cx);

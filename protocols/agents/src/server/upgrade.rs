@@ -12,7 +12,6 @@ use super::{Agents, Cx, DISK};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::frame::Item;
-use chatroom_core::Protocol;
 use chatroom_machine::Duration;
 
 /// How long after its start a server waits for peers that are down and have no replica. They may
@@ -34,7 +33,7 @@ impl Agents {
         };
         let agrees = |server: u32| {
             if self.peers[server as usize].is_up {
-                cx.version_of(server) >= latest as u32
+                self.version_of(cx, server) >= latest as u32
             } else {
                 server == self.id
                     || self.file.is_removed(server) && !has_replica(server)
@@ -72,9 +71,9 @@ impl Agents {
     /// Treats a peer as down if its release can't read the grid's format. Returns whether that is
     /// so.
     pub(super) fn exclude_if_outdated(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
-        let is_outdated = cx.version_of(peer) < self.format as u32;
+        let is_outdated = self.version_of(cx, peer) < self.format as u32;
         if is_outdated && self.peers[peer as usize].is_up {
-            self.peer_down(cx, peer);
+            self.end_session(cx, peer);
             cx.emit(AgentsEvent::EarlierRelease { peer });
         }
         is_outdated

@@ -23,7 +23,7 @@ use crate::keys::{GroupId, hash, mix};
 use crate::replica::{Outputs, ReplicaEnv};
 use crate::reply::Reply;
 use crate::state::Stop;
-use crate::table::{REPLACEMENT, Register, Table, put, register_disk};
+use crate::table::{REPLACEMENT, Register, Table, put, register_disk, reported_version};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -390,12 +390,16 @@ impl Agents {
         if hello.version == version && hello.checksum != self.versions.checksum {
             cx.emit(AgentsEvent::Differs { peer });
         }
-        if self.peers[peer as usize].hello.is_none() {
+        let is_first = self.peers[peer as usize].hello.is_none();
+        if is_first {
             self.recall_earlier_disk(cx, peer, &hello);
         }
         self.peers[peer as usize].hello = Some(hello);
         self.announce_format(cx, peer);
         self.announce_file(cx, peer);
+        if is_first {
+            self.offer_relaying(cx, peer);
+        }
         self.schedule_balancing(cx.now());
         // The peer repeats its announcements of leaders and elections after each hello.
         self.peers[peer as usize].leading.clear();
@@ -595,10 +599,9 @@ impl Agents {
             {
                 versions.has_news = true;
                 if let Reply::Text(Some(text)) = reply {
-                    let text = String::from_utf8_lossy(&text);
-                    versions.latest = text.rsplit(' ').next().and_then(|word| word.parse().ok());
+                    versions.latest = reported_version(&text);
                     versions.disk.is_replacement |=
-                        !versions.is_confirmed && text.starts_with(REPLACEMENT);
+                        !versions.is_confirmed && text.starts_with(REPLACEMENT.as_bytes());
                 }
             }
         }

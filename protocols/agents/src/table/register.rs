@@ -13,6 +13,8 @@ use alloc::vec::Vec;
 
 /// The first word of the answer to a server whose disk differs from the first that it registered.
 pub(crate) const REPLACEMENT: &str = "replacement";
+/// The read that the metadata agent answers with `table VERSION`.
+pub(crate) const VERSION_QUERY: &[u8] = b"";
 /// The total length that marks a message as a disk registration. No upload reaches it, so the data
 /// is never taken for a table.
 const ENDLESS: u64 = u64::MAX;
@@ -57,6 +59,16 @@ pub(crate) fn register_disk(server: u32, disk: u64) -> Vec<u8> {
     }
     out.bytes(&disk.to_le_bytes());
     out
+}
+
+/// Returns the version number in an answer to a registration or to [`VERSION_QUERY`].
+pub(crate) fn reported_version(answer: &[u8]) -> Option<u64> {
+    str::from_utf8(answer)
+        .ok()?
+        .rsplit(' ')
+        .next()?
+        .parse()
+        .ok()
 }
 
 fn version(mut table: &[u8]) -> u64 {
@@ -114,6 +126,10 @@ impl Agent for Register {
             }
             None => turn.reply(format!("table {}", version(&self.table))),
         }
+    }
+
+    fn changes(message: &[u8]) -> bool {
+        message != VERSION_QUERY
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {

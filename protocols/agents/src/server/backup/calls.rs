@@ -167,7 +167,7 @@ impl Agents {
     pub(super) fn can_call(&self, cx: &Cx<'_>, server: u32) -> bool {
         server == self.id
             || self.peers[server as usize].hello.is_some()
-                && cx.version_of(server) >= Format::V2 as u32
+                && self.version_of(cx, server) >= Format::V2 as u32
     }
 
     /// Sends the calls that are due. Returns `None` while the round goes on.

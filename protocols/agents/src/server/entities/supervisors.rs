@@ -155,7 +155,7 @@ impl Agents {
     }
 
     fn send_runnable(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        if self.peers[peer as usize].is_up && cx.version_of(peer) >= Format::V2 as u32 {
+        if self.peers[peer as usize].is_up && self.version_of(cx, peer) >= Format::V2 as u32 {
             let groups = self.peers[self.id as usize].runnable.clone();
             self.push(cx, peer, &Item::Runnable(groups));
         }

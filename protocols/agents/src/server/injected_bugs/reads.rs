@@ -11,6 +11,8 @@ impl Flawed {
         } else if self.defect == Some(Defect::WatchNeverWoken) {
             self.replicas()
                 .for_each(|replica| replica.queries.inject_lost_wakeups());
+        } else if self.defect == Some(Defect::StaleDenial) {
+            self.agents.finish_denials(cx, u64::MAX);
         }
     }
 }

@@ -1,0 +1,332 @@
+//! Begins and ends the sessions with peers, and masks partial partitions: two servers without a
+//! link carry their session in a *tunnel*, through a *relay* that has a session with both. The rest
+//! of the server sees a full mesh among the servers that any path connects.
+//!
+//! Servers tell their peers with whom they have a session. Of two servers that have none, the one
+//! with the lower id opens the tunnel, through the relay with the shortest path. The relay's
+//! sessions may be tunnels too. Each tunnel rests on older sessions, and only completed handshakes
+//! are announced, so there are no loops, and nobody claims to reach a dead server for long.
+//!
+//! Like a link, a tunnel delivers its frames in order and without gaps, or ends. It ends with
+//! either of the relay's two sessions, which the relay announces before anything that it passes on
+//! later. So a tunnel needs no heartbeats, and its relay keeps no state. The ends acknowledge each
+//! frame, which bounds what the relay has to queue.
+//!
+//! A tunnel gives way to a link once a frame has arrived on that link. Until then, the link may
+//! work in one direction only.
+
+use super::{Agents, Cx, Peer};
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::frame::{Item, Packet, Payload};
+use crate::keys::mix;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use chatroom_core::{MAX_SERVERS, Protocol};
+use chatroom_machine::{Duration, Instant};
+
+/// How long a link gets to come up before a tunnel is opened, and the pause after a tunnel was
+/// refused. The value is scaled up if the failure detector's timeout is above its default.
+const DELAY: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(super) struct Tunnels {
+    /// The peers to which the node has a link.
+    linked: BTreeSet<u32>,
+    by_peer: BTreeMap<u32, Tunnel>,
+    /// When to look for a relay to each peer that may need one.
+    due: BTreeMap<u32, Instant>,
+    /// How many tunnels this server has asked for.
+    count: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tunnel {
+    relay: u32,
+    id: u64,
+    /// How many links it crosses.
+    hops: u32,
+    /// The version of the peer's messages. `None` until the peer has accepted the tunnel.
+    version: Option<u32>,
+    /// How many bytes of this server's frames the peer has yet to acknowledge.
+    pub(super) unacknowledged: usize,
+}
+
+impl Tunnels {
+    /// Returns the tunnel that carries the session with a peer, if one does.
+    pub(super) fn get(&self, peer: u32) -> Option<&Tunnel> {
+        let tunnel = self.by_peer.get(&peer);
+        tunnel.filter(|tunnel| tunnel.version.is_some())
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.due.values().copied().min()
+    }
+}
+
+impl Agents {
+    /// Returns the version of a peer's messages, or 0 if it is unknown. Unlike the node, this also
+    /// knows the peers behind tunnels.
+    pub(super) fn version_of(&self, cx: &Cx<'_>, peer: u32) -> u32 {
+        let tunnel = self.tunnels.get(peer);
+        (tunnel.and_then(|tunnel| tunnel.version)).unwrap_or_else(|| cx.version_of(peer))
+    }
+
+    pub(super) fn link_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.tunnels.linked.insert(peer);
+        if self.tunnels.get(peer).is_none() {
+            return self.begin_session(cx, peer);
+        }
+        // Any frame shows the peer that the link works.
+        let mut probe = Vec::new();
+        Item::Listed(cx.servers()).write(&mut probe);
+        cx.send(peer, &probe);
+    }
+
+    pub(super) fn link_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.tunnels.linked.remove(&peer);
+        if self.tunnels.get(peer).is_none() {
+            self.end_session(cx, peer);
+        }
+    }
+
+    fn begin_session(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.peers[peer as usize] = Peer {
+            is_up: true,
+            since: cx.now(),
+            ..Peer::default()
+        };
+        self.send_hello(cx, peer);
+    }
+
+    pub(super) fn end_session(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let ended = Peer {
+            since: cx.now(),
+            ..Peer::default()
+        };
+        let session = core::mem::replace(&mut self.peers[peer as usize], ended);
+        self.versions.has_news = true;
+        self.forget_backup_peer(cx.now(), peer);
+        self.pair_all(peer);
+        for group in 0..self.routes.len() {
+            self.forget_leader(group, peer);
+        }
+        if session.hello.is_some() {
+            for other in 0..self.peers.len() as u32 {
+                self.announce_reach(cx, other, peer, 0);
+            }
+        }
+        for server in session.reaches.into_keys() {
+            self.handle_reach(cx, peer, server, 0);
+        }
+        self.schedule_tunnel(cx.now(), peer);
+    }
+
+    /// Returns whether a peer has sent its hello, and knows of tunnels.
+    fn supports_tunnels(&self, cx: &Cx<'_>, peer: u32) -> bool {
+        let session = self.peers.get(peer as usize);
+        session.is_some_and(|session| session.hello.is_some())
+            && self.version_of(cx, peer) >= Format::V3 as u32
+    }
+
+    fn hops_to(&self, peer: u32) -> u32 {
+        self.tunnels.get(peer).map_or(1, |tunnel| tunnel.hops)
+    }
+
+    /// Returns the length of the path to `peer` through `relay`, if there is one.
+    fn hops_through(&self, relay: u32, peer: u32) -> Option<u32> {
+        let further = self.peers[relay as usize].reaches.get(&peer)?;
+        Some(self.hops_to(relay).saturating_add(*further))
+    }
+
+    /// Offers to relay between a peer whose first hello has just arrived and all others.
+    pub(super) fn offer_relaying(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        for other in 0..self.peers.len() as u32 {
+            if other != peer && self.supports_tunnels(cx, peer) && self.supports_tunnels(cx, other)
+            {
+                self.announce_reach(cx, other, peer, self.hops_to(peer));
+                self.announce_reach(cx, peer, other, self.hops_to(other));
+            }
+        }
+    }
+
+    fn announce_reach(&mut self, cx: &mut Cx<'_>, to: u32, server: u32, hops: u32) {
+        if self.supports_tunnels(cx, to) {
+            self.push(cx, to, &Item::Reaches { server, hops });
+        }
+    }
+
+    /// Notes that a session of `relay` with `server` has begun or, with 0 `hops`, ended.
+    pub(super) fn handle_reach(&mut self, cx: &mut Cx<'_>, relay: u32, server: u32, hops: u32) {
+        let reaches = &mut self.peers[relay as usize].reaches;
+        if hops == 0 {
+            reaches.remove(&server);
+            let tunnel = self.tunnels.by_peer.get(&server);
+            if tunnel.is_some_and(|tunnel| tunnel.relay == relay) {
+                self.close_tunnel(cx, server);
+            }
+        } else if server < MAX_SERVERS && server != relay && server != self.id {
+            reaches.insert(server, hops);
+            self.schedule_tunnel(cx.now(), server);
+        }
+    }
+
+    /// Closes the tunnels to servers that a reloaded file lacks, and considers those that it adds.
+    pub(super) fn resize_tunnels(&mut self, cx: &mut Cx<'_>) {
+        for peer in 0..self.peers.len() as u32 {
+            if peer < cx.servers() {
+                self.schedule_tunnel(cx.now(), peer);
+            } else {
+                self.close_tunnel(cx, peer);
+            }
+        }
+    }
+
+    fn needs_tunnel(&self, peer: u32) -> bool {
+        peer < self.membership.listed
+            && self.peers[peer as usize].hello.is_none()
+            && !self.tunnels.by_peer.contains_key(&peer)
+    }
+
+    fn best_relay(&self, peer: u32) -> Option<(u32, u32)> {
+        let relays = 0..self.peers.len() as u32;
+        (relays.filter_map(|relay| Some((self.hops_through(relay, peer)?, relay)))).min()
+    }
+
+    fn schedule_tunnel(&mut self, now: Instant, peer: u32) {
+        if peer > self.id && self.needs_tunnel(peer) && self.best_relay(peer).is_some() {
+            let due = now + self.times.patience(DELAY);
+            self.tunnels.due.entry(peer).or_insert(due);
+        }
+    }
+
+    /// Closes the tunnels whose peers have fallen too far behind, as the node does with links, and
+    /// asks for those that are due and still needed.
+    pub(super) fn maintain_tunnels(&mut self, cx: &mut Cx<'_>) {
+        for peer in Vec::from_iter(self.tunnels.by_peer.keys().copied()) {
+            if self.peers[peer as usize].backlog.has_overflowed(self.lag) {
+                self.close_tunnel(cx, peer);
+            }
+        }
+        let due = self.tunnels.due.iter().filter(|(_, at)| **at <= cx.now());
+        for peer in Vec::from_iter(due.map(|(peer, _)| *peer)) {
+            self.tunnels.due.remove(&peer);
+            if self.needs_tunnel(peer)
+                && let Some((hops, relay)) = self.best_relay(peer)
+            {
+                self.tunnels.count += 1;
+                let tunnel = Tunnel {
+                    relay,
+                    // Packets for an earlier process may still be under way.
+                    id: mix(self.incarnation, self.tunnels.count),
+                    hops,
+                    version: None,
+                    unacknowledged: 0,
+                };
+                self.tunnels.by_peer.insert(peer, tunnel);
+                let version = Self::VERSION;
+                self.send_packet(cx, peer, tunnel, Payload::Open { version });
+            }
+        }
+    }
+
+    /// Ends the tunnel to a peer, if there is one, and moves their session to a link that is up.
+    pub(super) fn close_tunnel(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let Some(tunnel) = self.tunnels.by_peer.remove(&peer) else {
+            return;
+        };
+        self.send_packet(cx, peer, tunnel, Payload::Close);
+        if tunnel.version.is_none() {
+            return self.schedule_tunnel(cx.now(), peer);
+        }
+        self.end_session(cx, peer);
+        if self.tunnels.linked.contains(&peer) {
+            self.begin_session(cx, peer);
+        }
+    }
+
+    fn send_packet(&mut self, cx: &mut Cx<'_>, to: u32, tunnel: Tunnel, payload: Payload<'_>) {
+        let packet = Packet {
+            from: self.id,
+            to,
+            id: tunnel.id,
+            payload,
+        };
+        self.push(cx, tunnel.relay, &Item::Tunnel(packet));
+    }
+
+    /// Sends the staged frame for a peer into their tunnel.
+    pub(super) fn transmit_in_tunnel(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let frame = core::mem::take(&mut self.peers[peer as usize].frame);
+        if let Some(tunnel) = self.tunnels.by_peer.get_mut(&peer) {
+            tunnel.unacknowledged += frame.len();
+            let tunnel = *tunnel;
+            self.send_packet(cx, peer, tunnel, Payload::Frame(&frame));
+            // The current flush may have served the relay already.
+            self.send(cx, tunnel.relay);
+        }
+    }
+
+    /// Handles a packet that has arrived in the session with `sender`, as its relay or its receiver.
+    pub(super) fn handle_packet(&mut self, cx: &mut Cx<'_>, sender: u32, packet: Packet<'_>) {
+        if packet.to != self.id {
+            if packet.from == sender && self.supports_tunnels(cx, packet.to) {
+                self.push(cx, packet.to, &Item::Tunnel(packet));
+            }
+            return;
+        }
+        let peer = packet.from;
+        let tunnel = self.tunnels.by_peer.get_mut(&peer);
+        let tunnel = tunnel.filter(|tunnel| (tunnel.relay, tunnel.id) == (sender, packet.id));
+        match (packet.payload, tunnel) {
+            (Payload::Open { version } | Payload::Accept { version }, _) => {
+                self.handle_handshake(cx, sender, packet, version);
+            }
+            (Payload::Close, Some(_)) => self.close_tunnel(cx, peer),
+            (Payload::Ack(length), Some(tunnel)) => {
+                tunnel.unacknowledged = tunnel.unacknowledged.saturating_sub(length);
+            }
+            (Payload::Frame(frame), Some(&mut tunnel)) if tunnel.version.is_some() => {
+                self.send_packet(cx, peer, tunnel, Payload::Ack(frame.len()));
+                if self.receive_frame(cx, peer, frame).is_none() {
+                    self.close_tunnel(cx, peer);
+                }
+            }
+            // The rest of a tunnel that has ended.
+            (Payload::Close | Payload::Ack(_) | Payload::Frame(_), _) => {}
+        }
+    }
+
+    /// Handles an `Open` or `Accept`: begins a session in the tunnel, or refuses it.
+    fn handle_handshake(&mut self, cx: &mut Cx<'_>, relay: u32, packet: Packet<'_>, version: u32) {
+        let peer = packet.from;
+        let hops = self.hops_through(relay, peer);
+        let tunnel = Tunnel {
+            relay,
+            id: packet.id,
+            hops: hops.unwrap_or_default(),
+            version: Some(version),
+            unacknowledged: 0,
+        };
+        let is_request = matches!(packet.payload, Payload::Open { .. });
+        if !is_request {
+            let own = self.tunnels.by_peer.get(&peer);
+            if !own.is_some_and(|own| (own.relay, own.id, own.version) == (relay, packet.id, None))
+            {
+                return self.send_packet(cx, peer, tunnel, Payload::Close);
+            }
+            self.tunnels.by_peer.remove(&peer);
+        }
+        // The packet may be older than the end of the relay's session, or than a link.
+        if hops.is_none() || !self.needs_tunnel(peer) {
+            return self.send_packet(cx, peer, tunnel, Payload::Close);
+        }
+        if is_request {
+            let version = Self::VERSION;
+            self.send_packet(cx, peer, tunnel, Payload::Accept { version });
+        }
+        self.tunnels.by_peer.insert(peer, tunnel);
+        cx.emit(AgentsEvent::Tunnel { peer, relay });
+        self.begin_session(cx, peer);
+    }
+}
