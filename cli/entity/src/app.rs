@@ -1,9 +1,9 @@
 //! The list of an application's types and tests.
 
-use crate::task::{self, Types};
+use crate::task::{Type, Types};
 use crate::testing::simulation::Simulation;
 use crate::testing::{Random, Workload, World};
-use crate::{Entity, Error, Result, Service, names, state, worker};
+use crate::{Entity, Error, Result, Service, defaults, names, worker};
 
 /// Maximum bytes of a type's name.
 const MAX_TYPE_NAME: usize = 63;
@@ -32,7 +32,7 @@ impl App {
     #[track_caller]
     pub fn entity<E: Entity>(mut self) -> Self {
         check_declaration::<E>();
-        let previous = self.types.insert(E::NAME, task::run::<E>);
+        let previous = self.types.insert(E::NAME, Type::of::<E>());
         assert!(previous.is_none(), "two entity types are named {}", E::NAME);
         self.simulation.generators.push(Workload::generate::<E>);
         self
@@ -46,9 +46,9 @@ impl App {
     #[track_caller]
     pub fn invariant<E: Entity>(mut self, name: &str, check: impl Fn(&str, &E) + 'static) -> Self {
         assert!(
-            self.types.contains_key(E::NAME),
+            self.types.get(E::NAME).is_some_and(Type::is::<E>),
             "add the entity type {} before its invariant {name:?}",
-            E::NAME
+            std::any::type_name::<E>()
         );
         self.simulation.add_invariant(name, check);
         self
@@ -57,16 +57,14 @@ impl App {
     /// Adds a check of all entities together, which runs once no call is pending. It reports a
     /// violation by panicking, as `assert!` does.
     pub fn at_rest(mut self, name: &str, check: impl Fn(&World<'_>) + 'static) -> Self {
-        self.simulation
-            .at_rest
-            .push((name.to_owned(), Box::new(check)));
+        self.simulation.add_at_rest(name, check);
         self
     }
 
     /// Replaces the calls that are generated from the types. `step` adds one call or a few, and is
     /// repeated until the simulation has enough.
     pub fn workload(mut self, step: impl Fn(&mut Workload, &mut Random) + 'static) -> Self {
-        self.simulation.workload = Some(Box::new(step));
+        self.simulation.set_workload(step);
         self
     }
 
@@ -103,7 +101,7 @@ pub(crate) fn check_declaration<E: Entity>() {
         "the type name {name:?} must have 1 to {MAX_TYPE_NAME} letters, digits, `_` or `-`"
     );
     assert!(E::VERSION > 0, "{name}::VERSION must be at least 1");
-    if let Err(error) = state::to_object(&E::default()) {
+    if let Err(error) = defaults::generated::<E>() {
         panic!("{}", error.reason());
     }
     let handlers = names::of::<E::Call>().variants;

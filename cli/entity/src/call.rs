@@ -1,7 +1,7 @@
 //! Converts between an entity's enum of calls and a handler's name with JSON arguments.
 
-use crate::entity::to_json;
-use crate::{Entity, Error, ErrorKind, Map, Result, Value, names};
+use crate::json::{Json, Object, to_json};
+use crate::{Entity, Error, ErrorKind, Result, Value, names};
 use serde::Deserialize;
 use serde_ignored::Path;
 
@@ -12,20 +12,39 @@ pub(crate) const RESULT: &str = "result";
 pub(crate) struct Call {
     pub(crate) handler: String,
     /// A JSON object, unless a client has sent something else.
-    pub(crate) arguments: Value,
+    pub(crate) arguments: Json,
 }
 
 impl Call {
+    /// Encodes a call, and checks that none of its arguments turns into another value.
     pub(crate) fn encode<E: Entity>(call: &E::Call) -> Result<Self> {
-        let mut json = to_json("the call", call)?;
-        let variant = if let Value::String(handler) = &json {
-            Some((handler.clone(), Map::new().into()))
+        let call = Self::of::<E>(call)?;
+        if !call.arguments.may_lose() {
+            return Ok(call);
+        }
+        let read_back = call.decode::<E>().and_then(|call| Self::of::<E>(&call));
+        let read_back = read_back.as_ref().map(|call| &call.arguments);
+        match call.arguments.loss(read_back.ok()) {
+            Some(loss) => Err(Error::failed(format!(
+                "can't call {}.{}: {loss}",
+                E::NAME,
+                call.handler
+            ))),
+            None => Ok(call),
+        }
+    }
+
+    fn of<E: Entity>(call: &E::Call) -> Result<Self> {
+        let mut json = Json::of("the call", call)?;
+        let variant = if let Json::Scalar(Value::String(handler)) = &json {
+            Some((handler.clone(), Json::Object(Object::new())))
+        } else if let Json::Object(variants) = &mut json
+            && variants.len() == 1
+            && variants[0].as_object().is_some()
+        {
+            variants.pop()
         } else {
-            json.as_object_mut()
-                .filter(|object| object.len() == 1)
-                .and_then(|object| object.iter_mut().next())
-                .filter(|(_, arguments)| arguments.is_object())
-                .map(|(handler, arguments)| (handler.clone(), arguments.take()))
+            None
         };
         let (handler, arguments) = variant.ok_or_else(|| {
             Error::failed(format!(
@@ -36,8 +55,8 @@ impl Call {
         Ok(Self { handler, arguments })
     }
 
-    /// Encodes a call and checks that it can be read back, which fails for a NaN, for example.
-    /// An unreadable call from an entity would block its receiver's mailbox.
+    /// Encodes a call and checks that it can be read back. An unreadable call from an entity would
+    /// block its receiver's mailbox.
     pub(crate) fn encode_checked<E: Entity>(call: &E::Call) -> Result<Self> {
         let call = Self::encode::<E>(call)?;
         match call.decode::<E>() {
@@ -56,14 +75,14 @@ impl Call {
         }
         let call = self.decode::<E>()?;
         // The client may have named an internal handler by a `serde(alias)`.
-        if !E::INTERNAL.is_empty() && Self::encode::<E>(&call)?.is_internal::<E>() {
+        if !E::INTERNAL.is_empty() && Self::of::<E>(&call)?.is_internal::<E>() {
             return Err(self.not_found::<E>());
         }
         Ok(call)
     }
 
-    pub(crate) fn decode_callback<E: Entity>(mut self, result: &Result<Value>) -> Result<E::Call> {
-        if let Some(arguments) = self.arguments.as_object_mut() {
+    pub(crate) fn decode_callback<E: Entity>(mut self, result: &Result<Json>) -> Result<E::Call> {
+        if let Json::Object(arguments) = &mut self.arguments {
             arguments.insert(RESULT.to_owned(), to_json("the result", result)?);
         }
         // A callback may leave all or part of a result unread.
@@ -93,9 +112,8 @@ impl Call {
             unknown.extend(fields.keys().cloned());
             Ok(without_fields)
         } else {
-            let json = Value::from_iter([(&**handler, arguments.clone())]);
-            let mut note = |path: Path<'_>| unknown.push(segments(&path).join("."));
-            serde_path_to_error::deserialize(serde_ignored::Deserializer::new(json, &mut note))
+            let json = Json::Object([(handler.clone(), arguments.clone())].into());
+            json.read(|path| unknown.push(segments(&path).join(".")))
         };
         let unknown = unknown.iter().find(|field| !may_ignore(field));
         let call = call.map_err(|error| {

@@ -1,14 +1,17 @@
 //! What a handler can do besides changing its state.
 
 use crate::call::{Call, RESULT};
+use crate::deletion::Rerun;
 use crate::effect::Effect;
-use crate::entity::to_json;
-use crate::task::Task;
+use crate::json::{Json, NULL, to_json};
+use crate::task::{Task, Types};
 use crate::testing::mocks::Mocks;
-use crate::{Entity, Error, Reply, Result, Value};
+use crate::{Entity, Error, Reply, Result};
 use serde::Serialize;
+use std::any::type_name;
 use std::fmt::Display;
 use std::marker::PhantomData;
+use std::panic::resume_unwind;
 use std::time::Duration;
 
 /// The call that an entity of type `E` is handling, and the effects that it has requested.
@@ -17,10 +20,12 @@ use std::time::Duration;
 /// key, fails the call when the handler returns.
 pub struct Context<'a, E> {
     task: &'a Task<'a>,
+    types: &'a Types,
     mocks: Option<&'a mut Mocks>,
     effects: Vec<Result<Effect>>,
     deferred: bool,
-    deleted: bool,
+    pub(crate) deleted: bool,
+    pub(crate) rerun: Option<Rerun>,
     entity: PhantomData<fn(E)>,
 }
 
@@ -37,13 +42,15 @@ pub trait Service: 'static {
 }
 
 impl<'a, E: Entity> Context<'a, E> {
-    pub(crate) fn new(task: &'a Task<'a>, mocks: Option<&'a mut Mocks>) -> Self {
+    pub(crate) fn new(task: &'a Task<'a>, types: &'a Types, mocks: Option<&'a mut Mocks>) -> Self {
         Self {
             task,
+            types,
             mocks,
             effects: Vec::new(),
             deferred: false,
             deleted: false,
+            rerun: None,
             entity: PhantomData,
         }
     }
@@ -70,7 +77,15 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Calls an entity of type `To` exactly once, after this call has committed.
     pub fn send<To: Entity>(&mut self, key: &str, call: To::Call) -> Sent<'_, E> {
-        let call = Call::encode_checked::<To>(&call);
+        let call = match self.types.get(To::NAME) {
+            Some(receiver) if !receiver.is::<To>() => Err(Error::failed(format!(
+                "a send to {} would reach {}, which is also named {}: expected different names",
+                type_name::<To>(),
+                receiver.rust_name,
+                To::NAME
+            ))),
+            _ => Call::encode_checked::<To>(&call),
+        };
         self.sent(call.map(|call| Effect::Send {
             route: To::NAME,
             key: key.to_owned(),
@@ -99,7 +114,13 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Calls this entity after `delay`, replacing any timer with this name.
     pub fn set_timer(&mut self, name: &str, delay: Duration, call: E::Call) {
         let name = name.to_owned();
-        let call = Call::encode_checked::<E>(&call);
+        let call = if self.deleted {
+            Err(Error::failed(
+                "expected no timer after ctx.delete(), which would discard it",
+            ))
+        } else {
+            Call::encode_checked::<E>(&call)
+        };
         self.effects
             .push(call.map(|call| Effect::Timer { name, delay, call }));
     }
@@ -117,8 +138,14 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Removes this entity's state and timers when the call ends, and fails the deferred calls
     /// that have no reply by then.
+    ///
+    /// Setting a timer afterwards fails the call. Changing the state afterwards fails it in tests,
+    /// which find that by running the handler again. Under a server, the worker logs a warning.
     pub fn delete(&mut self) {
         self.deleted = true;
+        if self.rerun == Some(Rerun::UntilDelete) {
+            resume_unwind(Box::new(()));
+        }
     }
 
     /// Keeps the caller waiting until a later call passes the returned token to
@@ -153,6 +180,9 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Panics in a test that has no mock for `S`.
     #[track_caller]
     pub fn call<S: Service>(&mut self, request: S) -> Result<S::Response> {
+        if self.rerun.is_some() {
+            resume_unwind(Box::new(()));
+        }
         match &mut self.mocks {
             Some(mocks) => mocks.call(self.task, request),
             None => request.call(),
@@ -172,11 +202,11 @@ impl<'a, E: Entity> Context<'a, E> {
     pub(crate) fn finish(
         self,
         reply: Reply,
-        save: impl FnOnce() -> Result<Option<Value>>,
+        save: impl FnOnce() -> Result<Option<Json>>,
     ) -> Result<Vec<Effect>> {
         let ending = if !self.deferred {
             Effect::Return(Ok(reply.0))
-        } else if reply.0.is_null() {
+        } else if reply.0 == NULL || reply.0 == Json::SomeNull {
             Effect::Defer
         } else {
             return Err(Error::failed(
@@ -221,8 +251,12 @@ impl<E: Entity> Sent<'_, E> {
 
 fn encode_callback<E: Entity>(call: &E::Call) -> Result<Call> {
     let mut call = Call::encode_checked::<E>(call)?;
-    let arguments = call.arguments.as_object_mut();
-    let requirement = if arguments.and_then(|fields| fields.remove(RESULT)).is_none() {
+    let has_result = if let Json::Object(fields) = &mut call.arguments {
+        fields.shift_remove(RESULT).is_some()
+    } else {
+        false
+    };
+    let requirement = if !has_result {
         "have a field named `result`"
     } else if !call.is_internal::<E>() {
         "be listed in INTERNAL, or clients could forge its result"

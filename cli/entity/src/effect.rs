@@ -3,7 +3,8 @@
 //! Servers check the limits too. Checking them here lets unit tests and the log name the cause.
 
 use crate::call::Call;
-use crate::{Error, Result, Value};
+use crate::json::Json;
+use crate::{Error, Result};
 use std::time::Duration;
 
 /// Maximum bytes of a key, or of the name of a route, handler or timer.
@@ -21,13 +22,13 @@ const MAX_DEPTH: usize = 64;
 
 #[derive(Debug)]
 pub(crate) enum Effect {
-    Return(Result<Value>),
+    Return(Result<Json>),
     Defer,
     Reply {
         token: String,
-        result: Result<Value>,
+        result: Result<Json>,
     },
-    State(Value),
+    State(Json),
     Delete,
     Send {
         route: &'static str,
@@ -46,7 +47,7 @@ pub(crate) enum Effect {
         call: Call,
     },
     Cancel(String),
-    Event(Value),
+    Event(Json),
 }
 
 /// Returns the fields of the effects, each preceded by a tab.
@@ -75,12 +76,9 @@ fn check_size(what: &str, text: &str, limit: usize) -> Result<()> {
     Ok(())
 }
 
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Array(elements) => 1 + elements.iter().map(depth).max().unwrap_or(0),
-        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
-    }
+fn depth(json: &Json) -> usize {
+    let is_nested = matches!(json, Json::Array(_) | Json::Object(_));
+    usize::from(is_nested) + json.children().map(depth).max().unwrap_or(0)
 }
 
 struct Fields(String);
@@ -154,7 +152,7 @@ impl Fields {
         Ok(self.push(message))
     }
 
-    fn json(&mut self, what: &str, value: &Value, limit: usize) -> Result<&mut Self> {
+    fn json(&mut self, what: &str, value: &Json, limit: usize) -> Result<&mut Self> {
         if depth(value) > MAX_DEPTH {
             return Err(Error::failed(format!(
                 "{what} is nested deeper than {MAX_DEPTH} levels"
@@ -165,7 +163,7 @@ impl Fields {
         Ok(self.push(&text))
     }
 
-    fn result(&mut self, result: &Result<Value>) -> Result<&mut Self> {
+    fn result(&mut self, result: &Result<Json>) -> Result<&mut Self> {
         match result {
             Ok(value) => self.push("ok").json("the reply", value, MAX_VALUE),
             Err(error) => Ok(self.push(error.kind().code()).push(&plain(error.reason()))),

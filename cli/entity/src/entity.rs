@@ -1,6 +1,7 @@
 //! The trait that an application implements.
 
-use crate::{Context, Error, Map, Result, Value};
+use crate::json::{Json, to_json};
+use crate::{Context, Map, Result, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -48,18 +49,13 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
 
 /// The value that a handler returns to its caller. [`reply`] makes one.
 #[derive(Debug)]
-pub struct Reply(pub(crate) Value);
+pub struct Reply(pub(crate) Json);
 
 /// Ends a handler with `value` as its result. Use `reply(())` if there is nothing to return, and
 /// after [`Context::defer`].
 ///
 /// # Errors
-/// Fails if `value` has no JSON form, such as a map with tuples as keys.
+/// Fails if `value` has no JSON form, such as a NaN or a map with tuples as keys.
 pub fn reply(value: impl Serialize) -> Result<Reply> {
     to_json("the reply", value).map(Reply)
-}
-
-pub(crate) fn to_json(what: &str, value: impl Serialize) -> Result<Value> {
-    serde_json::to_value(value)
-        .map_err(|error| Error::failed(format!("{what} has no JSON form: {error}")))
 }

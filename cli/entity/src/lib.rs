@@ -44,9 +44,12 @@ mod call;
 #[cfg(feature = "client")]
 pub mod client;
 mod context;
+mod defaults;
+mod deletion;
 mod effect;
 mod entity;
 mod error;
+mod json;
 mod names;
 mod panics;
 mod pool;

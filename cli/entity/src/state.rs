@@ -3,13 +3,11 @@
 //! A stored field is *unknown* if it is absent when the freshly read struct is serialized again.
 //! Such fields are copied into the new state.
 
-use crate::entity::to_json;
-use crate::{Entity, Error, Map, Result, Value, names};
+use crate::json::{self, Json, Object};
+use crate::{Entity, Error, Map, Result, Value, defaults, names};
 use std::collections::{BTreeMap, VecDeque};
 
 const VERSION: &str = "$version";
-
-type Object = Map<String, Value>;
 
 /// A state as it was before a handler ran.
 pub(crate) struct Original {
@@ -17,6 +15,7 @@ pub(crate) struct Original {
     stored: Object,
     /// The part of `stored` that this code knows, with defaults.
     known: Object,
+    is_new: bool,
     upgraded: bool,
 }
 
@@ -25,26 +24,30 @@ pub(crate) fn load<E: Entity>(text: &str) -> Result<(E, Original)> {
     let (entity, stored, upgraded) = if text.is_empty() {
         (E::default(), Object::new(), false)
     } else {
-        let mut stored = serde_json::from_str(text)?;
+        let Json::Object(mut stored) = serde_json::from_str(text)? else {
+            return Err(Error::failed("expected a JSON object"));
+        };
         let upgraded = upgrade::<E>(&mut stored)?;
         (read(&stored)?, stored, upgraded)
     };
-    let known = to_object(&entity)?;
-    Ok((
-        entity,
-        Original {
-            stored,
-            known,
-            upgraded,
-        },
-    ))
+    let original = Original {
+        stored,
+        known: to_object(&entity)?,
+        is_new: text.is_empty(),
+        upgraded,
+    };
+    Ok((entity, original))
 }
 
 impl Original {
-    /// Returns the state to store, or `None` if it is unchanged.
-    pub(crate) fn save<E: Entity>(mut self, entity: &E) -> Result<Option<Value>> {
+    pub(crate) fn known(&self) -> &Object {
+        &self.known
+    }
+
+    /// Returns the state to store, or `None` if the next call would see it anyway.
+    pub(crate) fn save<E: Entity>(mut self, entity: &E) -> Result<Option<Json>> {
         let mut new = to_object(entity)?;
-        if new == self.known && !self.upgraded {
+        if json::are_identical(&new, &self.known) && !self.upgraded && self.is_repeatable::<E>()? {
             return Ok(None);
         }
         check_readable::<E>(&new)?;
@@ -65,17 +68,33 @@ impl Original {
         }
         Ok(Some(with_version::<E>(new)))
     }
+
+    /// Returns whether reading the state again gives the same value. It does not if a missing
+    /// field has a generated default, which the handler may have told to its caller.
+    fn is_repeatable<E: Entity>(&self) -> Result<bool> {
+        if self.known == self.stored {
+            return Ok(true);
+        }
+        let again = if self.is_new {
+            E::default()
+        } else {
+            read(&self.stored)?
+        };
+        let generated = defaults::generated::<E>()?;
+        Ok(to_object(&again)? == self.known
+            && generated.iter().all(|name| self.stored.contains_key(name)))
+    }
 }
 
-pub(crate) fn with_version<E: Entity>(mut state: Object) -> Value {
+pub(crate) fn with_version<E: Entity>(mut state: Object) -> Json {
     if E::VERSION > 1 {
-        state.insert(VERSION.to_owned(), E::VERSION.into());
+        state.shift_insert(0, VERSION.to_owned(), Json::Scalar(E::VERSION.into()));
     }
-    state.into()
+    Json::Object(state)
 }
 
 pub(crate) fn to_object<E: Entity>(entity: &E) -> Result<Object> {
-    let Value::Object(object) = to_json("the state", entity)? else {
+    let Json::Object(object) = Json::of("the state", entity)? else {
         let name = E::NAME;
         return Err(Error::failed(format!(
             "{name} must be a struct with named fields; without any, write `struct {name} {{}}`"
@@ -86,7 +105,9 @@ pub(crate) fn to_object<E: Entity>(entity: &E) -> Result<Object> {
 
 /// Brings a state to the current version, and returns whether it was older.
 fn upgrade<E: Entity>(state: &mut Object) -> Result<bool> {
-    let stored = state.remove(VERSION).unwrap_or(1.into());
+    let stored = state
+        .shift_remove(VERSION)
+        .map_or(Value::from(1), |json| json.to_value());
     let version = stored
         .as_u64()
         .and_then(|version| u32::try_from(version).ok())
@@ -97,15 +118,28 @@ fn upgrade<E: Entity>(state: &mut Object) -> Result<bool> {
                 E::VERSION
             ))
         })?;
-    (version..E::VERSION).try_for_each(|version| E::upgrade(state, version))?;
-    Ok(version < E::VERSION)
+    if version == E::VERSION {
+        return Ok(false);
+    }
+    let mut edited = Map::from_iter(
+        state
+            .iter()
+            .map(|(name, json)| (name.clone(), json.to_value())),
+    );
+    (version..E::VERSION).try_for_each(|version| E::upgrade(&mut edited, version))?;
+    let original = Json::Object(std::mem::take(state));
+    let mut upgraded = Json::of("the upgraded state", edited)?;
+    upgraded.restore_order(Some(&original), &original);
+    *state = upgraded.as_object().cloned().unwrap_or_default();
+    Ok(true)
 }
 
 fn read<E: Entity>(stored: &Object) -> Result<E> {
-    let mut state = to_object(&E::default())?;
-    state.extend(stored.clone());
+    let mut defaults = to_object(&E::default())?;
+    defaults.retain(|name, _| !stored.contains_key(name));
     loop {
-        let error = match serde_path_to_error::deserialize(&state) {
+        let state = stored.clone().into_iter().chain(defaults.clone());
+        let error = match Json::Object(state.collect()).read(|_| {}) {
             Ok(entity) => return Ok(entity),
             Err(error) => error.to_string(),
         };
@@ -113,26 +147,27 @@ fn read<E: Entity>(stored: &Object) -> Result<E> {
         // tells which field an alias belongs to.
         let duplicate = error
             .strip_prefix("duplicate field `")
-            .and_then(|rest| rest.strip_suffix('`'))
-            .filter(|name| !stored.contains_key(*name));
-        if duplicate.and_then(|name| state.remove(name)).is_none() {
+            .and_then(|rest| rest.strip_suffix('`'));
+        if duplicate
+            .and_then(|name| defaults.shift_remove(name))
+            .is_none()
+        {
             return Err(Error::failed(error));
         }
     }
 }
 
-/// Fails the call that makes a state unreadable, which would otherwise block all later calls.
+/// Fails the call that makes a state unreadable, which would otherwise block all later calls, or
+/// that leaves a state which they would read as another one.
 fn check_readable<E: Entity>(state: &Object) -> Result<()> {
-    let entity: E = read(state).map_err(|error| {
-        Error::failed(format!(
-            "the new state could not be read back: {}",
-            error.reason()
-        ))
-    })?;
-    match to_object(&entity)?
-        .keys()
-        .find(|name| !state.contains_key(*name))
-    {
+    let unreadable =
+        |reason: &str| Error::failed(format!("the new state could not be read back: {reason}"));
+    let read_back = read::<E>(state).and_then(|entity| to_object(&entity));
+    if let Some(loss) = json::loss(state, read_back.as_ref().ok()) {
+        return Err(unreadable(&loss.to_string()));
+    }
+    let read_back = read_back.map_err(|error| unreadable(error.reason()))?;
+    match read_back.keys().find(|name| !state.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(Error::failed(format!(
             "the new state leaves out `{name}`, which would be read back as its default"
@@ -140,7 +175,7 @@ fn check_readable<E: Entity>(state: &Object) -> Result<()> {
     }
 }
 
-fn keep_field(name: String, stored: Value, known: &Object, new: &mut Object) {
+fn keep_field(name: String, stored: Json, known: &Object, new: &mut Object) {
     match (known.get(&name), new.get_mut(&name)) {
         (Some(known), Some(new)) => keep_unknown(stored, known, new),
         (None, None) => drop(new.insert(name, stored)),
@@ -149,15 +184,15 @@ fn keep_field(name: String, stored: Value, known: &Object, new: &mut Object) {
     }
 }
 
-fn keep_unknown(stored: Value, known: &Value, new: &mut Value) {
+fn keep_unknown(stored: Json, known: &Json, new: &mut Json) {
     match (stored, known, new) {
-        (Value::Object(stored), Value::Object(known), Value::Object(new)) => {
+        (Json::Object(stored), Json::Object(known), Json::Object(new)) => {
             for (name, stored) in stored {
                 keep_field(name, stored, known, new);
             }
         }
         // Elements move, so they are recognized by their content.
-        (Value::Array(stored), Value::Array(known), Value::Array(new)) => {
+        (Json::Array(stored), Json::Array(known), Json::Array(new)) => {
             let mut by_content = BTreeMap::<_, VecDeque<_>>::new();
             for (stored, known) in stored.into_iter().zip(known) {
                 // Reading a set may have changed its order.
@@ -180,12 +215,12 @@ fn keep_unknown(stored: Value, known: &Value, new: &mut Value) {
 }
 
 /// Returns whether two values are equal in all fields that both have.
-fn agree(left: &Value, right: &Value) -> bool {
+fn agree(left: &Json, right: &Json) -> bool {
     match (left, right) {
-        (Value::Object(left), Value::Object(right)) => left
+        (Json::Object(left), Json::Object(right)) => left
             .iter()
             .all(|(name, left)| right.get(name).is_none_or(|right| agree(left, right))),
-        (Value::Array(left), Value::Array(right)) => {
+        (Json::Array(left), Json::Array(right)) => {
             left.len() == right.len()
                 && left
                     .iter()

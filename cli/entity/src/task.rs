@@ -3,14 +3,36 @@
 use crate::call::Call;
 use crate::effect::{self, Effect, plain};
 use crate::testing::mocks::Mocks;
-use crate::{Context, Entity, Error, ErrorKind, Result, panics, state};
+use crate::{Context, Entity, Error, ErrorKind, Result, deletion, panics, state};
+use std::any::{TypeId, type_name};
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The function that runs a task, for each entity type's name.
-pub(crate) type Types =
-    BTreeMap<&'static str, fn(&Task<'_>, Option<&mut Mocks>) -> Result<Vec<Effect>>>;
+/// An application's entity types, by name.
+pub(crate) type Types = BTreeMap<&'static str, Type>;
+
+type Run = fn(&Task<'_>, &Types, Option<&mut Mocks>) -> Result<Vec<Effect>>;
+
+pub(crate) struct Type {
+    id: TypeId,
+    pub(crate) rust_name: &'static str,
+    run: Run,
+}
+
+impl Type {
+    pub(crate) fn of<E: Entity>() -> Self {
+        Self {
+            id: TypeId::of::<E>(),
+            rust_name: type_name::<E>(),
+            run: run::<E>,
+        }
+    }
+
+    pub(crate) fn is<E: Entity>(&self) -> bool {
+        self.id == TypeId::of::<E>()
+    }
+}
 
 /// The fields of a `task` message.
 #[derive(Default)]
@@ -89,7 +111,7 @@ impl<'a> Task<'a> {
             ..
         } = self;
         let attempt = panics::catch(|| match types.get(entity_type) {
-            Some(run) => effect::encode(&run(self, mocks)?),
+            Some(Type { run, .. }) => effect::encode(&run(self, types, mocks)?),
             None => Err(Error::retry(format!(
                 "this worker has no type {entity_type}"
             ))),
@@ -117,7 +139,7 @@ impl<'a> Task<'a> {
         )
     }
 
-    fn call<E: Entity>(&self) -> Result<E::Call> {
+    pub(crate) fn call<E: Entity>(&self) -> Result<E::Call> {
         let arguments = if self.arguments.is_empty() {
             "{}"
         } else {
@@ -142,7 +164,11 @@ impl<'a> Task<'a> {
     }
 }
 
-pub(crate) fn run<E: Entity>(task: &Task<'_>, mocks: Option<&mut Mocks>) -> Result<Vec<Effect>> {
+pub(crate) fn run<E: Entity>(
+    task: &Task<'_>,
+    types: &Types,
+    mocks: Option<&mut Mocks>,
+) -> Result<Vec<Effect>> {
     let call = task.call::<E>().map_err(|error| match task.origin {
         "client" => error,
         // Newer code may have sent this call, and nobody could repeat it.
@@ -156,7 +182,11 @@ pub(crate) fn run<E: Entity>(task: &Task<'_>, mocks: Option<&mut Mocks>) -> Resu
             )))
         })
         .map_err(|error| Error::retry(format!("can't read the state: {}", error.reason())))?;
-    let mut context = Context::new(task, mocks);
+    let is_test = mocks.is_some();
+    let mut context = Context::new(task, types, mocks);
     let reply = entity.handle(&mut context, call)?;
+    if context.deleted {
+        deletion::check(task, types, &original, &entity, is_test)?;
+    }
     context.finish(reply, || original.save(&entity))
 }

@@ -4,7 +4,8 @@ use super::Random;
 use super::mocks::Mocks;
 use crate::call::Call;
 use crate::effect::{self, Effect};
-use crate::task::{self, Task};
+use crate::json::{self, Json};
+use crate::task::{self, Task, Type, Types};
 use crate::{Entity, Error, ErrorKind, Result, Service, Value, app, state};
 use std::marker::PhantomData;
 use std::mem;
@@ -67,10 +68,13 @@ impl<E: Entity> Harness<E> {
     /// # Panics
     /// Panics if the state has no JSON form.
     #[must_use]
-    pub fn with_state(self, state: E) -> Self {
-        self.with_stored(state::with_version::<E>(
-            state::to_object(&state).expect("invalid state"),
-        ))
+    pub fn with_state(mut self, state: E) -> Self {
+        let state = state::to_object(&state).expect("invalid state");
+        if let Some(loss) = json::loss(&state, None) {
+            panic!("invalid state: {loss}");
+        }
+        self.state = state::with_version::<E>(state).to_string();
+        self
     }
 
     /// Sets the state as other code has stored it. Without a field `$version`, it has version 1.
@@ -187,18 +191,20 @@ impl<E: Entity> Harness<E> {
             state: &self.state,
             ..Task::default()
         };
-        let effects = task::run::<E>(&task, Some(&mut self.mocks));
+        let types = Types::from([(E::NAME, Type::of::<E>())]);
+        let effects = task::run::<E>(&task, &types, Some(&mut self.mocks));
         self.finished_calls += u64::from(!is_retry(&effects));
         let effects = effects?;
         effect::encode(&effects)?;
+        let to_value = |json: Json| json.to_value();
         let mut reply = Ok(Value::Null);
         for effect in effects {
             match effect {
-                Effect::Return(result) => reply = result,
+                Effect::Return(result) => reply = result.map(to_value),
                 Effect::Defer => self.deferred.push(id.clone()),
                 Effect::Reply { token, result } => {
                     let waiting = self.deferred.extract_if(.., |id| *id == token).next();
-                    self.replies.extend(waiting.map(|_| result));
+                    self.replies.extend(waiting.map(|_| result.map(to_value)));
                 }
                 Effect::State(state) => self.state = state.to_string(),
                 Effect::Delete => {
@@ -218,7 +224,7 @@ impl<E: Entity> Harness<E> {
                     self.timers.sort_by_key(|timer| timer.due);
                 }
                 Effect::Cancel(name) => self.timers.retain(|timer| timer.name != name),
-                Effect::Event(event) => self.events.push(event),
+                Effect::Event(event) => self.events.push(event.to_value()),
             }
         }
         reply

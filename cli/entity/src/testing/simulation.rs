@@ -3,25 +3,59 @@
 use super::mocks::Mocks;
 use super::{Random, Workload, World};
 use crate::effect::plain;
+use crate::json::Json;
 use crate::task::{Task, Types, fields};
-use crate::{Entity, Error, Result, Value, panics, state, worker};
+use crate::{Entity, Error, Result, json, panics, state, worker};
 
 /// A workload ends early after this many steps that add no call.
 const MAX_EMPTY_STEPS: usize = 10_000;
 /// The built-in invariant that no handler panics or fails.
 const NO_EXCEPTION: &str = "no-exception";
 
-/// Takes an entity's type, key and state.
-type EntityCheck = Box<dyn Fn(&str, &str, &str)>;
+/// Takes an entity's key and state.
+type EntityCheck = Box<dyn Fn(&str, &str)>;
 type WorldCheck = Box<dyn Fn(&World<'_>)>;
 type Step = Box<dyn Fn(&mut Workload, &mut Random)>;
 
+struct Invariant<Check> {
+    name: String,
+    check: Check,
+    /// How often it was evaluated in this run.
+    evaluations: u64,
+}
+
+impl<Check> Invariant<Check> {
+    fn new(name: &str, check: Check) -> Self {
+        Self {
+            name: name.to_owned(),
+            check,
+            evaluations: 0,
+        }
+    }
+
+    /// Returns the verdict if the invariant is violated.
+    fn evaluate(&mut self, run: impl FnOnce(&Check)) -> Option<String> {
+        self.evaluations += 1;
+        let panic = panics::catch(|| run(&self.check)).err()?;
+        // The message of `assert_eq!` has several indented lines.
+        let message = Vec::from_iter(panic.message.lines().map(str::trim)).join(", ");
+        Some(format!(
+            "violated\t{}\t{}{}",
+            plain(&self.name),
+            plain(&message),
+            plain(&panic.location)
+        ))
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Simulation {
-    invariants: Vec<(String, EntityCheck)>,
-    pub(crate) at_rest: Vec<(String, WorldCheck)>,
+    /// Each with the name of its entity type.
+    invariants: Vec<(&'static str, Invariant<EntityCheck>)>,
+    at_rest: Vec<Invariant<WorldCheck>>,
     pub(crate) generators: Vec<fn(&mut Workload, &mut Random)>,
-    pub(crate) workload: Option<Step>,
+    workload: Option<Step>,
+    warning: Option<&'static str>,
     pub(crate) mocks: Mocks,
     /// The first failure of a handler in this run. No client sees that of a timer or callback.
     failure: Option<String>,
@@ -33,12 +67,20 @@ impl Simulation {
         name: &str,
         check: impl Fn(&str, &E) + 'static,
     ) {
-        let check: EntityCheck = Box::new(move |entity_type, key, text| {
-            if entity_type == E::NAME && !text.is_empty() {
-                check(key, &state::load(text).expect("unreadable state").0);
-            }
+        let check: EntityCheck = Box::new(move |key, text| {
+            check(key, &state::load(text).expect("unreadable state").0);
         });
-        self.invariants.push((name.to_owned(), check));
+        self.invariants.push((E::NAME, Invariant::new(name, check)));
+    }
+
+    pub(crate) fn add_at_rest(&mut self, name: &str, check: impl Fn(&World<'_>) + 'static) {
+        self.at_rest.push(Invariant::new(name, Box::new(check)));
+    }
+
+    pub(crate) fn set_workload(&mut self, step: impl Fn(&mut Workload, &mut Random) + 'static) {
+        if self.workload.replace(Box::new(step)).is_some() {
+            self.warning = Some("`App::workload` was called again, and only the last one is used");
+        }
     }
 
     pub(crate) fn answer(&mut self, types: &Types, line: &str) -> Result<String> {
@@ -47,6 +89,12 @@ impl Simulation {
             ["reset", seed, ..] => {
                 self.mocks.reset(seed);
                 self.failure = None;
+                for (_, invariant) in &mut self.invariants {
+                    invariant.evaluations = 0;
+                }
+                for invariant in &mut self.at_rest {
+                    invariant.evaluations = 0;
+                }
                 "ready".to_owned()
             }
             ["task", ..] => {
@@ -57,21 +105,17 @@ impl Simulation {
                 answer
             }
             ["workload", seed, count, _] => format!("calls\t{}", self.calls(seed, count.parse()?)?),
-            ["check", entity_type, key, state] => {
-                self.verdict(&self.invariants, |check| check(entity_type, key, state))
+            ["check" | "rest", ..] if self.failure.is_some() => {
+                let failure = self.failure.as_deref().unwrap_or_default();
+                format!("violated\t{NO_EXCEPTION}\t{}", plain(failure))
             }
-            ["rest", json, ..] => {
-                let world = World {
-                    json: serde_json::from_str(json)?,
-                    mocks: &self.mocks,
-                };
-                self.verdict(&self.at_rest, |check| check(&world))
-            }
+            ["check", entity_type, key, state] => self.check_entity(entity_type, key, state),
+            ["rest", json, ..] => self.check_world(serde_json::from_str(json)?),
             [name, ..] => return Err(worker::unknown_message(name)),
         })
     }
 
-    fn calls(&self, seed: &str, count: usize) -> Result<Value> {
+    fn calls(&self, seed: &str, count: usize) -> Result<String> {
         let mut random = Random::new(seed);
         let mut workload = Workload { calls: Vec::new() };
         let mut empty_steps = 0;
@@ -94,25 +138,37 @@ impl Simulation {
                 "there is nothing to test: the workload calls no public handler",
             ));
         }
-        Ok(workload.calls.into())
+        Ok(serde_json::to_string(&workload.calls)?)
     }
 
-    fn verdict<Check>(&self, checks: &[(String, Check)], run: impl Fn(&Check)) -> String {
-        if let Some(failure) = &self.failure {
-            return format!("violated\t{NO_EXCEPTION}\t{}", plain(failure));
-        }
-        for (name, check) in checks {
-            if let Err(panic) = panics::catch(|| run(check)) {
-                // The message of `assert_eq!` has several indented lines.
-                let message = Vec::from_iter(panic.message.lines().map(str::trim)).join(", ");
-                return format!(
-                    "violated\t{}\t{}{}",
-                    plain(name),
-                    plain(&message),
-                    plain(&panic.location)
-                );
+    fn check_entity(&mut self, entity_type: &str, key: &str, state: &str) -> String {
+        self.invariants
+            .iter_mut()
+            .filter(|(name, _)| *name == entity_type && !state.is_empty())
+            .find_map(|(_, invariant)| invariant.evaluate(|check| check(key, state)))
+            .unwrap_or_else(|| "holds".to_owned())
+    }
+
+    fn check_world(&mut self, json: Json) -> String {
+        let world = World {
+            events: json.field("events").to_value(),
+            json,
+            mocks: &self.mocks,
+        };
+        for invariant in &mut self.at_rest {
+            if let Some(verdict) = invariant.evaluate(|check| check(&world)) {
+                return verdict;
             }
         }
-        "holds".to_owned()
+        let of_entities = self
+            .invariants
+            .iter()
+            .map(|(_, it)| (&it.name, it.evaluations));
+        let of_world = self.at_rest.iter().map(|it| (&it.name, it.evaluations));
+        let report = json!({
+            "invariants": Vec::from_iter(of_entities.chain(of_world)),
+            "warnings": self.warning.as_slice(),
+        });
+        format!("holds\t{report}")
     }
 }

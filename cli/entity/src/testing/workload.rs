@@ -1,8 +1,10 @@
 //! The calls that simulated clients make.
 
 use super::{Random, generator};
+use crate::Entity;
 use crate::call::{Call, public_handlers};
-use crate::{Entity, Value, json};
+use crate::json::Json;
+use serde::Serialize;
 
 /// How often a call is generated anew if its type rejects the values, as `NonZeroU32` may.
 const ATTEMPTS: usize = 200;
@@ -10,7 +12,16 @@ const ATTEMPTS: usize = 200;
 /// The calls that clients will make in one simulated run. They may overlap in time.
 #[derive(Debug)]
 pub struct Workload {
-    pub(super) calls: Vec<Value>,
+    pub(super) calls: Vec<Planned>,
+}
+
+/// An element of the `calls` message.
+#[derive(Debug, Serialize)]
+pub(super) struct Planned {
+    arguments: Json,
+    handler: String,
+    key: String,
+    r#type: &'static str,
 }
 
 impl Workload {
@@ -27,7 +38,12 @@ impl Workload {
             E::NAME,
             call.handler
         );
-        self.calls.push(json!({"type": E::NAME, "key": key, "handler": call.handler, "arguments": call.arguments}));
+        self.calls.push(Planned {
+            arguments: call.arguments,
+            handler: call.handler,
+            key: key.to_owned(),
+            r#type: E::NAME,
+        });
     }
 
     /// Adds a call of a random public handler of `E`, if there is one. Numbers are at most 100 and

@@ -2,6 +2,7 @@
 
 use super::mocks::Mocks;
 use crate::call::Call;
+use crate::json::Json;
 use crate::{Entity, Error, ErrorKind, Result, Value, state};
 use std::collections::BTreeMap;
 
@@ -10,7 +11,9 @@ use std::collections::BTreeMap;
 /// Its methods panic, which counts as a violation, if the data does not fit the requested type.
 pub struct World<'a> {
     /// The object of the `rest` message.
-    pub(super) json: Value,
+    pub(super) json: Json,
+    /// Its field `events`.
+    pub(super) events: Value,
     pub(super) mocks: &'a Mocks,
 }
 
@@ -29,8 +32,11 @@ impl World<'_> {
     /// Returns the entities of type `E` that have a stored state, by key.
     #[must_use]
     pub fn entities<E: Entity>(&self) -> BTreeMap<String, E> {
-        let read = |json: &Value| state::load(&json.to_string()).expect("unreadable state").0;
-        let states = self.json["entities"][E::NAME]
+        let read = |json: &Json| state::load(&json.to_string()).expect("unreadable state").0;
+        let states = self
+            .json
+            .field("entities")
+            .field(E::NAME)
             .as_object()
             .into_iter()
             .flatten();
@@ -42,7 +48,7 @@ impl World<'_> {
     /// Returns an entity's events, oldest first.
     #[must_use]
     pub fn events<E: Entity>(&self, key: &str) -> &[Value] {
-        self.json["events"][E::NAME][key]
+        self.events[E::NAME][key]
             .as_array()
             .map_or(&[], Vec::as_slice)
     }
@@ -50,9 +56,9 @@ impl World<'_> {
     /// Returns the clients' calls to entities of type `E`.
     #[must_use]
     pub fn calls<E: Entity>(&self) -> Vec<Completed<E>> {
-        let calls = self.json["calls"].as_array().into_iter().flatten();
+        let calls = self.json.field("calls").children();
         calls
-            .filter(|call| call["type"] == E::NAME)
+            .filter(|call| call.field("type").to_value() == E::NAME)
             .map(completed)
             .collect()
     }
@@ -65,11 +71,13 @@ impl World<'_> {
     }
 }
 
-fn completed<E: Entity>(json: &Value) -> Completed<E> {
+fn completed<E: Entity>(json: &Json) -> Completed<E> {
+    let arguments = json.field("arguments").clone();
+    let json = json.to_value();
     let text = |field| json[field].as_str().unwrap_or_default();
     let call = Call {
         handler: text("handler").to_owned(),
-        arguments: json["arguments"].clone(),
+        arguments,
     };
     Completed {
         key: text("key").to_owned(),

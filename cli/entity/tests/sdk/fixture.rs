@@ -143,8 +143,12 @@ impl Worker {
     /// Starts this executable again. The child reaches this function too, and becomes the worker.
     pub(crate) fn start(mode: &str) -> Self {
         if env::var_os("CHATROOM_WORKER").is_some() {
-            App::new()
-                .entity::<Till>()
+            let mut app = App::new();
+            // Generated calls go to all types, and only those to `Till` are wanted.
+            if env::var_os("CHATROOM_WORKER").is_some_and(|mode| mode == "serve") {
+                app = app.entity::<crate::values::Board>();
+            }
+            app.entity::<Till>()
                 .mock(roll)
                 .invariant("small", |key, till: &Till| {
                     assert!(till.total < 9, "{key} is full")
@@ -171,7 +175,12 @@ impl Worker {
             .unwrap();
         let socket = BufReader::new(ours);
         let mut worker = Self { child, socket };
-        assert_eq!(worker.receive(), "hello|1|Till");
+        let types = if mode == "serve" {
+            "Board|Till"
+        } else {
+            "Till"
+        };
+        assert_eq!(worker.receive(), format!("hello|1|{types}"));
         worker
     }
 

@@ -6,3 +6,4 @@ mod harness;
 mod serving;
 mod simulation;
 mod states;
+mod values;

@@ -35,7 +35,9 @@ fn mocks_begin_anew_with_each_seed() {
     let mut worker = Worker::start("test");
     let [first, other, again] = [1, 2, 1].map(|seed| {
         assert_eq!(worker.ask(&format!("reset|{seed}")), "ready");
-        assert_eq!(worker.ask("rest|{}"), "holds");
+        worker.ask("check|Other|ann|{}");
+        let report = r#"{"invariants":[["small",0],["empty",1],["no rolls",1]],"warnings":[]}"#;
+        assert_eq!(worker.ask("rest|{}"), format!("holds|{report}"));
         let rolls = [worker.act("roll"), worker.act("roll")];
         assert_contains(worker.ask("rest|{}"), "left: 2, right: 0");
         rolls

@@ -1,0 +1,95 @@
+//! Reports a change of the state after `ctx.delete()`, which discards it.
+//!
+//! A change before `delete` is ordinary, as when the last use of a voucher is counted. But the
+//! handler has borrowed the state, so `delete` can't look at it, and one run does not show which
+//! came first. A test therefore runs the handler again, stops it at `delete`, and fails the call if
+//! the state is not yet the final one. Under a server that would repeat the handler's I/O, so the
+//! worker logs what is discarded instead.
+
+use crate::json::Object;
+use crate::state::{self, Original};
+use crate::task::{Task, Types};
+use crate::{Context, Entity, Error, Result, panics};
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::sync::{Mutex, PoisonError};
+
+/// The type and name of each handler that has had its warning.
+static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// How far a handler is run again. It is also stopped at a `Service`, whose mock would notice.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Rerun {
+    UntilDelete,
+    UntilEnd,
+}
+
+/// Checks the state that a handler which called `delete` has left in `entity`.
+pub(crate) fn check<E: Entity>(
+    task: &Task<'_>,
+    types: &Types,
+    original: &Original,
+    entity: &E,
+    is_test: bool,
+) -> Result<()> {
+    // A state that is never stored need not have a JSON form.
+    let Ok(last) = state::to_object(entity) else {
+        return Ok(());
+    };
+    let default = state::to_object(&E::default())?;
+    let mut discarded = Vec::from_iter(last.keys().filter(|name| {
+        // A field that is back at its default loses nothing.
+        let value = last.get(*name);
+        value != default.get(*name) && value != original.known().get(*name)
+    }));
+    if is_test
+        && !discarded.is_empty()
+        && let Some(at_delete) = rerun::<E>(task, types, Rerun::UntilDelete)
+    {
+        discarded.retain(|name| at_delete.get(*name) != last.get(*name));
+        // A field that differs from run to run, such as a time, proves nothing.
+        if !discarded.is_empty()
+            && let Some(again) = rerun::<E>(task, types, Rerun::UntilEnd)
+            && let Some(name) = discarded
+                .iter()
+                .find(|name| again.get(**name) == last.get(**name))
+        {
+            return Err(Error::failed(format!(
+                "{}.{name}: expected no change after ctx.delete(), which would discard it",
+                E::NAME
+            )));
+        }
+    }
+    if let Some(name) = discarded.first() {
+        warn(task, name);
+    }
+    Ok(())
+}
+
+/// Returns the state at the given point, if the handler gets there.
+fn rerun<E: Entity>(task: &Task<'_>, types: &Types, until: Rerun) -> Option<Object> {
+    // A handler is stopped by unwinding.
+    if !cfg!(panic = "unwind") {
+        return None;
+    }
+    let call = task.call::<E>().ok()?;
+    let (mut entity, _) = state::load::<E>(task.state).ok()?;
+    let mut context = Context::new(task, types, None);
+    context.rerun = Some(until);
+    let has_ended = panics::catch(|| entity.handle(&mut context, call)).is_ok();
+    let has_arrived = context.deleted && has_ended == (until == Rerun::UntilEnd);
+    state::to_object(&entity).ok().filter(|_| has_arrived)
+}
+
+fn warn(task: &Task<'_>, field: &str) {
+    let handler = format!("{}.{}", task.entity_type, task.handler);
+    let message = format!(
+        "warning: {handler}, key {:?}: ctx.delete() discards the change of `{field}`, even if the \
+         change comes after it; if that is meant, end with `*self = Self::default()`\n",
+        task.key
+    );
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.insert(handler) {
+        let _ = io::stderr().write_all(message.as_bytes());
+    }
+}

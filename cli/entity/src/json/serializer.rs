@@ -1,0 +1,272 @@
+//! Turns a value into [`Json`], in serde_json's representation.
+//!
+//! Maps and sequences keep their order. The fields of structs and the entries of hashed
+//! collections are sorted, so that equal values have the same text in every process: that is how a
+//! server recognizes a repeated call.
+
+use super::{Json, NULL, NUMBER, Object};
+use crate::Value;
+use serde::Serialize;
+use serde::ser::{self, SerializeMap as _};
+use serde_json::value::Serializer as ToValue;
+use serde_json::{Error, Result};
+use std::any::type_name;
+
+/// The name of the struct in which serde_json passes the text of a `RawValue`.
+const RAW_VALUE: &str = "$serde_json::private::RawValue";
+
+pub(super) struct Serializer;
+
+macro_rules! serialize_scalars {
+    ($($method:ident($scalar:ty)),*) => {$(
+        fn $method(self, value: $scalar) -> Result<Json> {
+            ToValue.$method(value).map(Json::Scalar)
+        }
+    )*};
+}
+
+macro_rules! serialize_floats {
+    ($($method:ident($float:ty)),*) => {$(
+        fn $method(self, value: $float) -> Result<Json> {
+            if !value.is_finite() {
+                return Ok(Json::NotFinite(value.to_string()));
+            }
+            ToValue.$method(value).map(Json::Scalar)
+        }
+    )*};
+}
+
+impl ser::Serializer for Serializer {
+    type Ok = Json;
+    type Error = Error;
+    type SerializeSeq = Elements;
+    type SerializeTuple = Elements;
+    type SerializeTupleStruct = Elements;
+    type SerializeTupleVariant = Elements;
+    type SerializeMap = Fields;
+    type SerializeStruct = Fields;
+    type SerializeStructVariant = Fields;
+
+    serialize_scalars! {
+        serialize_bool(bool), serialize_char(char), serialize_str(&str),
+        serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64),
+        serialize_u8(u8), serialize_u16(u16), serialize_u32(u32), serialize_u64(u64),
+        serialize_i128(i128), serialize_u128(u128)
+    }
+
+    serialize_floats! { serialize_f32(f32), serialize_f64(f64) }
+
+    fn serialize_bytes(self, bytes: &[u8]) -> Result<Json> {
+        self.collect_seq(bytes)
+    }
+
+    fn serialize_none(self) -> Result<Json> {
+        self.serialize_unit()
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Json> {
+        let json = value.serialize(self)?;
+        Ok(if json == NULL { Json::SomeNull } else { json })
+    }
+
+    fn serialize_unit(self) -> Result<Json> {
+        Ok(NULL.clone())
+    }
+
+    fn serialize_unit_struct(self, _: &str) -> Result<Json> {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result<Json> {
+        self.serialize_str(variant)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result<Json> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &str,
+        _: u32,
+        variant: &str,
+        value: &T,
+    ) -> Result<Json> {
+        Ok(tagged(Some(variant), value.serialize(self)?))
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Elements> {
+        Ok(Elements::default())
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Elements> {
+        Ok(Elements::default())
+    }
+
+    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<Elements> {
+        Ok(Elements::default())
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Elements> {
+        Ok(Elements {
+            variant: Some(variant),
+            ..Elements::default()
+        })
+    }
+
+    fn serialize_map(self, _: Option<usize>) -> Result<Fields> {
+        Ok(Fields::default())
+    }
+
+    fn serialize_struct(self, _: &str, _: usize) -> Result<Fields> {
+        Ok(Fields::default())
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Fields> {
+        Ok(Fields {
+            variant: Some(variant),
+            ..Fields::default()
+        })
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<Json> {
+        let elements = items.into_iter().map(|item| item.serialize(Self));
+        let mut elements = elements.collect::<Result<Vec<_>>>()?;
+        if is_hashed::<I>() {
+            elements.sort_by_cached_key(Json::to_string);
+        }
+        Ok(Json::Array(elements))
+    }
+
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
+        self,
+        entries: I,
+    ) -> Result<Json> {
+        let mut map = Fields::default();
+        for (key, value) in entries {
+            map.serialize_entry(&key, &value)?;
+        }
+        if is_hashed::<I>() {
+            map.fields.sort_keys();
+        }
+        map.end()
+    }
+}
+
+/// serde does not say whether a collection's order means anything, so this goes by its name. One
+/// that is not recognized keeps its order, which loses nothing.
+fn is_hashed<Collection>() -> bool {
+    let path = type_name::<Collection>().split('<').next();
+    path.is_some_and(|path| path.ends_with("::HashMap") || path.ends_with("::HashSet"))
+}
+
+fn tagged(variant: Option<&str>, content: Json) -> Json {
+    match variant {
+        Some(variant) => Json::Object([(variant.to_owned(), content)].into()),
+        None => content,
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Elements {
+    variant: Option<&'static str>,
+    elements: Vec<Json>,
+}
+
+macro_rules! serialize_elements {
+    ($($sequence:ident::$method:ident),*) => {$(
+        impl ser::$sequence for Elements {
+            type Ok = Json;
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
+                self.elements.push(value.serialize(Serializer)?);
+                Ok(())
+            }
+
+            fn end(self) -> Result<Json> {
+                Ok(tagged(self.variant, Json::Array(self.elements)))
+            }
+        }
+    )*};
+}
+
+serialize_elements! {
+    SerializeSeq::serialize_element, SerializeTuple::serialize_element,
+    SerializeTupleStruct::serialize_field, SerializeTupleVariant::serialize_field
+}
+
+#[derive(Default)]
+pub(super) struct Fields {
+    variant: Option<&'static str>,
+    fields: Object,
+    /// The key of a map's next value.
+    key: String,
+}
+
+impl ser::SerializeMap for Fields {
+    type Ok = Json;
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
+        // serde_json's rules for keys are reachable only through a map.
+        if let Value::Object(entry) = ser::Serializer::collect_map(ToValue, [(key, ())])? {
+            self.key = entry.into_iter().map(|(key, _)| key).collect();
+        }
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
+        let key = std::mem::take(&mut self.key);
+        self.fields.insert(key, value.serialize(Serializer)?);
+        Ok(())
+    }
+
+    fn end(self) -> Result<Json> {
+        Ok(Json::Object(self.fields))
+    }
+}
+
+macro_rules! serialize_fields {
+    ($($structure:ident),*) => {$(
+        impl ser::$structure for Fields {
+            type Ok = Json;
+            type Error = Error;
+
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<()> {
+                self.fields.insert(name.to_owned(), value.serialize(Serializer)?);
+                Ok(())
+            }
+
+            fn end(self) -> Result<Json> {
+                self.into_struct()
+            }
+        }
+    )*};
+}
+
+serialize_fields! { SerializeStruct, SerializeStructVariant }
+
+impl Fields {
+    fn into_struct(mut self) -> Result<Json> {
+        if let Some((name, Json::Scalar(Value::String(text)))) = self.fields.first()
+            && (name == NUMBER || name == RAW_VALUE)
+        {
+            return serde_json::from_str(text);
+        }
+        self.fields.sort_keys();
+        Ok(tagged(self.variant, Json::Object(self.fields)))
+    }
+}
