@@ -7,7 +7,7 @@ use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
-use chatroom_sim_entities::{ApplicationTest, Counterexample};
+use chatroom_sim_entities::{ApplicationTest, Counterexample, Coverage};
 use clap::{Args, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -40,6 +40,9 @@ pub(crate) struct Test {
     /// Run only the calls and faults that a failed test has saved in this file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
     replay: Option<PathBuf>,
+    /// A further Python file with invariants, workloads or mocks. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    tests: Vec<PathBuf>,
     /// A grid file with the agents that entities ask, and the routes to them.
     #[arg(long, value_name = "FILE")]
     grid: Option<PathBuf>,
@@ -64,10 +67,19 @@ impl Test {
             Some(path) => GridFile::read(path)?.agents(&agents::types())?,
             None => Composition::default(),
         };
+        if !self.tests.is_empty() && self.application.extension() != Some("py".as_ref()) {
+            return Err(Failure::usage(
+                format!("--tests with {name}: expected a Python application"),
+                "an executable contains its own invariants, workloads and mocks",
+            ));
+        }
         let program = Program::new(&self.application).map_err(unusable)?;
         let timeout = Duration::from_secs(self.hang_after.into());
         let mut test = ApplicationTest::new(move || program.spawn(Mode::Test), agents, timeout)
             .map_err(unusable)?;
+        for file in &self.tests {
+            test.load_tests(file).map_err(unusable)?;
+        }
         let scope = if let Some(path) = &self.replay {
             if let Some(found) = test.replay(&read_plan(path)?).map_err(unusable)? {
                 print_line(found)?;
@@ -82,17 +94,21 @@ impl Test {
                     return Ok(ExitCode::FAILURE);
                 }
             }
-            format!(
-                "{} seed{}",
-                self.seeds,
-                if self.seeds == 1 { "" } else { "s" }
-            )
+            counted(self.seeds.into(), "seed")
         };
         let totals = test.totals();
         print_line(format_args!(
-            "no violation in {scope}: {} calls ({} got an error), {} handler runs ({} repeated)",
-            totals.calls, totals.errors, totals.runs, totals.repeats
+            "no violation in {scope}: {} calls ({} got an error), {} handler runs ({} repeated), {}",
+            totals.calls,
+            totals.errors,
+            totals.runs,
+            totals.repeats,
+            test.coverage()
+                .map_or("invariants not reported by this worker".into(), evaluated)
         ))?;
+        for warning in test.coverage().map(warnings).unwrap_or_default() {
+            print_line(format_args!("warning: {warning}"))?;
+        }
         Ok(ExitCode::SUCCESS)
     }
 
@@ -114,13 +130,46 @@ impl Test {
             .grid
             .as_ref()
             .map(|grid| format!(" --grid {}", grid.display()));
+        let tests = self
+            .tests
+            .iter()
+            .map(|file| format!(" --tests {}", file.display()));
         print_line(format_args!(
-            "replay: chatroom test {}{} --replay {}",
+            "replay: chatroom test {}{}{} --replay {}",
             self.application.display(),
+            tests.collect::<String>(),
             grid.unwrap_or_default(),
             path.display()
         ))
     }
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn evaluated(coverage: &Coverage) -> String {
+    let counts = coverage.invariants.iter().map(|(_, count)| *count);
+    let invariants = counts.clone().filter(|count| *count > 0).count();
+    format!(
+        "{} evaluated ({})",
+        counted(invariants as u64, "invariant"),
+        counted(counts.fold(0, u64::saturating_add), "time")
+    )
+}
+
+fn warnings(coverage: &Coverage) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if coverage.invariants.is_empty() {
+        warnings.push("found no invariant, so only the built-in properties were checked".into());
+    }
+    for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
+        warnings.push(format!(
+            "the invariant {name} was never evaluated: no entity of its type stored a state"
+        ));
+    }
+    warnings.extend_from_slice(&coverage.warnings);
+    warnings
 }
 
 fn read_plan(path: &Path) -> Result<Plan, Failure> {

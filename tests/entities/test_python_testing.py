@@ -134,7 +134,7 @@ class Isolation(unittest.TestCase):
             """)
         self.assertEqual([worker.act(), worker.act(), worker.rest()], [1, 2, ["violated", "once", "it returned False"]])
         worker.ask("reset", 1)
-        self.assertEqual([worker.act(), worker.rest()], [1, ["holds"]])
+        self.assertEqual([worker.act(), worker.rest()[0]], [1, "holds"])
 
 
 class Invariants(unittest.TestCase):
@@ -165,7 +165,7 @@ class Invariants(unittest.TestCase):
         worker.act(code="failed")
         self.assertEqual(worker.rest(), ["violated", "no-exception", "Thing('ann').act: KeyError: 7 (app.py:13)"])
         worker.ask("reset", 1)
-        self.assertEqual(worker.rest(), ["holds"])
+        self.assertEqual(worker.rest()[0], "holds")
 
     def test_the_world_has_states_events_and_calls(self):
         worker = Worker(self, """

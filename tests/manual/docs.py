@@ -52,7 +52,7 @@ MARK = "-- the output of a command ends --"
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
 # The times, call ids and repeats in a report of `chatroom test` change with every detail of the servers.
 DETAILS = re.compile(r" +[\d.]+s(?=  (client|send|callback|timer|repeat|fault) )|(?<=\"caller\":)\"[\w-]+\""
-                     r"|\(\d+ got an error\), .*")
+                     r"|\(\d+ got an error\), .* repeated\)|(?<=evaluated )\(\d+ times?\)")
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
 # Inline code that contains a slash or names a source file.
 PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")

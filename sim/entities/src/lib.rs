@@ -28,7 +28,7 @@ mod user;
 
 pub use servers::EntityServers;
 #[cfg(unix)]
-pub use user::{ApplicationTest, Counterexample, Totals};
+pub use user::{ApplicationTest, Counterexample, Coverage, Totals};
 
 use chatroom_sim::observer::Violation;
 

@@ -1,8 +1,11 @@
 //! The check of a user's application, for `chatroom test`.
 
+mod coverage;
 mod shrink;
 mod story;
 mod worker;
+
+pub use coverage::Coverage;
 
 use crate::generate::{add_workload, sparse_faults};
 use crate::grid::Grid;
@@ -13,6 +16,7 @@ use chatroom_agents::{Composition, entity_type};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use std::os::unix::net::UnixStream;
+use std::path::{self, Path};
 use std::process::Child;
 use std::time::Duration;
 use std::{fmt, io};
@@ -26,6 +30,7 @@ pub struct ApplicationTest {
     worker: Worker,
     agents: Composition,
     totals: Totals,
+    coverage: Option<Coverage>,
 }
 
 /// What the runs of a test have covered, not counting those for shrinking.
@@ -106,7 +111,22 @@ impl ApplicationTest {
             worker: Worker::start(Box::new(spawn), timeout)?,
             agents,
             totals: Totals::default(),
+            coverage: None,
         })
+    }
+
+    /// Has a Python worker load a further file of declarations. Call it before the first run.
+    ///
+    /// # Errors
+    /// The path can't be sent to the worker, or the worker can't load the file.
+    pub fn load_tests(&mut self, file: &Path) -> io::Result<()> {
+        let path = path::absolute(file)?;
+        match path.to_str() {
+            Some(path) if !path.contains(char::is_control) => self.worker.load(path),
+            Some(_) | None => Err(io::Error::other(format!(
+                "{path:?}: expected a path in UTF-8, without control characters"
+            ))),
+        }
     }
 
     /// Runs the calls and faults that `seed` generates. Returns a violation after shrinking it.
@@ -143,6 +163,12 @@ impl ApplicationTest {
         self.totals
     }
 
+    /// Returns which invariants the passing runs have evaluated, if the worker reports that.
+    #[must_use]
+    pub const fn coverage(&self) -> Option<&Coverage> {
+        self.coverage.as_ref()
+    }
+
     fn run(&mut self, plan: &Plan) -> io::Result<Outcome> {
         let invalid = |error: PlanError| io::Error::other(error.to_string());
         let grid =
@@ -172,6 +198,9 @@ impl ApplicationTest {
     }
 
     fn count(&mut self, Outcome { history, .. }: &Outcome) {
+        if let Some(run) = self.worker.coverage.take() {
+            self.coverage.get_or_insert_default().add(run);
+        }
         for request in &history.requests {
             self.totals.calls += 1;
             self.totals.errors +=

@@ -4,8 +4,8 @@
     def no_overdraft(account):
         assert account.balance >= 0
 
-`chatroom test bank.py` finds these declarations in bank.py, and in test_bank.py beside it. They
-have no effect on an application that is serving. `simulate` runs the command from pytest or unittest.
+`chatroom test bank.py` finds these declarations in bank.py, and in test_bank.py beside it or in
+tests/. They have no effect on an application that is serving. `simulate` runs the command from pytest or unittest.
 """
 
 from ._command import Violation, simulate

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
 import sys
 import sysconfig
+import traceback
+import warnings
+from pathlib import Path
+
+from ._discovery import EXPECTED, declared_here, test_files
+from ._suite import SUITE
 
 
 class Violation(AssertionError):
@@ -22,7 +29,8 @@ def simulate(
 ) -> str:
     """Runs `chatroom test` on an application's file, with so many `seeds` or on the saved failure `replay`.
 
-    `grid` is a grid file with the agents that the entities ask.
+    `grid` is a grid file with the agents that the entities ask. The test also uses the declarations for this
+    application in the calling file, and in the other modules that this process has imported.
     Returns the report if all runs pass. Raises `Violation` if one fails, and `RuntimeError` if the test can't run.
     """
     # Tells pytest to leave this function out of a traceback.
@@ -31,6 +39,14 @@ def simulate(
         # Otherwise each worker would start another one while it imports the tests.
         raise RuntimeError("simulate() under `chatroom test`: expected it in a test function, not at the top level")
     command = [_program(), "test", os.fspath(application)]
+    file = Path(os.path.abspath(application))
+    stack = {os.path.realpath(frame.f_code.co_filename) for frame, _ in traceback.walk_stack(sys._getframe())}
+    declaring = declared_here(file, stack) if file.suffix == ".py" else []
+    found = {os.path.realpath(path) for path in (file, *test_files(file))}
+    for tests in declaring:
+        if tests not in found and os.path.isfile(tests):
+            command += ["--tests", os.path.relpath(tests)]
+    expected = [declaration.place for declaration in SUITE.declarations if declaration.file in declaring]
     if seeds is not None:
         command += ["--seeds", str(seeds)]
     for option, path in (("--replay", replay), ("--grid", grid)):
@@ -38,7 +54,7 @@ def simulate(
             command += [option, os.fspath(path)]
     done = subprocess.run(
         command,
-        env=_environment(),
+        env={**_environment(), EXPECTED: json.dumps(expected)},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -49,6 +65,10 @@ def simulate(
         raise Violation(report)
     if done.returncode != 0:
         raise RuntimeError(f"`chatroom test` exited with status {done.returncode}:\n{report}")
+    # A test runner shows nothing else of a test that passes.
+    for line in report.splitlines():
+        if line.startswith("warning: "):
+            warnings.warn(line.removeprefix("warning: "), stacklevel=2)
     return report
 
 

@@ -5,15 +5,13 @@ from __future__ import annotations
 import linecache
 import os
 import re
-import sysconfig
 import traceback
 from types import FrameType
 
 from .._entities.wire import Mismatch
 from ._isolation import NetworkUse
+from ._modules import LIBRARIES
 
-_PACKAGE = os.path.dirname(os.path.dirname(__file__))
-_LIBRARIES = ("<", _PACKAGE + os.sep, *(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")))
 # A variable, with any attributes after it.
 _VARIABLE = re.compile(r"(?<![\w.\"'])[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*")
 _MAX_VALUE = 200
@@ -25,7 +23,7 @@ def explain(error: BaseException) -> str:
     message = str(error) if speaks_for_itself else f"{type(error).__name__}: {error}".removesuffix(": ")
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         path = frame.f_code.co_filename
-        if not path.startswith(_LIBRARIES):
+        if not path.startswith(LIBRARIES):
             if isinstance(error, AssertionError) and not error.args:
                 message = _with_values(linecache.getline(path, line).strip(), frame)
             return f"{message} ({os.path.basename(path)}:{line})"

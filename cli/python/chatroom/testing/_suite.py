@@ -3,14 +3,26 @@
 from __future__ import annotations
 
 import inspect
+import os
+import sys
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from .._entities.definition import is_entity, type_of
 
 Function = Callable[..., Any]
 F = TypeVar("F", bound=Function)
+
+
+class Declaration(NamedTuple):
+    """Where a decorator was applied."""
+
+    # The file whose import repeats the declaration.
+    file: str
+    # The declared function's name and file.
+    place: str
 
 
 @dataclass
@@ -23,6 +35,7 @@ class Suite:
     workloads: list[Function] = field(default_factory=list)
     # By the dotted name of what they replace.
     mocks: dict[str, Function] = field(default_factory=dict)
+    declarations: list[Declaration] = field(default_factory=list)
 
 
 SUITE = Suite()
@@ -39,6 +52,7 @@ def invariant(entity: type[Any]) -> Callable[[F], F]:
     def declare(function: F) -> F:
         count = _count_parameters(function, "(entity)", "(entity, key)")
         SUITE.invariants.append((type_of(entity).name, function, count))
+        _record(function)
         return function
 
     return declare
@@ -51,6 +65,7 @@ def at_rest(function: F) -> F:
     """
     _count_parameters(function, "(world)")
     SUITE.at_rest.append(function)
+    _record(function)
     return function
 
 
@@ -62,6 +77,7 @@ def workload(function: F) -> F:
     """
     _count_parameters(function, "(client)")
     SUITE.workloads.append(function)
+    _record(function)
     return function
 
 
@@ -76,9 +92,24 @@ def mock(target: str) -> Callable[[F], F]:
 
     def declare(replacement: F) -> F:
         SUITE.mocks[target] = replacement
+        _record(replacement)
         return replacement
 
     return declare
+
+
+def _record(declared: Function) -> None:
+    """Notes where the decorator that calls this function was applied."""
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe(2))]
+    # A helper may declare for the file that calls it. `__main__` is usually the test runner.
+    importing = [
+        frame
+        for frame in frames
+        if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__"
+        if "__file__" in frame.f_globals
+    ]
+    origin, own = (os.path.realpath(frame.f_code.co_filename) for frame in ((importing or frames)[0], frames[0]))
+    SUITE.declarations.append(Declaration(origin, f"{getattr(declared, '__name__', 'a mock')} in {own}"))
 
 
 def _name(value: object) -> str:

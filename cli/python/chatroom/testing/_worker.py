@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import collections
-import importlib
+import itertools
 import json
-import pkgutil
+import os
 import random
 import socket
 import sys
+from collections.abc import Iterator
+from importlib.machinery import PathFinder
 from pathlib import Path
 
 from .._entities import task as tasks
 from .._entities import wire
 from .._entities.application import format_exception
+from .._entities.process import exit_if_forked
+from ._discovery import EXPECTED, overlooked, test_files
 from ._explain import explain
 from ._isolation import CLOCK, NetworkUse, isolate, seed
+from ._mocks import Mocks
+from ._modules import OneModulePerFile, import_file, package_root
 from ._suite import SUITE, Function
 from ._workload import make_calls
 from ._world import World
@@ -30,38 +36,70 @@ def prepare() -> None:
 
 
 def serve(simulator: socket.socket, types: tasks.Types) -> None:
-    """Loads the tests beside the application, and answers messages until the socket closes."""
+    """Loads the application's tests, and answers messages until the socket closes."""
     try:
-        application = Path(sys.argv[0])
-        if application.with_name(f"test_{application.stem}.py").exists():
-            importlib.import_module(f"test_{application.stem}")
-        for name, function, _ in SUITE.invariants:
-            if name not in types:
-                raise TypeError(f"the invariant {function.__name__} is for {name}: expected {' or '.join(types)}")
-        run = _Run(types, "0")
+        application = Path(os.path.abspath(sys.argv[0]))
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), OneModulePerFile())
+        # Tests name a module of a package by its full name.
+        sys.path.append(str(package_root(application)))
+        for file in test_files(application):
+            import_file(file)
         simulator.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
-        for received in simulator.makefile("rb"):
-            line = received.decode().removesuffix("\n")
-            if line.startswith("reset\t"):
-                run, answer = _Run(types, line.split("\t")[1]), "ready"
-            else:
-                answer = run.answer(line)
+        lines = (received.decode().removesuffix("\n") for received in simulator.makefile("rb"))
+        for answer in _answers(application, types, lines):
+            exit_if_forked()
             simulator.sendall(answer.encode() + b"\n")
     except (Exception, NetworkUse) as error:  # noqa: BLE001 (the user's tests may raise anything)
         sys.exit(format_exception(error).rstrip())
 
 
+def _answers(application: Path, types: tasks.Types, lines: Iterator[str]) -> Iterator[str]:
+    for line in lines:
+        if not line.startswith("load\t"):
+            break
+        import_file(Path(line.removeprefix("load\t")))
+        yield "ready"
+    else:
+        return
+    mocks = Mocks(SUITE.mocks)
+    _check_declarations(types)
+    warnings = list(dict.fromkeys(mocks.warnings))
+    warnings += [
+        f"{os.path.relpath(file)} has declarations, and was not loaded: import it in the tests, or name it with --tests"
+        for file in overlooked(application, types)
+    ]
+    run = _Run(types, "0", mocks, warnings)
+    for message in itertools.chain([line], lines):
+        if message.startswith("reset\t"):
+            run = _Run(types, message.split("\t")[1], mocks, warnings)
+            yield "ready"
+        else:
+            yield run.answer(message)
+
+
+def _check_declarations(types: tasks.Types) -> None:
+    for name, function, _ in SUITE.invariants:
+        if name not in types:
+            raise TypeError(f"the invariant {function.__name__} is for {name}: expected {' or '.join(types)}")
+    places = {declaration.place for declaration in SUITE.declarations}
+    for place in json.loads(os.environ.get(EXPECTED, "[]")):
+        if place not in places:
+            raise TypeError(f"importing its file does not declare {place}: expected it at the top level of a file")
+
+
 class _Run:
     """One simulated run, with mocks of its own."""
 
-    def __init__(self, types: tasks.Types, run_seed: str) -> None:
+    def __init__(self, types: tasks.Types, run_seed: str, mocks: Mocks, warnings: list[str]) -> None:
         self._types, self._seed = types, run_seed
+        self._warnings = warnings
+        self._evaluations: collections.Counter[Function] = collections.Counter()
         self._attempts: collections.Counter[str] = collections.Counter()
         # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
         self._violation: str | None = None
         seed(run_seed)
         CLOCK.elapsed = 0.0
-        self._mocks = _install_mocks()
+        self._mocks = mocks.install()
 
     def answer(self, line: str) -> str:
         kind, *fields = line.split("\t")
@@ -95,45 +133,33 @@ class _Run:
         return complete(answer)
 
     def _report(self, task: tasks.Task, error: BaseException) -> None:
+        exit_if_forked(error)
         if self._violation is None:
             name = "no-network" if isinstance(error, NetworkUse) else "no-exception"
             self._violation = _violated(name, f"{task.type}({task.key!r}).{task.handler}: {explain(error)}")
 
     def _check_entity(self, type_name: str, key: str, state: str = "") -> str:
         for name, function, count in SUITE.invariants:
-            if name == type_name and (verdict := _check(function, *(self._types[name].load(state), key)[:count])):
+            if name == type_name and (verdict := self._check(function, *(self._types[name].load(state), key)[:count])):
                 return verdict
         return "holds"
 
     def _check_world(self, rest: str) -> str:
         for function in SUITE.at_rest:
-            if verdict := _check(function, World(json.loads(rest), self._mocks)):
+            if verdict := self._check(function, World(json.loads(rest), self._mocks)):
                 return verdict
-        return "holds"
+        declared = dict.fromkeys([*(function for _, function, _ in SUITE.invariants), *SUITE.at_rest])
+        invariants = [(function.__name__, self._evaluations[function]) for function in declared]
+        return "holds\t" + json.dumps({"invariants": invariants, "warnings": self._warnings})
 
-
-def _install_mocks() -> dict[object, object]:
-    """Puts each mock in its place, and returns the new instance of each mock class."""
-    classes = dict.fromkeys(mock for mock in SUITE.mocks.values() if isinstance(mock, type))
-    instances: dict[object, object] = {cls: cls() for cls in classes}
-    for target, mock in SUITE.mocks.items():
-        path, _, name = target.rpartition(".")
+    def _check(self, invariant: Function, *arguments: object) -> str | None:
+        """Returns the verdict if an invariant fails."""
+        self._evaluations[invariant] += 1
         try:
-            owner = pkgutil.resolve_name(path)
-            getattr(owner, name)
-        except (ImportError, AttributeError, ValueError) as error:
-            raise ValueError(f"@mock({target!r}): expected the name of something that exists: {error}") from None
-        setattr(owner, name, instances.get(mock, mock))
-    return instances
-
-
-def _check(invariant: Function, *arguments: object) -> str | None:
-    """Returns the verdict if an invariant fails."""
-    try:
-        returned = invariant(*arguments)
-    except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
-        return _violated(invariant.__name__, explain(error))
-    return None if returned is None or returned else _violated(invariant.__name__, f"it returned {returned!r}")
+            returned = invariant(*arguments)
+        except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
+            return _violated(invariant.__name__, explain(error))
+        return None if returned is None or returned else _violated(invariant.__name__, f"it returned {returned!r}")
 
 
 def _violated(name: str, reason: str) -> str:

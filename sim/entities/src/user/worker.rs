@@ -1,5 +1,6 @@
 //! The application's worker process in test mode, in which it answers one line at a time.
 
+use super::Coverage;
 use crate::application::Application;
 use crate::history::{Entity, History, Request};
 use crate::message::{Address, Answer, Call, Task, excerpt, fields};
@@ -54,6 +55,19 @@ impl Process {
         }
     }
 
+    /// Sends a message whose answer is `ready`.
+    fn prepare(&mut self, message: &str, activity: &str) -> io::Result<()> {
+        let answer = self.exchange(&format!("{message}\n"), SETUP_TIMEOUT, activity);
+        match &*answer.map_err(setup_error)? {
+            "ready" => Ok(()),
+            other => Err(io::Error::other(unexpected(other, "`ready`"))),
+        }
+    }
+
+    fn load(&mut self, file: &str) -> io::Result<()> {
+        self.prepare(&format!("load\t{file}"), &format!("loading {file}"))
+    }
+
     /// Writes `request`, and reads a line. `activity` says what the worker does meanwhile.
     fn exchange(&mut self, request: &str, timeout: Duration, activity: &str) -> Checked<String> {
         self.try_exchange(request, timeout).or_else(|error| {
@@ -105,6 +119,10 @@ impl Drop for Process {
 pub(super) struct Worker {
     spawn: Spawn,
     process: Process,
+    /// The further files of tests, which each process loads.
+    files: Vec<String>,
+    /// What the worker has said of this run's invariants.
+    pub(super) coverage: Option<Coverage>,
     /// The application's entity types.
     pub(super) kinds: Vec<String>,
     /// How long a handler or an invariant may take, in real time.
@@ -117,25 +135,29 @@ impl Worker {
         Ok(Self {
             spawn,
             process,
+            files: Vec::new(),
+            coverage: None,
             kinds,
             timeout,
         })
+    }
+
+    pub(super) fn load(&mut self, file: &str) -> io::Result<()> {
+        self.files.push(file.into());
+        self.process.load(file)
     }
 
     /// Prepares a run, with a new process if the last one has failed.
     pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
         if self.process.has_failed {
             self.process = Process::start(&mut self.spawn)?.0;
+            for file in &self.files {
+                self.process.load(file)?;
+            }
         }
-        let answer = self.process.exchange(
-            &format!("reset\t{seed}\n"),
-            SETUP_TIMEOUT,
-            "resetting its mocks",
-        );
-        match &*answer.map_err(setup_error)? {
-            "ready" => Ok(()),
-            other => Err(io::Error::other(unexpected(other, "`ready`"))),
-        }
+        self.coverage = None;
+        self.process
+            .prepare(&format!("reset\t{seed}"), "resetting its mocks")
     }
 
     pub(super) fn workload(&mut self, seed: u64, count: u64) -> io::Result<Vec<Call>> {
@@ -154,7 +176,10 @@ impl Worker {
             .process
             .exchange(request, self.timeout, "checking invariants")?;
         match fields(&answer) {
-            ["holds", _, _] => Ok(()),
+            ["holds", report, _] => {
+                self.coverage = Coverage::parse(report);
+                Ok(())
+            }
             ["violated", name, reason] => violated(INVARIANT, format!("{name}\t{reason}")),
             _ => violated("protocol", unexpected(&answer, "`holds` or `violated`")),
         }

@@ -1,0 +1,113 @@
+"""Finds the files that declare an application's invariants, workloads and mocks."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from .._entities.definition import is_entity
+from ._modules import file_of, is_users, loaded_from, package_root
+from ._suite import SUITE
+
+# `simulate` sets this variable to a JSON array with the places of the declarations that the worker must have.
+# Names that begin with CHATROOM_ belong to the command, which rejects those that it does not know.
+EXPECTED = "_CHATROOM_DECLARATIONS"
+_DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock)\b(?!\.)")
+_SIMULATE = re.compile(r"\bsimulate\(")
+
+
+def test_files(application: Path) -> list[Path]:
+    """Returns the files that are loaded because they are named after the application."""
+    beside = application.with_name(f"test_{application.stem}.py")
+    # The others may be unit tests, whose imports the worker's interpreter lacks.
+    others = [file for file in _near(application) if _is_named_after(file, application.stem) and _declares(_text(file))]
+    return list(dict.fromkeys([beside, *others] if beside.exists() else others))
+
+
+def overlooked(application: Path, type_names: Iterable[str]) -> list[Path]:
+    """Returns the files nearby that seem to have declarations for the application, and are not loaded."""
+    names = "|".join(map(re.escape, [application.stem, *type_names]))
+    files = []
+    for file in dict.fromkeys([*_near(application), *_in_test_folders(Path.cwd())]):
+        text = _text(file)
+        # The test runner gets to such a file by itself.
+        has_own_run = EXPECTED in os.environ and _SIMULATE.search(text)
+        is_related = re.search(rf"\b(?:{names})\b", text) or not (SUITE.invariants or SUITE.at_rest)
+        if _declares(text) and is_related and not has_own_run and not loaded_from(file):
+            files.append(file)
+    return files
+
+
+def declared_here(application: Path, callers: set[str]) -> list[str]:
+    """Returns the files whose declarations in this process are meant for a `simulate` of the application.
+
+    `callers` are the files on the stack. A test runner has also imported the tests of other applications,
+    and tests with other mocks and workloads for this one.
+    """
+    imported = set().union(*map(_imports, callers))
+    files = []
+    for file in dict.fromkeys(declaration.file for declaration in SUITE.declarations):
+        entities = _entities(file)
+        foreign = [entity for entity in entities if not _belongs(entity, application)]
+        path = Path(file)
+        if any(_is_named_after(path, entity.__module__.rpartition(".")[2]) for entity in foreign):
+            is_meant = _is_named_after(path, application.stem)
+        elif entities and entities == foreign:
+            is_meant = file in callers
+        else:
+            is_meant = file in callers or file in imported or not _SIMULATE.search(_text(path))
+        if is_meant:
+            files.append(file)
+    # Of two mocks for one name, the later one counts.
+    return sorted(files, key=lambda file: file in callers)
+
+
+def _globals(file: str) -> list[object]:
+    return [value for module in loaded_from(file) for value in vars(module).values()]
+
+
+def _imports(file: str) -> set[str]:
+    """Returns the files of the user's modules that a file has imported."""
+    return {os.path.realpath(file_of(value)) for value in _globals(file) if is_users(value)}
+
+
+def _entities(file: str) -> list[type]:
+    """Returns the entity classes in a file, and in the modules that it has imported."""
+    values = [value for each in (file, *sorted(_imports(file))) for value in _globals(each)]
+    return [value for value in values if isinstance(value, type) and is_entity(value)]
+
+
+def _belongs(entity: type, application: Path) -> bool:
+    if loaded_from(application):
+        return any(value is entity for value in _globals(str(application)))
+    return bool(re.search(rf"\b{entity.__name__}\b", _text(application)))
+
+
+def _is_named_after(file: Path, module: str) -> bool:
+    stem = module.replace("-", "_")
+    return file.stem.replace("-", "_") in (f"test_{stem}", f"{stem}_test", f"{stem}_tests")
+
+
+def _near(application: Path) -> list[Path]:
+    """Returns the Python files beside the application and its packages, and in the folders of tests there."""
+    root = package_root(application)
+    top = root.parent if root.name == "src" else root
+    folders = [folder for folder in application.parents if folder.is_relative_to(top)]
+    return [file for folder in folders for file in (*sorted(folder.glob("*.py")), *_in_test_folders(folder))]
+
+
+def _in_test_folders(folder: Path) -> list[Path]:
+    return [file for name in ("tests", "test") for file in sorted((folder / name).rglob("*.py"))]
+
+
+def _declares(text: str) -> bool:
+    return "chatroom" in text and "testing" in text and bool(_DECLARATION.search(text))
+
+
+def _text(file: Path) -> str:
+    try:
+        return file.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""

@@ -1,0 +1,153 @@
+"""Puts mocks in the place of what they replace, however the application has imported that."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import pkgutil
+import sys
+import types
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+from .._entities.definition import is_entity
+from ._modules import file_of, is_users, loaded_from
+from ._suite import SUITE, Function
+
+# Equal values of these types may be one object without being one thing.
+_PLAIN = (type(None), bool, int, float, str, bytes, tuple, frozenset)
+
+
+class Mocks:
+    """The places of all mocks. They are found once, while they still hold the real things."""
+
+    def __init__(self, mocks: Mapping[str, Function]) -> None:
+        self._mocks = list(dict.fromkeys(mocks.values()))
+        # What stands in for each mock in this run: the function itself, or an instance of the class.
+        self._current: dict[object, Any] = {}
+        named = [(owner, name, mock) for target, mock in mocks.items() for owner, name in _resolve(target)]
+        self._places: list[tuple[object, str, Function]] = []
+        self.warnings: list[str] = []
+        functions: dict[types.FunctionType, Function] = {}
+        for owner, name, mock in named:
+            real = getattr(owner, name)
+            if real is mock or not _is_replaced_everywhere(owner, name):
+                continue
+            if isinstance(real, types.FunctionType):
+                functions[real] = mock
+            else:
+                self._places += [(module, alias, mock) for module, alias in _aliases(real, mock)]
+                self.warnings += _instances(real)
+        for function, mock in functions.items():
+            self._divert(function, mock)
+        # A name that a mock gives has precedence over another mock's alias.
+        self._places += named
+
+    def install(self) -> dict[object, object]:
+        """Puts each mock in its places for a run, and returns the new instance of each mock class."""
+        instances: dict[object, object] = {mock: mock() for mock in self._mocks if isinstance(mock, type)}
+        self._current = {mock: instances.get(mock, mock) for mock in self._mocks}
+        for owner, name, mock in self._places:
+            setattr(owner, name, self._current[mock])
+        return instances
+
+    def _divert(self, function: types.FunctionType, mock: Function) -> None:
+        """Makes a function call its mock, which reaches it in aliases, defaults, tables and decorators too."""
+        code = function.__code__
+        real = types.FunctionType(code, function.__globals__, None, function.__defaults__, function.__closure__)
+        real.__kwdefaults__ = function.__kwdefaults__
+        members = [mock, *(member for cls in getattr(mock, "__mro__", ()) for member in vars(cls).values())]
+        own_code = {getattr(inspect.unwrap(each), "__code__", None) for each in members if inspect.isfunction(each)}
+
+        def choose() -> Any:
+            # A mock may wrap the real function.
+            frame = inspect.currentframe()
+            while frame is not None and frame.f_code not in own_code:
+                frame = frame.f_back
+            return self._current.get(mock, real) if frame is None else real
+
+        with warnings.catch_warnings():
+            # Python 3.13 warns if the function was a coroutine or a generator. It still returns one.
+            warnings.simplefilter("ignore", DeprecationWarning)
+            function.__code__ = _forwarder(code)
+        function.__defaults__ = None
+        function.__kwdefaults__ = {"_chatroom_choose": choose}
+
+
+def _forwarder(replaced: types.CodeType) -> types.CodeType:
+    """Returns code that calls the function which its keyword argument chooses."""
+    # A function accepts only code with as many free variables as it has.
+    free = ", ".join(f"free{number}" for number in range(len(replaced.co_freevars)))
+    source = f"""
+def outer({free}):
+    def forward(*args, _chatroom_choose, **kwargs):
+        return _chatroom_choose()(*args, **kwargs)
+        [{free}]
+"""
+    code = compile(source, "<mock>", "exec")
+    while code.co_name != "forward":
+        code = next(constant for constant in code.co_consts if isinstance(constant, types.CodeType))
+    return code
+
+
+def _resolve(target: str) -> list[tuple[object, str]]:
+    """Returns the owner and name of a target, in each module that its file has."""
+    path, _, name = target.rpartition(".")
+    try:
+        # The name of an application's file need not be an identifier.
+        owner = sys.modules.get(path) or pkgutil.resolve_name(path)
+        getattr(owner, name)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ValueError(f"@mock({target!r}): expected the name of something that exists: {error}") from None
+    module = path
+    attributes: list[str] = []
+    while module and module not in sys.modules:
+        module, _, attribute = module.rpartition(".")
+        attributes.insert(0, attribute)
+    copies = loaded_from(file_of(sys.modules[module])) if is_users(sys.modules.get(module)) else []
+    return [(each, name) for each in (owner, *(functools.reduce(getattr, attributes, copy) for copy in copies))]
+
+
+def _is_replaced_everywhere(owner: object, name: str) -> bool:
+    real = getattr(owner, name)
+    if isinstance(real, _PLAIN):
+        return False
+    if isinstance(owner, type):
+        # Other subclasses keep an inherited method.
+        return name in vars(owner)
+    # After `from time import sleep` in shop.py, the mock of `shop.sleep` is not meant for other modules.
+    libraries = [module for module in _modules() if not is_users(module)]
+    is_from_library = any(real is value for module in libraries for value in (module, *vars(module).values()))
+    return not (is_users(owner) and is_from_library)
+
+
+def _aliases(real: object, mock: Function) -> list[tuple[object, str]]:
+    """Returns the global names that the user's modules have for a class, an object or a built-in function."""
+    return [
+        (module, alias)
+        for module in filter(is_users, _modules())
+        # The mock's own file keeps the real thing, which the mock may use, unless it also has handlers.
+        if module.__name__ != mock.__module__ or _has_handlers(module)
+        for alias, value in vars(module).items()
+        # Each look-up of a method makes a new object.
+        if value is real or (type(value) is type(real) and inspect.isroutine(real) and value == real)
+    ]
+
+
+def _instances(real: object) -> list[str]:
+    """Warns of each global that was made from a class before its mock took effect."""
+    return [
+        f"{module.__name__}.{name} is a real {type(value).__name__}, made before the mock of its class: mock this name"
+        for module in filter(is_users, _modules())
+        for name, value in vars(module).items()
+        if type(value) is real and f"{module.__name__}.{name}" not in SUITE.mocks
+    ]
+
+
+def _has_handlers(module: types.ModuleType) -> bool:
+    return any(is_entity(value) and value.__module__ == module.__name__ for value in vars(module).values())
+
+
+def _modules() -> list[types.ModuleType]:
+    return [module for module in list(sys.modules.values()) if type(module) is types.ModuleType]
