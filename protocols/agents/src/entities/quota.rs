@@ -12,6 +12,7 @@ use super::syntax::{Body, Effect, Failure, Invocation};
 use crate::agent::Turn;
 use crate::format::Format;
 use crate::keys::ENTITY_BUCKETS;
+use crate::state::Backpressure;
 use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
@@ -38,6 +39,8 @@ pub(crate) struct Growth {
     pub(crate) bytes: usize,
     /// The multiple of the quota up to which the shard has room for it.
     pub(crate) limit: usize,
+    /// If it sends messages, how full the shard's outboxes must be to hold it off.
+    pub(crate) held_at: Option<Backpressure>,
 }
 
 /// Returns the error or the reason to wait for a shard without room.
@@ -60,10 +63,20 @@ impl Entities {
         turn.used_by_others + self.used() >= Store::quota(turn.attributes)
     }
 
-    /// Checks that a client's new call may join the mailbox of `key`.
-    pub(super) fn check_room(&self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
+    /// Checks that a client's new call may join the mailbox of `key`. Its result will be kept under
+    /// the key `record`.
+    pub(super) fn check_room(
+        &self,
+        turn: &Turn<'_>,
+        key: &str,
+        record: &[u8],
+    ) -> Result<(), Failure> {
         let quota = Store::quota(turn.attributes);
-        let reserve = MIN_RESERVE.max(quota / usize::from(ENTITY_BUCKETS));
+        let mut reserve = MIN_RESERVE.max(quota / usize::from(ENTITY_BUCKETS));
+        // Results with idempotency keys pile up for a day, and must not lock other calls out.
+        if Kind::Idempotent.is_kind_of(record) {
+            reserve /= 2;
+        }
         let has_reserve =
             || turn.format >= Format::V3 && self.records.counter(Counter::Reserve) < reserve;
         let calls = self.records.count(Kind::Call.key(key));
@@ -127,9 +140,19 @@ impl Entities {
         }
         freed += old_state.len();
         added += if deletes { 0 } else { new_state.len() };
+        let sends = effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Send(_)));
+        // The same order as that of the limits.
+        let held_at = match caller {
+            Caller::Client { .. } => Backpressure::Clients,
+            Caller::Timer { .. } => Backpressure::Agents,
+            Caller::Entity(_) | Caller::Callback { .. } => Backpressure::Timers,
+        };
         (added > freed).then(|| Growth {
             bytes: added - freed,
             limit,
+            held_at: sends.then_some(held_at),
         })
     }
 

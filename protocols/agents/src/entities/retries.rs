@@ -133,7 +133,7 @@ impl Entities {
                 return Err(Failure::new(ErrorCode::Rejected, reason));
             }
             None => {
-                self.check_room(turn, key)?;
+                self.check_room(turn, key, record)?;
                 let caller = Caller::Client {
                     record,
                     uses_reserve: self.is_full(turn),

@@ -92,7 +92,7 @@ pub(crate) enum Backpressure {
 }
 
 impl Backlog {
-    fn pressure(&self, high_water: usize) -> Backpressure {
+    pub(crate) fn pressure(&self, high_water: usize) -> Backpressure {
         let load = (self.outboxes / MAX_OUTBOXES).max(self.timers / MAX_TIMERS);
         if load < high_water {
             Backpressure::None
@@ -177,7 +177,7 @@ impl Bucket {
 impl State {
     /// Returns which work the group holds off under a [`Bounds::high_water`].
     pub(crate) fn pressure_at(&self, high_water: usize) -> Backpressure {
-        if self.has_outboxes_in_quota() {
+        if self.limits_each_result() {
             Backpressure::None
         } else {
             self.backlog.pressure(high_water)

@@ -20,9 +20,9 @@ impl State {
         changed.unwrap_or_else(|| self.buckets.keys().copied().collect())
     }
 
-    /// Returns whether the outboxes count against the quota, instead of having limits of their own.
-    /// Those limits would refuse the results that drain a shard's messages to itself.
-    pub(crate) fn has_outboxes_in_quota(&self) -> bool {
+    /// Returns whether this is a shard of entities whose servers check each result against its
+    /// limits. Holding off all work instead would refuse the results that drain the shard.
+    pub(crate) fn limits_each_result(&self) -> bool {
         let any = self.buckets.values().next();
         self.format >= Format::V3
             && any.is_some_and(|bucket| bucket.agent_as::<Entities>().is_some())

@@ -85,6 +85,9 @@ fn the_reserve_bounds_what_a_full_shard_keeps_for_clients() {
     let host = &mut full_shard();
     let large = format!("return|ok|{:60000}{:60000}", 0, 0);
     for client in 0..9 {
+        if client == 5 {
+            assert!(ask(host, "call|bob|get|{}|key|0|0").contains("attrs.quota"));
+        }
         assert_eq!(ask(host, &format!("call|bob|get|{{}}|r{client}|1|1")), "");
         report(host, "done", &large);
     }

@@ -166,7 +166,7 @@ impl Agents {
             });
         }
         let growth = entities.growth(&task.key, &effects);
-        let Some(growth) = growth.filter(|_| state.has_outboxes_in_quota()) else {
+        let Some(growth) = growth.filter(|_| state.limits_each_result()) else {
             return Ok((fields.0, 0));
         };
         let quota = Store::quota(&state.settings.attributes);
@@ -174,6 +174,11 @@ impl Agents {
         let used = state.used() + state.backlog.outboxes + coming;
         if used / growth.limit >= quota {
             return Err(Objection::NoRoom(no_room(used, quota)));
+        }
+        if let Some((held_at, bounds)) = growth.held_at.zip(state.bounds)
+            && state.backlog.pressure(bounds.high_water) >= held_at
+        {
+            return Err(Objection::NoRoom(state.backlog.refusal(&agent.name)));
         }
         Ok((fields.0, growth.bytes))
     }
