@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs the bank on three real servers, each with a `chatroom run --grid`, under random faults.
 
-The faults are killed and paused servers, supervisors and workers, deploys of changed code, and splits and merges of
-shards. No call may fail, and at the end:
+The faults are killed and paused servers, supervisors and workers, cut links, deploys of changed code, and splits and
+merges of shards. No call may fail, transfers must complete through every server while a link is cut, and at the end:
 
 - each balance is the sum of its account's acknowledged calls, so money is conserved and each call took effect once;
 - each account's subscriber has seen every change, once and in order;
@@ -14,12 +14,14 @@ import json
 import os
 import random
 import signal
+import socket
 import subprocess
 import sys
 import threading
 import time
 import traceback
 from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -33,6 +35,10 @@ TYPES = ["Account", "Transfer", "Approval"]
 CLIENTS = 8
 # In seconds. The longer ones exceed the timeouts for a silent worker, supervisor and server.
 PAUSES = [0.3, 1, 4, 6, 11]
+# In seconds. The longest exceeds every timeout of a request.
+CUTS = [0.3, 1.2, 5, 35]
+# Where the servers listen for each other, and where the relays between them do.
+LINK_PORT, RELAY_PORT = 3000, 3900
 
 
 class Approvals(BaseHTTPRequestHandler):
@@ -51,6 +57,40 @@ class Approvals(BaseHTTPRequestHandler):
         pass
 
 
+class Link:
+    """Relays the connections from one server to another. A direction that is cut holds its bytes back."""
+
+    def __init__(self, address, destination):
+        self.listener, self.destination = socket.create_server(address), destination
+        self.directions = [threading.Event(), threading.Event()]
+        self.mend()
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def mend(self):
+        for works in self.directions:
+            works.set()
+
+    def accept(self):
+        while True:
+            threading.Thread(target=self.relay, args=[self.listener.accept()[0]], daemon=True).start()
+
+    def relay(self, near):
+        with near, suppress(OSError), socket.create_connection(self.destination) as far:
+            back = threading.Thread(target=self.copy, args=[far, near, self.directions[1]], daemon=True)
+            back.start()
+            self.copy(near, far, self.directions[0])
+            back.join()
+
+    def copy(self, source, sink, works):
+        with suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while (data := source.recv(1 << 16)) and works.wait():
+                sink.sendall(data)
+        works.wait()
+        with suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+
 class Cluster:
     """The processes, and the faults that strike them."""
 
@@ -59,6 +99,10 @@ class Cluster:
         self.random = random.Random(options.seed)
         self.shards = dict.fromkeys(TYPES, 1)
         self.supervisors, self.change, self.release = {}, None, 0
+        # The server with the higher id dials.
+        self.links = {
+            (high, low): Link((grid.host, RELAY_PORT + high + low), (grid.host, LINK_PORT + low))
+            for high in range(3) for low in range(high)}
 
     def start(self):
         self.write_grid("grid.toml")
@@ -70,6 +114,11 @@ class Cluster:
     def write_grid(self, name):
         tables = (f'[agent.{kind}]\ntype = "entity"\nvoters = 3\nshards = {self.shards[kind]}\n' for kind in TYPES)
         self.grid.write(tail="".join(tables), name=name)
+        text = (self.grid.folder / name).read_text()
+        for (high, low), link in self.links.items():
+            host, port = link.listener.getsockname()
+            text = text.replace(f"\nid = {high}\n", f'\nid = {high}\nroute.{low} = "{host}:{port}"\n')
+        (self.grid.folder / name).write_text(text)
 
     def write_code(self, number):
         """Each release adds a field to the state, which the other releases don't know, and signs its events."""
@@ -134,6 +183,27 @@ class Cluster:
     def pause_workers(self, number):
         self.pause(*workers(self.supervisors[number].pid))
 
+    def cut_link(self, number):
+        """Cuts the link between the other two servers, in one direction or both."""
+        link = next(link for ends, link in self.links.items() if number not in ends)
+        for works in self.random.sample(link.directions, self.random.choice([1, 2])):
+            works.clear()
+        seconds = self.random.choice([seconds for seconds in CUTS if seconds <= max(5, self.options.seconds)])
+        time.sleep(seconds)
+        # Short cuts end while the servers still adapt to them.
+        if seconds > 2:
+            with ThreadPoolExecutor(12) as pool:
+                list(pool.map(self.probe, self.grid.addresses * 4))
+        link.mend()
+
+    def probe(self, address):
+        """Makes a transfer, which takes messages between several shards, with no other server to turn to."""
+        name = f"probe-{random.getrandbits(64):x}"
+        with chatroom.Entities([address], timeout=TIMEOUT) as client:
+            client.get("Account", name).deposit(amount=1)
+            outcome = client.get("Transfer", name).start(source=name, target="probes", amount=1)
+        assert outcome in ("done", "timed out"), f"{name} was {outcome}"
+
     def deploy_by_reload(self, number):
         self.write_code(number)
 
@@ -163,7 +233,8 @@ class Cluster:
         """Injects each kind of fault in turn, and yields its name."""
         kinds = [
             self.kill_server, self.kill_all_servers, self.pause_server, self.kill_supervisor, self.pause_supervisor,
-            self.kill_workers, self.pause_workers, self.deploy_by_reload, self.deploy_by_restart, self.reshard]
+            self.kill_workers, self.pause_workers, self.deploy_by_reload, self.deploy_by_restart, self.reshard,
+            self.cut_link]
         while True:
             for fault in self.random.sample(kinds, len(kinds)):
                 number = self.random.randrange(3)
