@@ -2,6 +2,7 @@
 
 mod entities;
 mod sessions;
+mod tunnels;
 
 use crate::{Address, Agent, AgentSpec, AgentType, Agents, AgentsEvent, Composition, Turn, types};
 use alloc::collections::BTreeMap;
@@ -75,6 +76,8 @@ struct Grid {
     clients: BTreeMap<End, Client>,
     /// A server that reads at a sixteenth of the rate.
     slow: Option<u32>,
+    /// The directions in which links carry nothing, as (sender, receiver).
+    cuts: Vec<(u32, u32)>,
     warnings: Vec<String>,
     /// How many snapshots of the agent `store` were installed.
     restored: usize,
@@ -199,6 +202,9 @@ impl Grid {
         for _ in 0..millis / STEP {
             self.now = self.now + Duration::from_millis(STEP);
             for (from, to) in self.links.clone() {
+                if self.cuts.contains(&(from.0, to.0)) || !self.links.contains_key(&from) {
+                    continue;
+                }
                 let bytes = self.take(
                     from,
                     if self.slow == Some(to.0) {
