@@ -74,7 +74,7 @@ impl Subject for Backups {
             wall_clock: WALL_CLOCK,
             defect: self.0,
         };
-        Ok((grid, Checker::new(plan)))
+        Ok((grid, Checker::new(plan, self.0)))
     }
 
     fn sometimes(checker: Checker) -> Sometimes {

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 /// Counts each message `VERB KEY`. The agents `source` and `sink` both have this type. A `send` to
 /// the source causes one timer `tick` there, one `take` at the sink, and later one answer `back` at
-/// the source. Until then, a timer of the sink holds the sender's address.
+/// the source. Until then, a timer of the sink holds the sender's address. In the same way it causes
+/// one `pass` at another key of the source itself, and the answer `passed`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Tally(BTreeMap<String, u64>);
 
@@ -34,13 +35,15 @@ impl Agent for Tally {
         match (*verb, rest) {
             ("send", []) => {
                 turn.send("out", format!("take {key}"));
+                turn.send("own", format!("pass x{key} {key}"));
                 turn.wake(delay, format!("tick {key}"));
                 turn.reply(format!("sent {count}"));
             }
-            ("take", []) => turn.wake(delay, format!("answer {key} {}", turn.sender())),
-            ("answer", [to]) => {
+            ("take", []) => turn.wake(delay, format!("answer {key} {} back", turn.sender())),
+            ("pass", [from]) => turn.wake(delay, format!("answer {from} {} passed", turn.sender())),
+            ("answer", [to, verb]) => {
                 if let Ok(to) = to.parse() {
-                    turn.answer(&to, format!("back {key}"));
+                    turn.answer(&to, format!("{verb} {key}"));
                 }
             }
             _ => {}
@@ -76,6 +79,11 @@ impl Agent for Tally {
     }
 }
 
+/// Returns whether the last server has the only replica of the sink, in every layout.
+pub(super) fn is_sink_on_one_server(variant: u64) -> bool {
+    Choice::seed(variant).on("one server").chance(200)
+}
+
 /// Returns the configuration of the scenario's agents. `variant` decides which agents are sharded,
 /// and `layout` their numbers of shards and voters.
 pub(super) fn composition(variant: u64, hosts: u16, layout: u64) -> Composition {
@@ -96,6 +104,10 @@ pub(super) fn composition(variant: u64, hosts: u16, layout: u64) -> Composition 
             spec.without.extend(["scan".to_owned()]);
         } else if name == "source" {
             spec.routes.insert("out".into(), ["sink".into()].into());
+            spec.routes.insert("own".into(), [name.into()].into());
+        } else if name == "sink" && is_sink_on_one_server(variant) {
+            spec.voters = 1;
+            spec.servers = [u32::from(hosts) - 1].into();
         }
         spec
     };

@@ -1,11 +1,13 @@
-//! Checks backups by what clients sent and read. It never looks into a backup or a server.
+//! Checks backups by what clients sent and read. It never looks into a server, or at a backup's
+//! data.
 //!
 //! A backup of one simulated *grid* (cluster) is restored into another. An *operator* is a client
 //! that requests a backup or a restore.
 
 use super::generate::{self, KEYS};
 use super::transcript::{Connection, Exchange, Transcript};
-use crate::agents::PROGRESS;
+use crate::agents::{Defect, PROGRESS};
+use chatroom_agents::backup::Manifest;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_sim::engine::Engine;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
@@ -24,7 +26,29 @@ const FRESH_IDS: &str = "fresh-ids";
 /// has a majority.
 const RECOVERY: Duration = Duration::from_millis(10_000);
 
+/// Something that each `send` causes once: the agent that counts it, the prefix of the key under
+/// which it does so, and the verb.
+struct Effect(&'static str, &'static str, &'static str);
+
+const SEND: Effect = Effect("source", "k", "send");
+const TICK: Effect = Effect("source", "k", "tick");
+const PASS: Effect = Effect("source", "xk", "pass");
+const PASSED: Effect = Effect("source", "k", "passed");
+const TAKE: Effect = Effect("sink", "k", "take");
+const BACK: Effect = Effect("source", "k", "back");
+
+impl Effect {
+    fn count(&self, key: u64) -> String {
+        format!("count {}{key} {}", self.1, self.2)
+    }
+
+    fn probe(&self, key: u64) -> String {
+        format!("agent {}\n{}\n", self.0, self.count(key))
+    }
+}
+
 pub(super) struct Checker {
+    defect: Option<Defect>,
     transcript: Transcript,
     choice: Choice,
     variant: u64,
@@ -55,12 +79,12 @@ fn ending(operator: &Connection) -> String {
 
 /// Returns the requests that show what has become of `history` in a restored grid.
 fn probes(history: &[Exchange]) -> [String; 2] {
-    let (mut first, mut second) = (String::new(), "agent sink\n".to_owned());
+    let mut first = String::new();
+    let mut second = String::new();
     for key in 0..KEYS {
-        first +=
-            &format!("agent source\ncount k{key} send\ncount k{key} tick\ncount k{key} back\n");
-        first += &format!("agent sink\ncount k{key} take\nagent locks\nlock k{key} 1\n");
-        second += &format!("count k{key} take\n");
+        first.extend([SEND, TICK, PASS, PASSED, TAKE, BACK].map(|effect| effect.probe(key)));
+        first += &format!("agent locks\nlock k{key} 1\n");
+        second.extend([PASS, TAKE].map(|effect| effect.probe(key)));
     }
     first += "agent store\n";
     for Exchange { request, .. } in history {
@@ -72,8 +96,9 @@ fn probes(history: &[Exchange]) -> [String; 2] {
 }
 
 impl Checker {
-    pub(super) fn new(plan: &Plan) -> Self {
+    pub(super) fn new(plan: &Plan, defect: Option<Defect>) -> Self {
         Self {
+            defect,
             transcript: Transcript::default(),
             choice: Choice::seed(plan.seed).on("restore"),
             variant: generate::variant(plan),
@@ -86,77 +111,142 @@ impl Checker {
     fn check_backups(&mut self) -> Result<(), Violation> {
         let transcript = std::mem::take(&mut self.transcript);
         let history = transcript.exchanges();
+        let mut backups = Vec::new();
         for operator in transcript.operators() {
             let Some((asked_at, command)) = operator.sent.whole.get(1) else {
                 continue;
             };
+            let is_alone = command.ends_with(b"alone");
             let ending = ending(operator);
-            if ending != "done" {
+            if ending == "done" {
+                let replies = operator.read.whole.iter();
+                let parts = replies.filter_map(|(_, reply)| reply.strip_prefix(b"part "));
+                backups.push(Backup {
+                    asked_at: *asked_at,
+                    is_alone,
+                    parts: parts.map(Vec::from).collect(),
+                });
+            } else {
                 let is_excused = *asked_at < self.phases.heal + RECOVERY || !self.keeps_quorums;
                 require(is_excused, PROGRESS, || {
                     format!("a backup with a majority of each group ended with: {ending}")
                 })?;
                 self.sometimes.hit("a backup was interrupted");
-            } else if *asked_at < self.phases.heal {
-                let parts = Vec::from_iter(
-                    operator
-                        .read
-                        .whole
-                        .iter()
-                        .filter_map(|(_, reply)| reply.strip_prefix(b"part ")),
-                );
-                let checked = self
-                    .restore(*asked_at, &parts, &history)
-                    .and_then(|restored| {
-                        restored.check_new_work(&history)?;
-                        if command.ends_with(b"alone") {
-                            // Such a backup promises no common instant.
-                            self.sometimes
-                                .hit("restored a backup that needed no quorum");
-                            return Ok(());
-                        }
-                        self.sometimes.hit("restored a backup");
-                        restored.check_instant(*asked_at, &history)?;
-                        restored.check_pending_work()
-                    });
-                checked.map_err(|Violation { property, text, .. }| Violation {
-                    property,
-                    text: format!(
-                        "restoring the backup of {} ms: {text}",
-                        asked_at.as_micros() / 1_000
-                    ),
-                    events: Vec::new(),
-                })?;
             }
+        }
+        let at_rest = backups
+            .iter()
+            .find(|backup| !backup.is_alone && backup.asked_at >= self.phases.heal + RECOVERY);
+        for backup in &backups {
+            let checked = if backup.asked_at < self.phases.heal {
+                self.check_backup(backup, &history)
+            } else if let Some(older) = at_rest
+                && backup.has_note("missing: all of sink")
+                && !backup.has_note("of source, which")
+            {
+                self.check_rescue(backup, older)
+            } else {
+                Ok(())
+            };
+            checked.map_err(|Violation { property, text, .. }| Violation {
+                property,
+                text: format!(
+                    "restoring the backup of {} ms: {text}",
+                    backup.asked_at.as_micros() / 1_000
+                ),
+                events: Vec::new(),
+            })?;
         }
         Ok(())
     }
 
+    fn check_backup(&mut self, backup: &Backup, history: &[Exchange]) -> Result<(), Violation> {
+        let choice = self.choice.at(backup.asked_at.as_micros() / 1_000);
+        if choice.on("one agent").chance(250) {
+            let restored = self.restore(choice, &backup.only("source"), None, &[])?;
+            restored.check_new_messages()?;
+            self.sometimes.hit("restored one agent");
+            if !backup.is_alone {
+                restored.check_counts(&[TICK, PASS, PASSED])?;
+            }
+            return Ok(());
+        }
+        // Messages to a missing agent wait, until it is restored even from a backup that lacks it.
+        let empty_sink = backup
+            .has_note("missing: all of sink")
+            .then(|| backup.only("sink"));
+        let restored = self.restore(choice, &backup.parts, empty_sink.as_deref(), history)?;
+        restored.check_fresh_ids(history)?;
+        restored.check_new_messages()?;
+        if backup.is_alone {
+            // Such a backup promises no common instant.
+            self.sometimes
+                .hit("restored a backup that needed no quorum");
+            return Ok(());
+        }
+        self.sometimes.hit("restored a backup");
+        restored.check_instant(backup.asked_at, history)?;
+        restored.check_counts(&[TICK, PASS, PASSED, TAKE, BACK])?;
+        restored.check_expiry()
+    }
+
+    /// Restores a backup that lacks the sink, and then the sink from an `older` one. The sink has
+    /// had no message since that one, so all later ones must reach it.
+    fn check_rescue(&mut self, rescue: &Backup, older: &Backup) -> Result<(), Violation> {
+        let sink = older.only("sink");
+        let restored = self.restore(self.choice, &rescue.parts, Some(&sink), &[])?;
+        self.sometimes
+            .hit("restored a missing agent from an older backup");
+        restored.check_counts(&[TAKE, BACK])
+    }
+
     fn restore(
         &mut self,
-        asked_at: Instant,
-        parts: &[&[u8]],
+        choice: Choice,
+        parts: &[Vec<u8>],
+        supplement: Option<&[Vec<u8>]>,
         history: &[Exchange],
     ) -> Result<Restored, Violation> {
-        let choice = self.choice.at(asked_at.as_micros() / 1_000);
         let [first, last] = probes(history);
-        let sends = String::from_iter((0..KEYS).map(|key| format!("agent source\nsend k{key}\n")));
-        let (grid, plan) = generate::restore(self.variant, choice, parts, [first, sends, last]);
+        let probes = [first, generate::sends(), last];
+        let (mut grid, plan) = generate::restore(self.variant, choice, parts, supplement, probes);
+        grid.defect = self.defect;
         let outcome = Engine::new(&grid, &plan, Transcript::default()).run();
         outcome.violation.map_or(Ok(()), Err)?;
-        let ending = outcome
-            .observer
-            .operators()
-            .last()
-            .map(ending)
-            .unwrap_or_default();
-        self.sometimes
-            .add("repeated an interrupted restore", (ending == "done").into());
-        let is_complete = ending == "done" || ending.contains("already been restored");
-        require(is_complete, PROGRESS, || {
-            format!("a restore without faults ended with: {ending}")
-        })?;
+        for ending in outcome.observer.later_operators().map(ending) {
+            self.sometimes
+                .add("repeated an interrupted restore", (ending == "done").into());
+            let is_complete = ending == "done" || ending.contains("already been restored");
+            require(is_complete, PROGRESS, || {
+                format!("a restore without faults ended with: {ending}")
+            })?;
+        }
         Ok(Restored(outcome.observer.exchanges()))
+    }
+}
+
+/// A backup that was completed.
+struct Backup {
+    asked_at: Instant,
+    is_alone: bool,
+    /// The manifest, and then the data.
+    parts: Vec<Vec<u8>>,
+}
+
+impl Backup {
+    fn manifest(&self) -> Manifest {
+        Manifest::read(&self.parts[0]).expect("a backup begins with its manifest")
+    }
+
+    /// Returns whether the report for the operator contains `text`.
+    fn has_note(&self, text: &str) -> bool {
+        self.manifest().notes.iter().any(|note| note.contains(text))
+    }
+
+    /// Returns the parts that `chatroom restore --agent` sends.
+    fn only(&self, agent: &str) -> Vec<Vec<u8>> {
+        let manifest = self.manifest().only(agent).expect("it lists all agents");
+        [&[manifest.to_bytes()], &self.parts[1..]].concat()
     }
 }
 
@@ -217,16 +307,20 @@ impl Restored {
         })
     }
 
-    fn check_pending_work(&self) -> Result<(), Violation> {
+    fn check_counts(&self, effects: &[Effect]) -> Result<(), Violation> {
         for key in 0..KEYS {
-            let sent = self.number(&format!("count k{key} send"), 0)?;
-            for verb in ["tick", "take", "back"] {
-                let count = self.number(&format!("count k{key} {verb}"), 0)?;
+            let sent = self.number(&SEND.count(key), 0)?;
+            for effect @ Effect(.., verb) in effects {
+                let count = self.number(&effect.count(key), 0)?;
                 require(count == sent, RESTORED_ONCE, || {
                     format!("k{key} has had {count} `{verb}` for {sent} `send`")
                 })?;
             }
         }
+        Ok(())
+    }
+
+    fn check_expiry(&self) -> Result<(), Violation> {
         let mut leased = self
             .0
             .iter()
@@ -238,7 +332,7 @@ impl Restored {
         })
     }
 
-    fn check_new_work(&self, history: &[Exchange]) -> Result<(), Violation> {
+    fn check_fresh_ids(&self, history: &[Exchange]) -> Result<(), Violation> {
         for old in history
             .iter()
             .filter(|old| old.reply.starts_with("token ") || old.reply.starts_with("revision "))
@@ -251,8 +345,12 @@ impl Restored {
                 )
             })?;
         }
-        (0..KEYS).try_for_each(|key| {
-            let request = format!("count k{key} take");
+        Ok(())
+    }
+
+    fn check_new_messages(&self) -> Result<(), Violation> {
+        let mut requests = (0..KEYS).flat_map(|key| [PASS.count(key), TAKE.count(key)]);
+        requests.try_for_each(|request| {
             let (before, after) = (self.number(&request, 0)?, self.number(&request, 1)?);
             require(after == before + 1, RESTORED_ONCE, || {
                 format!("a new message took `{request}` from {before} to {after}")

@@ -1,7 +1,7 @@
 //! Generates the *plans* (schedules of requests and faults for one simulated run) that take backups
 //! of a *grid* (cluster), and those that restore one. Times are in milliseconds.
 
-use super::agents::composition;
+use super::agents::{composition, is_sink_on_one_server};
 use super::{Grid, MINUTE, NOTE, WALL_CLOCK};
 use crate::agents::VARIANT;
 use chatroom_core::MASTERS;
@@ -19,6 +19,8 @@ pub(super) const OPERATOR: u8 = 2;
 pub(super) const KEYS: u64 = 5;
 const WARM_UP: u64 = 2_500;
 const HEAL: u64 = 6_500;
+/// When a plan may lose a server for good, after its last backup with a quorum.
+const LOSS: u64 = 20_000;
 /// How many backups are taken amid faults. Each may follow a change to a new layout.
 const ROUNDS: u64 = 3;
 /// How many parts (chunks) of a backup an operator requests. A plan can't react to replies, so this
@@ -47,11 +49,11 @@ fn survives_one_failure(plan: &Plan) -> bool {
         .all(|agent| agent.voters == 3)
 }
 
-/// Returns whether the servers that are running at the end of the plan are certain to be a majority
+/// Returns whether the servers that are running just before [`LOSS`] are certain to be a majority
 /// of every group: none is down, or one is and every agent has three voters.
 pub(super) fn keeps_quorums(plan: &Plan) -> bool {
     let mut down = BTreeSet::from_iter((0..plan.hosts).map(Host));
-    let mut events = Vec::from_iter(&plan.events);
+    let mut events = Vec::from_iter(plan.events.iter().filter(|event| event.at < at(LOSS)));
     events.sort_by_key(|event| event.at);
     for event in events {
         if let Change::Start(host) | Change::Resume(host) = &event.change {
@@ -150,9 +152,14 @@ fn add_request(plan: &mut Plan, choice: Choice, time: u64) {
     );
 }
 
+/// Returns requests that make each key of the source send once.
+pub(super) fn sends() -> String {
+    String::from_iter((0..KEYS).map(|key| format!("agent source\nsend k{key}\n")))
+}
+
 pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
     let choice = Choice::seed(seed).on(NOTE.1);
-    let mut plan = new_plan(seed, choice, 20_000);
+    let mut plan = new_plan(seed, choice, LOSS);
     let variant = choice.on("variant").below(1_000_000);
     for (key, value) in [
         NOTE,
@@ -223,20 +230,48 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
         } else {
             plan.push(at(12_000), Change::Kill(other, CrashMode::Rst));
         }
+    } else if plan.hosts > 1 && is_sink_on_one_server(variant) {
+        // The sink is lost, messages for it pile up, and the operator saves what is left.
+        let sink = Host(plan.hosts - 1);
+        plan.push(at(LOSS), Change::Kill(sink, CrashMode::Rst));
+        for (number, time, bytes) in [
+            (0, LOSS + 1_500, sends().into()),
+            (OPERATOR + 1, LOSS + 2_500, script("@grid backup alone")),
+        ] {
+            let client = Client {
+                host: Host(0),
+                number,
+            };
+            plan.push(at(time), Change::Open(client, MASTERS));
+            plan.push(at(time), Change::Say(client, bytes));
+        }
+        plan.phases.end = at(LOSS + 3_500);
     }
     plan
 }
 
+fn restore_script(backup: &[Vec<u8>]) -> Vec<u8> {
+    let mut script = frame("codes", b"");
+    for (index, part) in backup.iter().enumerate() {
+        let verb = if index == 0 { "begin" } else { "part" };
+        script.extend(frame(&format!("@grid restore {verb} "), part));
+    }
+    script.extend(frame("@grid restore end", b""));
+    script
+}
+
 /// Returns a new grid, and a plan in which two attempts to restore `backup` meet faults and the
-/// third must complete. Then a client sends each of `probes`, with time in between for the restored
-/// messages and timers to take effect.
+/// third must complete, as must the restore of a `supplement` afterwards. Then a client sends each
+/// of `probes`, with time in between for the restored messages and timers to take effect.
 pub(super) fn restore(
     variant: u64,
     choice: Choice,
-    backup: &[&[u8]],
+    backup: &[Vec<u8>],
+    supplement: Option<&[Vec<u8>]>,
     probes: [String; 3],
 ) -> (Grid, Plan) {
-    let mut plan = new_plan(choice.bits(), choice, 28_000);
+    let delay = supplement.map_or(0, |_| 12_000);
+    let mut plan = new_plan(choice.bits(), choice, delay + 28_000);
     let mut composition = composition(variant, plan.hosts, choice.on("layout").bits());
     if choice.on("has other ids").chance(400) {
         connect(
@@ -248,18 +283,7 @@ pub(super) fn restore(
         );
         composition.agents.truncate(1);
     }
-    let mut script = frame("codes", b"");
-    for (index, part) in backup.iter().enumerate() {
-        script.extend(frame(
-            if index == 0 {
-                "@grid restore begin "
-            } else {
-                "@grid restore part "
-            },
-            part,
-        ));
-    }
-    script.extend(frame("@grid restore end", b""));
+    let script = restore_script(backup);
     for round in 0..2 {
         let (choice, time) = (choice.at(round), WARM_UP + 500 + round * 1_500);
         let operator = connect(&mut plan, choice, OPERATOR, time, script.clone());
@@ -273,8 +297,11 @@ pub(super) fn restore(
         }
     }
     connect(&mut plan, choice, OPERATOR + 1, 13_000, script);
+    if let Some(script) = supplement.map(restore_script) {
+        connect(&mut plan, choice, OPERATOR + 2, 18_000, script);
+    }
     for (time, probe) in [21_000, 25_000, 26_500].into_iter().zip(probes) {
-        connect(&mut plan, choice, 0, time, probe.into());
+        connect(&mut plan, choice, 0, delay + time, probe.into());
     }
     let wall_clock = if choice.on("is behind").chance(300) {
         WALL_CLOCK - 60 * MINUTE

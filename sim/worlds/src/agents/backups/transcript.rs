@@ -67,6 +67,13 @@ impl Transcript {
             .map(|(_, connection)| connection)
     }
 
+    /// Returns the operators after the first, who meet no faults in a plan that restores.
+    pub(super) fn later_operators(&self) -> impl Iterator<Item = &Connection> {
+        self.0
+            .range((OPERATOR + 1, 0)..)
+            .map(|(_, connection)| connection)
+    }
+
     /// Returns the exchanges of the clients with the number 0, which send the ordinary requests to
     /// agents.
     pub(super) fn exchanges(&self) -> Vec<Exchange> {
