@@ -360,26 +360,22 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
         .try_for_each(|(label, value)| print(&[&format!("{label:18}{value}")]))
 }
 
-fn print_events(
-    client: &Entities,
-    target: &Target,
-    mut after: u64,
-    follow: bool,
-) -> Result<(), Stop> {
+fn print_events(client: &Entities, target: &Target, after: u64, follow: bool) -> Result<(), Stop> {
     let (entity_type, key) = (&target.entity_type, &target.key);
     // A request beyond the last event would wait for the next one.
-    let last = client.last_event(entity_type, key)?;
+    let now = client.position(entity_type, key)?;
+    let last = now.number;
     let mut is_caught_up = after == last;
+    let mut position = if is_caught_up { now } else { after.into() };
     while follow || !is_caught_up {
-        let events = client.events(entity_type, key, after)?;
+        let events = client.events_from(entity_type, key, &mut position)?;
         is_caught_up = match events.last() {
             Some(event) => event.number >= last,
             // Either the server is busy, or the events of a deleted entity have just expired.
-            None => client.last_event(entity_type, key)? <= after,
+            None => client.last_event(entity_type, key)? <= position.number,
         };
         for event in events {
             print(&[&event.number.to_string(), &event.json])?;
-            after = event.number;
         }
     }
     Ok(())

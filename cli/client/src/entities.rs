@@ -11,18 +11,21 @@
 
 mod error;
 mod numbering;
+mod position;
 mod reply;
 mod request;
 mod session;
 mod threads;
 
 pub use error::{Code, Error};
+pub use position::Position;
 pub use reply::{DeadLetter, Event, Summary};
 pub use request::Filter;
 
 /// The client without its threads, for the HTTP gateway. This is not a stable interface.
 #[doc(hidden)]
 pub mod sans_io {
+    pub use super::position::advance;
     pub use super::reply::parse_events;
     pub use super::request::{EVENTS_WAIT, MAX_ARGUMENTS, Request};
     pub use super::session::{Dial, MAX_OPEN, Outcome, Session, Step};
@@ -100,6 +103,44 @@ impl Entities {
         let request = Request::events(entity_type, key, None)?;
         let (last, _) = reply::parse_events(&self.ask(request)?)?;
         Ok(last)
+    }
+
+    /// Like [`Self::events`], but continues at a position, and moves it past the events. Unlike a
+    /// number, a position also shows a gap before an entity's first event, and a new grid.
+    pub fn events_from(
+        &self,
+        entity_type: &str,
+        key: &str,
+        position: &mut Position,
+    ) -> Result<Vec<Event>, Error> {
+        let reply = self.ask_events(entity_type, key, Some(position))?;
+        position::advance(position, &reply)
+    }
+
+    /// Returns the position to pass to [`Self::events_from`] to get only the events from now on.
+    pub fn position(&self, entity_type: &str, key: &str) -> Result<Position, Error> {
+        let mut position = Position::from(0);
+        position::advance(&mut position, &self.ask_events(entity_type, key, None)?)?;
+        Ok(position)
+    }
+
+    fn ask_events(
+        &self,
+        entity_type: &str,
+        key: &str,
+        position: Option<&Position>,
+    ) -> Result<String, Error> {
+        let limit = self.config.timeout + position.map_or(Duration::ZERO, |_| EVENTS_WAIT);
+        let request = Request::events_from(entity_type, key, position)?;
+        match self.threads.ask(request, limit) {
+            // Some server has a release that knows only numbers.
+            Err(error) if error.code == Code::Invalid => {
+                let after = position.map(|position| position.number);
+                self.threads
+                    .ask(Request::events(entity_type, key, after)?, limit)
+            }
+            reply => reply,
+        }
     }
 
     /// Returns the names of all entity types.

@@ -1,6 +1,6 @@
 //! A blocking client that takes an entity's own enum of calls.
 
-pub use chatroom_client::entities::{Code, Error};
+pub use chatroom_client::entities::{Code, Error, Position};
 pub use chatroom_client::{Config, Tls};
 
 use crate::call::Call;
@@ -9,6 +9,7 @@ use chatroom_client::entities as untyped;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
 use std::marker::PhantomData;
+use std::sync::Mutex;
 use std::vec;
 
 /// A client of entities. Threads and clones share one connection.
@@ -31,6 +32,7 @@ impl Entities {
         Ref {
             client: self.0.clone(),
             key: key.to_owned(),
+            start: Mutex::default(),
             entity: PhantomData,
         }
     }
@@ -53,6 +55,9 @@ impl From<untyped::Entities> for Entities {
 pub struct Ref<E> {
     client: untyped::Entities,
     key: String,
+    /// The position that [`Self::last_event`] has read, until [`Self::events`] begins there. Its
+    /// number alone would not do: 0 also means the oldest retained event.
+    start: Mutex<Option<Position>>,
     entity: PhantomData<fn(E)>,
 }
 
@@ -97,11 +102,19 @@ impl<E: Entity> Ref<E> {
     /// Follows the events above the number `after`, where 0 begins at the oldest retained event.
     #[must_use]
     pub fn events<T: DeserializeOwned>(&self, after: u64) -> Events<T> {
+        let start = self.start.lock().ok().and_then(|mut start| start.take());
+        let start = start.filter(|start| start.number == after);
+        self.events_from(start.unwrap_or_else(|| after.into()))
+    }
+
+    /// Follows the events after a position, which [`Events::position`] has returned.
+    #[must_use]
+    pub fn events_from<T: DeserializeOwned>(&self, position: Position) -> Events<T> {
         Events {
             client: self.client.clone(),
             entity_type: E::NAME,
             key: self.key.clone(),
-            after,
+            position,
             batch: vec::IntoIter::default(),
             event: PhantomData,
         }
@@ -109,7 +122,12 @@ impl<E: Entity> Ref<E> {
 
     /// Returns the number to pass to [`Ref::events`] to get only the events from now on.
     pub fn last_event(&self) -> Result<u64, Error> {
-        self.client.last_event(E::NAME, &self.key)
+        let now = self.client.position(E::NAME, &self.key)?;
+        let number = now.number;
+        if let Ok(mut start) = self.start.lock() {
+            *start = Some(now);
+        }
+        Ok(number)
     }
 
     fn request<T: DeserializeOwned>(
@@ -139,15 +157,27 @@ impl<E: Entity> Ref<E> {
 /// An endless iterator over an entity's events, each with its number, in order and without gaps.
 ///
 /// It waits for each event, and can be continued after an error. An event that is not a `T` yields
-/// [`Code::Invalid`] in its place. [`Code::Expired`] is permanent: the next event is not retained.
+/// [`Code::Invalid`] in its place. [`Code::Expired`] is permanent: the next event is not retained,
+/// or the type was restored or has lost its state.
 #[derive(Debug)]
 pub struct Events<T> {
     client: untyped::Entities,
     entity_type: &'static str,
     key: String,
-    after: u64,
+    /// The position after the batch.
+    position: Position,
     batch: vec::IntoIter<untyped::Event>,
     event: PhantomData<fn() -> T>,
+}
+
+impl<T> Events<T> {
+    /// Returns the position after the events that were returned.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        let mut position = self.position.clone();
+        position.number -= self.batch.len() as u64;
+        position
+    }
 }
 
 impl<T: DeserializeOwned> Iterator for Events<T> {
@@ -156,12 +186,14 @@ impl<T: DeserializeOwned> Iterator for Events<T> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some(untyped::Event { number, json, .. }) = self.batch.next() {
-                self.after = number;
                 let invalid =
                     |problem| Error::new(Code::Invalid, format!("event {number} {problem}"));
                 return Some(parse(&json).map(|event| (number, event)).map_err(invalid));
             }
-            match self.client.events(self.entity_type, &self.key, self.after) {
+            match self
+                .client
+                .events_from(self.entity_type, &self.key, &mut self.position)
+            {
                 Ok(batch) => self.batch = batch.into_iter(),
                 Err(error) => return Some(Err(error)),
             }

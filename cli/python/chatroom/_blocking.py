@@ -273,7 +273,7 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
     """The events of one entity: in order, each once and without a gap, even if servers fail.
 
     As an iterator it waits for the next event, and can be continued after `UnavailableError`.
-    `ExpiredError` means that the next event is no longer retained.
+    `ExpiredError` means that the next event is no longer retained, or that the type was restored or has lost its state.
     """
 
     def poll(self) -> list[EntityEvent]:
@@ -290,6 +290,11 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
     def last(self) -> int:
         """The number up to which all events were returned. Another subscription can continue after it."""
         return self._core.last()
+
+    @property
+    def position(self) -> str:
+        """`last` with the name of its history. To continue after it also shows a new grid, and a gap after 0."""
+        return self._core.position()
 
 
 class Entities(_Client[Calls]):
@@ -319,8 +324,8 @@ class Entities(_Client[Calls]):
 
         return Ref(entity, key, call)
 
-    def events(self, entity: type[Any] | str, key: str, after: int | None = 0) -> Subscription:
-        """Returns an entity's events above the number `after`, on a connection of their own.
+    def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> Subscription:
+        """Returns an entity's events after a number or a subscription's `position`, on a connection of their own.
 
         With 0 they begin at the oldest retained event, and with None at the next one to be published.
         """

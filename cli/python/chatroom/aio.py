@@ -266,6 +266,11 @@ class Subscription(_Stream[SubscriptionCore, EntityEvent]):
         """The number up to which all events were returned. Another subscription can continue after it."""
         return self._core.last()
 
+    @property
+    def position(self) -> str:
+        """`last` with the name of its history. To continue after it also shows a new grid, and a gap after 0."""
+        return self._core.position()
+
 
 class Entities(_Client[Calls]):
     """As `chatroom.Entities`."""
@@ -286,8 +291,8 @@ class Entities(_Client[Calls]):
 
         return AsyncRef(entity, key, call)
 
-    async def events(self, entity: type[Any] | str, key: str, after: int | None = 0) -> Subscription:
-        """Returns an entity's events above the number `after`, as `chatroom.Entities.events` does."""
+    async def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> Subscription:
+        """Returns an entity's events after a number or position, as `chatroom.Entities.events` does."""
         events = Subscription(SubscriptionCore(self._core.link.spare(), entity, key, after), self.timeout)
         try:
             await events._call(SubscriptionCore.begin)

@@ -90,6 +90,7 @@ pub(super) fn take_frame<'a>(input: &mut &'a [u8]) -> Result<Option<&'a str>, Er
 pub fn parse_events(reply: &str) -> Result<(u64, Vec<Event>), Error> {
     let unexpected = || Error::unexpected(reply);
     let (last, events) = reply.split_once('\t').unwrap_or((reply, ""));
+    let last = last.split_once('@').map_or(last, |(number, _)| number);
     let last: u64 = last.parse().map_err(|_| unexpected())?;
     let events = events.split_terminator('\t');
     let before = last.checked_sub(events.clone().count() as u64);

@@ -1,6 +1,6 @@
 //! Validating and encoding requests.
 
-use super::{Code, Error};
+use super::{Code, Error, Position};
 use std::time::Duration;
 
 /// How long a server holds a request for events while there are none.
@@ -78,6 +78,17 @@ impl Request {
     pub fn events(entity_type: &str, key: &str, after: Option<u64>) -> Result<Self, Error> {
         let request = Self::new("events", Kind::Read).entity(entity_type, key)?;
         Ok(request.field(&after.map_or_else(|| "now".into(), |number| number.to_string())))
+    }
+
+    /// Like [`events`](Self::events), but the reply names the history. Servers before version 0.1.1
+    /// answer with [`Code::Invalid`].
+    pub fn events_from(
+        entity_type: &str,
+        key: &str,
+        position: Option<&Position>,
+    ) -> Result<Self, Error> {
+        let request = Self::new("events", Kind::Read).entity(entity_type, key)?;
+        Ok(request.field(&position.map_or_else(|| "now@".into(), Position::to_string)))
     }
 
     /// Creates a request for the names of the types.

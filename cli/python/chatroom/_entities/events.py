@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import dataclass
 from time import monotonic
 from typing import Any
@@ -16,6 +17,8 @@ from . import wire
 from .exchange import Exchange
 from .proxy import type_name
 
+_POSITION = re.compile(r"([0-9]{1,20})@([!-~]*)")
+
 
 @dataclass(frozen=True)
 class EntityEvent:
@@ -26,18 +29,25 @@ class EntityEvent:
 
 
 class SubscriptionCore(StreamCore[EntityEvent]):
-    """The events of one entity above a number."""
+    """The events of one entity after a position: a number, and the name of the history in which it counts."""
 
-    def __init__(self, link: Link, entity: type[Any] | str, key: str, after: int | None) -> None:
+    def __init__(self, link: Link, entity: type[Any] | str, key: str, after: int | str | None) -> None:
         super().__init__(link)
+        # Empty until a server has named it.
+        self._history = ""
+        if isinstance(after, str) and (position := _POSITION.fullmatch(after)):
+            after = int(position[1])
+            self._history = position[2]
         try:
             self._head = f"events\tevents\t{type_name(entity)}\t{wire.name(key, 'key')}"
             if after is not None and (type(after) is not int or after < 0):
-                raise wire.expected("an event's number, 0 or None", after, "after")
+                raise wire.expected("an event's number, a subscription's position, 0 or None", after, "after")
         except wire.Mismatch as error:
             raise InvalidError(str(error)) from None
         # The number up to which events were received. `None` stands for the entity's latest event.
-        self._after = after
+        self._after: int | None = after
+        # Whether the open or next request leaves the history out, for servers before version 0.1.1.
+        self._is_plain = False
         self._exchange: Exchange | None = None
 
     def cancel(self) -> None:
@@ -54,6 +64,10 @@ class SubscriptionCore(StreamCore[EntityEvent]):
         """Returns the number up to which all events were returned."""
         return self._received[0].number - 1 if self._received else self._after or 0
 
+    def position(self) -> str:
+        """Returns that number with its history."""
+        return f"{self.last()}@{self._history}"
+
     def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
         if self._received:
             # The call that received them may have been interrupted before it noted that.
@@ -66,20 +80,36 @@ class SubscriptionCore(StreamCore[EntityEvent]):
         if self._exchange is None or self._exchange.connection is not connection:
             self._exchange = Exchange(connection)
         exchange, call = self._exchange, self.link.call
-        if not exchange.unanswered:
-            yield from exchange.send([f"{self._head}\t{'now' if self._after is None else self._after}".encode()], call)
         ends = min(call.deadline, monotonic() + self.held)
-        while not exchange.replies:
-            if monotonic() >= ends:
+        while True:
+            if not exchange.unanswered:
+                yield from exchange.send([self._request()], call)
+            while not exchange.replies:
+                if monotonic() >= ends:
+                    return
+                yield from exchange.receive(ends, call)
+            reply = exchange.replies.popleft()
+            if reply.code == "invalid" and not self._is_plain:
+                self._is_plain = True
+            elif reply.code != "ok":
+                raise reply.error()
+            elif self._accept(reply.body):
                 return
-            yield from exchange.receive(ends, call)
-        reply = exchange.replies.popleft()
-        if reply.code != "ok":
-            raise reply.error()
-        last, *texts = reply.body.split("\t")
+
+    def _request(self) -> bytes:
+        history = "" if self._is_plain else f"@{self._history}"
+        return f"{self._head}\t{'now' if self._after is None else self._after}{history}".encode()
+
+    def _accept(self, reply: str) -> bool:
+        """Takes in a reply. Returns false if it has merely named the history, without waiting for events."""
+        position, *texts = reply.split("\t")
+        last, _, history = position.partition("@")
+        is_answer = bool(texts) or not history or self._after is None
+        self._is_plain = False
         try:
             numbered = enumerate(texts, int(last) - len(texts) + 1)
             self._received.extend([EntityEvent(number, json.loads(text)) for number, text in numbered])
         except ValueError:
-            raise unexpected(reply.body.encode()) from None
-        self._after = int(last)
+            raise unexpected(reply.encode()) from None
+        self._after, self._history = int(last), history or self._history
+        return is_answer

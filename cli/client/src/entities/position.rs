@@ -1,0 +1,77 @@
+//! A subscriber's place in the events of an entity.
+
+use super::reply::parse_events;
+use super::{Code, Error, Event};
+use std::fmt;
+use std::str::FromStr;
+
+/// A place in the events of an entity. Unlike a bare number it names its history, so a subscriber
+/// that continues there gets the next event or [`Code::Expired`], even from a new grid.
+///
+/// To store a position, convert it to text, which is `NUMBER@HISTORY`, and parse that.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Position {
+    /// The number of the last event before this place, or 0.
+    pub number: u64,
+    /// Empty until a server has named it.
+    history: String,
+}
+
+/// Returns the place after an event in whichever history the servers have. With 0 that is before
+/// the oldest retained event.
+impl From<u64> for Position {
+    fn from(number: u64) -> Self {
+        Self {
+            number,
+            history: String::new(),
+        }
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.number, self.history)
+    }
+}
+
+impl FromStr for Position {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let (number, history) = text.split_once('@').unwrap_or((text, ""));
+        match number.parse() {
+            Ok(number) if history.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(Self {
+                number,
+                history: history.into(),
+            }),
+            _ => {
+                let message = format!("position {text:?}: expected NUMBER or NUMBER@HISTORY");
+                Err(Error::new(Code::Invalid, message))
+            }
+        }
+    }
+}
+
+/// Parses the reply to `events`, and moves `position` past its events.
+pub fn advance(position: &mut Position, reply: &str) -> Result<Vec<Event>, Error> {
+    let (number, events) = parse_events(reply)?;
+    position.number = number;
+    // A server names the history only if the request lacked that name.
+    let last = reply.split('\t').next().unwrap_or_default();
+    if let Some((_, history)) = last.split_once('@') {
+        position.history = history.into();
+    }
+    Ok(events)
+}
+
+#[test]
+fn a_position_keeps_its_history_until_a_reply_names_another() {
+    let mut position = Position::from(0);
+    assert_eq!(position.to_string(), "0@");
+    assert_eq!(advance(&mut position, "0@a.1"), Ok(Vec::new()));
+    assert_eq!(advance(&mut position, "1\t\"x@y\"").unwrap().len(), 1);
+    assert_eq!("1@a.1".parse(), Ok(position.clone()));
+    assert_eq!(advance(&mut position, "2@a\t7").unwrap()[0].number, 2);
+    assert_eq!(position.to_string(), "2@a");
+    assert!("2@a\tb".parse::<Position>().is_err());
+}
