@@ -71,6 +71,9 @@ pub(crate) struct Restore {
     /// Restore only this agent: from a backup of its grid, or of a store of `--protocol kv`.
     #[arg(long, value_name = "NAME")]
     agent: Option<String>,
+    /// Restore that agent even if it has data, which is discarded.
+    #[arg(long, requires = "agent")]
+    force: bool,
     #[command(flatten)]
     client: ClientOptions,
 }

@@ -14,12 +14,18 @@ pub use import::import;
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
 use crate::keys::{BUCKETS, mix};
+use crate::state::VACANCY;
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// The size in bytes at which a part is complete.
 pub(crate) const MAX_PART: usize = 512 << 10;
+
+/// Follows the name of the type if [`SavedAgent::needs_v3`]. Earlier servers then refuse the backup
+/// for its type, while earlier clients can still take and pass it on, unlike with a further field.
+const V3_SUFFIX: &str = " of version 0.1.1";
 
 /// Lists what a backup contains.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +36,8 @@ pub struct Manifest {
     pub(crate) first_id: u64,
     /// Whether one agent is restored by itself, without its message streams to and from others.
     pub(crate) is_isolated: bool,
+    /// Whether that agent is restored even if it has data.
+    pub(crate) overwrites: bool,
     /// Whether some buckets had no surviving replica.
     pub has_gaps: bool,
     /// The agents.
@@ -47,12 +55,23 @@ pub struct SavedAgent {
     pub name: String,
     pub(crate) id: u64,
     pub(crate) kind: String,
+    /// Whether these are entities from a grid with [`Format::V3`](crate::format::Format), whose
+    /// records earlier releases can't read. A restore gives their events new numbers.
+    pub(crate) needs_v3: bool,
     pub(crate) is_sharded: bool,
     /// The saved buckets, each with the number of bytes that it counts against a store's quota.
     pub(crate) buckets: BTreeMap<u16, u64>,
     /// Whether the agent is durable and not empty. A store is empty without keys and leases, and
     /// any other agent if it has no timers, and its snapshot is that of a new agent.
+    /// An agent that had no surviving replica is presumed to have data.
     pub has_data: bool,
+}
+
+impl SavedAgent {
+    /// Returns whether the backup lacks all of the agent's data.
+    pub(crate) fn is_missing(&self) -> bool {
+        self.has_data && self.buckets.is_empty()
+    }
 }
 
 impl Manifest {
@@ -62,11 +81,13 @@ impl Manifest {
         let mut out = Vec::new();
         out.number(self.id);
         out.number(self.first_id);
-        out.extend([self.is_isolated, self.has_gaps].map(u8::from));
+        out.push(u8::from(self.is_isolated) + u8::from(self.overwrites));
+        out.push(self.has_gaps.into());
         out.list(&self.agents, |out, agent| {
             out.bytes(agent.name.as_bytes());
             out.number(agent.id);
-            out.bytes(agent.kind.as_bytes());
+            let suffix = if agent.needs_v3 { V3_SUFFIX } else { "" };
+            out.bytes([&agent.kind, suffix].concat().as_bytes());
             out.extend([agent.is_sharded, agent.has_data].map(u8::from));
             out.list(&agent.buckets, |out, (bucket, used)| {
                 out.number((*bucket).into());
@@ -84,20 +105,28 @@ impl Manifest {
         let bucket =
             |from: &mut &[u8]| Some((from.small().filter(|id| *id < BUCKETS)?, from.number()?));
         let agent = |from: &mut &[u8]| {
+            let name = from.text()?.into();
+            let id = from.number()?;
+            let kind = from.text()?;
             Some(SavedAgent {
-                name: from.text()?.into(),
-                id: from.number()?,
-                kind: from.text()?.into(),
+                name,
+                id,
+                kind: kind.trim_end_matches(V3_SUFFIX).into(),
+                needs_v3: kind.ends_with(V3_SUFFIX),
                 is_sharded: from.flag()?,
                 has_data: from.flag()?,
                 buckets: BTreeMap::from_iter(from.list(bucket)?),
             })
         };
         let from = &mut bytes;
+        let id = from.number()?;
+        let first_id = from.number()?;
+        let isolation = from.byte()?;
         let manifest = Self {
-            id: from.number()?,
-            first_id: from.number()?,
-            is_isolated: from.flag()?,
+            id,
+            first_id,
+            is_isolated: isolation > 0,
+            overwrites: isolation > 1,
             has_gaps: from.flag()?,
             agents: from.list(agent)?,
             removed: from.numbers()?,
@@ -116,6 +145,19 @@ impl Manifest {
             .fold(0, u64::saturating_add)
     }
 
+    /// Returns a line for the operator about each agent that a restore of the whole backup leaves
+    /// waiting for its data.
+    pub fn advice(&self) -> impl Iterator<Item = String> {
+        let agents = self.agents.iter();
+        let missing = agents.filter(|agent| agent.is_missing() && !self.is_isolated);
+        missing.map(|SavedAgent { name, .. }| {
+            format!(
+                "next: restore an older backup with --agent {name}, or this one to leave {name} empty. Messages to it wait for that, for at most {} minutes",
+                VACANCY.as_micros() / 60_000_000
+            )
+        })
+    }
+
     /// Returns the manifest that restores only the agent `name`, if the backup has it.
     #[must_use]
     pub fn only(&self, name: &str) -> Option<Self> {
@@ -126,6 +168,13 @@ impl Manifest {
             agents: [agent.clone()].into(),
             ..self.clone()
         })
+    }
+
+    /// Makes the manifest of [one agent](Self::only) replace the data that this agent has. `nonce`
+    /// tells the restore from earlier ones of the same backup, which it replaces too.
+    pub fn overwrite(&mut self, nonce: u64) {
+        self.id = mix(self.id, nonce);
+        self.overwrites = self.is_isolated;
     }
 }
 

@@ -28,6 +28,7 @@ pub(crate) mod syntax;
 mod tests;
 mod timers;
 
+pub(crate) use events::Position;
 pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub use injected_bugs::ENTITY_BUGS;
 pub(crate) use inspect::FILTERS;
@@ -36,6 +37,7 @@ use crate::agent::{Agent, AgentType, Key, Origin, Turn};
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
+use alloc::format;
 use alloc::vec::Vec;
 use injected_bugs::Bug;
 use records::Records;
@@ -87,7 +89,7 @@ impl Entities {
             "call" => return self.admit_call(turn, key, fields),
             "events" => return self.poll_events(turn, key, fields),
             "show" => {
-                turn.reply(self.show(key));
+                turn.reply(self.show(turn.epoch, key));
                 return Ok(());
             }
             "retry" => self.retry(key)?,
@@ -103,7 +105,10 @@ impl Entities {
             "purge" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Purge, fields),
             // These concern the whole bucket, and have a client or a route in place of the key.
             "forget" if is_v3 => self.forget_client(key),
-            "abandon" if is_v3 => self.abandon_route(turn, key, fields.number("callback")?),
+            "abandon" if is_v3 => {
+                let cause = format!("{key} was removed from the grid before it replied");
+                self.abandon_route(turn, key, fields.number("callback")?, &cause);
+            }
             _ => return Err(Failure::unexpected("request", verb, "one for entities")),
         }
         turn.reply("ok");
@@ -143,6 +148,9 @@ impl Agent for Entities {
                 Ok(())
             }
             Origin::Agent(..) => self.receive_call(turn, message),
+            Origin::Timer if message.starts_with(sends::RESTORED.as_bytes()) => {
+                self.abandon_after_restore(turn, message)
+            }
             Origin::Timer => {
                 self.handle_alarm(turn);
                 Ok(())

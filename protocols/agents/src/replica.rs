@@ -480,9 +480,7 @@ impl Replica {
         let message = match Entry::read(&mut &*entry) {
             Some(Entry::Probe(probe)) => return self.handle_probe(env, probe, outputs),
             Some(Entry::Message(message)) if self.defers(env, &message) => return,
-            Some(Entry::Message(message))
-                if message.from.is_agent() && self.state.is_restoring() =>
-            {
+            Some(Entry::Message(message)) if self.state.restore_delays(env.scope, message.from) => {
                 return;
             }
             Some(Entry::Message(message)) if self.state.holds(env.scope, message.bucket) => message,

@@ -28,14 +28,14 @@ mod writer;
 
 pub(crate) use audit::Audit;
 pub(crate) use backlog::{Backpressure, Bounds};
-pub(crate) use epoch::{first_id, id_after, id_at, new_epoch};
+pub(crate) use epoch::{event_base, first_id, id_after, id_at, new_epoch};
 pub(crate) use export::{BucketExport, Export, Holding, Inventory};
 pub(crate) use garbage::Garbage;
 pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use queries::Trials;
 pub(crate) use reader::Reader;
 pub(crate) use rehash::Rehash;
-pub(crate) use restoration::{Action, RESTORING, Step};
+pub(crate) use restoration::{Action, Mode, RESTORING, Step, VACANCY};
 pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
 pub(crate) use stream::{MAGIC, StreamReader, StreamWriter};
@@ -176,7 +176,8 @@ pub(crate) struct Bucket {
     /// bucket's clock continuous when it moves between groups.
     offset: u64,
     /// The last applied message of each sender, for deduplication. A sending agent has one position
-    /// per epoch, with the most recently active epoch last.
+    /// per epoch, with the most recently active epoch last. An entry without positions records an id
+    /// that this agent had before it was restored.
     pub(crate) inbox: BTreeMap<Endpoint, Vec<Position>>,
     pub(crate) outbox: BTreeMap<Endpoint, Stream>,
 }
@@ -380,6 +381,7 @@ impl State {
         timer
             .into_iter()
             .chain(expiry)
+            .chain(self.vacant_until())
             .min()
             .filter(|_| !self.is_restoring())
     }
@@ -476,7 +478,7 @@ impl State {
             match entry {
                 // Replicas that store nothing may have lost the first slots and kept a later one.
                 Entry::Message(_) | Entry::BucketChunk(_) if !self.has_begun() => {}
-                Entry::Message(message) if message.from.is_agent() && self.is_restoring() => {}
+                Entry::Message(message) if self.restore_delays(scope, message.from) => {}
                 Entry::BucketChunk(_) if self.is_restoring() => {}
                 Entry::Restore(step) => self.apply_step(scope, step, effects),
                 Entry::Message(message) => self.receive(scope, message, effects)?,
@@ -523,6 +525,7 @@ impl State {
             }
         }
         self.drain_mailboxes(scope, effects)?;
+        self.check_vacancy(scope, effects);
         self.free_expired_locks();
         self.evict_sessions();
         self.continue_rehash(scope, effects);

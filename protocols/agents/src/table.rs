@@ -189,15 +189,45 @@ impl Group {
     }
 }
 
+/// Returns the id of an agent that is added in a version of the table.
+fn agent_id(spec: &AgentSpec, version: u64) -> u64 {
+    let mut identity = Vec::new();
+    identity.bytes(spec.name.as_bytes());
+    identity.bytes(spec.kind.as_bytes());
+    identity.extend([spec.shards.is_some(), spec.durable].map(u8::from));
+    identity.number(version);
+    identity.extend(spec.by_chain.then_some(1));
+    hash(&identity)
+}
+
+impl Table {
+    /// Returns whether the running reconfiguration has created `group` in place of a lost one.
+    pub(crate) fn has_reset(&self, group: &Group) -> bool {
+        let is_new = |host: &ReplicaHost| host.since > Some(self.settled);
+        group.must_begin && !group.is_spare && group.replicas.iter().all(is_new)
+    }
+
+    /// Returns whether another agent of the same name and type was removed, or is being removed.
+    /// Only the ids of such agents are kept, so this tries each id that one could have had.
+    pub(crate) fn had_namesake(&self, agent: &TableEntry) -> bool {
+        let others = self.agents.iter().map(|other| other.id);
+        let mut ids = BTreeSet::from_iter(others.chain(self.removed.iter().copied()));
+        ids.remove(&agent.id);
+        (0..8).any(|variant| {
+            let spec = AgentSpec {
+                shards: (variant & 1 != 0).then_some(1),
+                durable: variant & 2 != 0,
+                by_chain: variant & 4 != 0,
+                ..agent.spec.clone()
+            };
+            (0..self.version).any(|version| ids.contains(&agent_id(&spec, version)))
+        })
+    }
+}
+
 impl TableEntry {
     fn new(spec: &AgentSpec, zones: &[String], version: u64) -> Self {
-        let mut identity = Vec::new();
-        identity.bytes(spec.name.as_bytes());
-        identity.bytes(spec.kind.as_bytes());
-        identity.extend([spec.shards.is_some(), spec.durable].map(u8::from));
-        identity.number(version);
-        identity.extend(spec.by_chain.then_some(1));
-        let id = hash(&identity);
+        let id = agent_id(spec, version);
         let shards = spec.shards.unwrap_or(1) as usize;
         let buckets = spec.shards.map_or(1, |_| usize::from(BUCKETS));
         let mut homes = vec![0; buckets];

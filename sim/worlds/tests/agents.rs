@@ -115,6 +115,8 @@ const DEFECTS: &[(Defect, &str)] = &[
     (Defect::RemovalIgnored, "drained"),
     (Defect::NeverBalanced, "balanced"),
     (Defect::LeadersFlap, "balanced"),
+    (Defect::RestoredWithoutOwnSends, "restored-once"),
+    (Defect::MissingAgentOpened, PROGRESS),
     (Defect::NoTunnels, PROGRESS),
     (Defect::StaleDenial, "true-errors"),
 ];

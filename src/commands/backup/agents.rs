@@ -12,7 +12,7 @@ use chatroom_client::{Config, Error, ErrorCode, Frames};
 use chatroom_paxos::{KeyValue, StateMachine};
 use chatroom_serve::output::{print, print_error};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -198,7 +198,7 @@ impl Backup {
     }
 }
 
-const RESTORE_HINT: &str = "a restore needs empty agents like those in the backup. If it was interrupted, run it again: they serve no client until it has completed";
+const RESTORE_HINT: &str = "a restore needs empty agents like those in the backup; --agent NAME --force discards the data of one. If it was interrupted, run it again: they serve no client until it has completed";
 
 /// Begins an attempt to restore, and returns whether the data has yet to be uploaded. It has not if
 /// an earlier attempt of this command (`is_retry`) was completed, and only its reply was lost.
@@ -207,6 +207,12 @@ fn begin_restore(frames: &mut Frames, manifest: &Manifest, is_retry: bool) -> Re
         Err(error) if is_retry && error.message.contains("already been restored") => Ok(false),
         reply => reply.map(|_| true),
     }
+}
+
+/// Returns a number that no earlier command has had.
+fn nonce() -> u64 {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    now.as_nanos() as u64
 }
 
 fn upload(
@@ -249,8 +255,11 @@ impl Restore {
                 )
             })?;
             manifest.notes.push(format!(
-                "not restored: messages in flight from and to {name}"
+                "not restored: messages in flight between {name} and other agents"
             ));
+        }
+        if self.force {
+            manifest.overwrite(nonce());
         }
         // Find damage before the agents are closed to their clients.
         let (mut size, mut progress) = (0, Progress::new("checked", manifest.store_size()));
@@ -281,6 +290,7 @@ impl Restore {
             },
         );
         restored.map_err(|why| why.into_failure(RESTORE_HINT))?;
+        manifest.notes.extend(Vec::from_iter(manifest.advice()));
         report(
             &format!("restored {}", count(manifest.agents.len() as u64, "agent")),
             &manifest.notes,
@@ -290,9 +300,13 @@ impl Restore {
     /// Restores the backup of a store of `--protocol kv` into the agent `name`.
     pub(super) fn import(&self, store: &KeyValue, name: &str) -> Result<ExitCode, Failure> {
         let mut is_retry = false;
+        let nonce = nonce();
         let begin = |frames: &mut Frames| {
             let is_sharded = ask(frames, "@grid restore shards ", name.as_bytes())? != b"shards 0";
-            let (manifest, parts) = import(store, name, is_sharded);
+            let (mut manifest, parts) = import(store, name, is_sharded);
+            if self.force {
+                manifest.overwrite(nonce);
+            }
             let needs_upload = begin_restore(frames, &manifest, is_retry)?;
             is_retry = true;
             Ok((manifest, needs_upload.then_some(parts)))

@@ -2,13 +2,23 @@
 //!
 //! A server has one poll for all its subscribers of a key, so the replicated state does not grow
 //! with their number.
+//!
+//! A subscriber must not take the events of one history of the bucket for the continuation of
+//! another. So the numbers that it sees are the stored ones plus a [base](event_base), which is
+//! higher after a restore. A new grid on empty disks can't know that it needs one, so a [`Position`]
+//! may also name its history.
 
-use super::records::{Kind, text};
+#[cfg(test)]
+mod tests;
+
+use super::records::{Kind, owner_of, text};
 use super::syntax::{Failure, Fields};
 use super::timers::coarse_deadline;
 use super::{Bug, Entities};
 use crate::agent::{Address, Origin, Turn};
 use crate::codec::{Read, Write};
+use crate::format::Format;
+use crate::state::event_base;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -28,6 +38,72 @@ const MINUTE: Duration = Duration::from_millis(60_000);
 const POLL_LIFE: Duration = MINUTE;
 /// How long the events of a deleted entity remain, so that its subscribers get the last ones.
 const LINGER: Duration = MINUTE.times(60);
+/// The unit of the time in the name of a history. See [`history_name`].
+const PERIOD: Duration = MINUTE.times(10);
+
+/// Where a subscriber continues: `now` or a number, and optionally `@` and the name of a history.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    /// The number of the last event that it has, or `None` for `now`.
+    pub(crate) after: Option<u64>,
+    /// Empty if the subscriber asks for the name.
+    history: Option<String>,
+}
+
+impl Position {
+    pub(crate) fn parse(mut fields: Fields<'_>, format: Format) -> Result<Self, Failure> {
+        let named = { fields }.next().split_once('@');
+        let mut history = None;
+        if let Some((number, name)) = named.filter(|_| format >= Format::V3) {
+            fields = Fields(number);
+            if !name.is_empty() {
+                Fields(name).name("history")?;
+            }
+            history = Some(name.into());
+        }
+        Ok(Self {
+            after: fields.position()?,
+            history,
+        })
+    }
+}
+
+fn period(turn: &Turn<'_>) -> u64 {
+    turn.now().as_micros() / PERIOD.as_micros()
+}
+
+/// Returns the name of the history for a subscriber that is at the event `after`.
+///
+/// Before the first event, the name also has the time. An entity that is created and deleted leaves
+/// no trace after [`LINGER`], so only the time shows that the subscriber can't have missed it.
+fn history_name(turn: &Turn<'_>, after: u64) -> String {
+    if after == 0 {
+        format!("{:x}.{}", turn.epoch, period(turn))
+    } else {
+        format!("{:x}", turn.epoch)
+    }
+}
+
+/// The next events of a subscriber.
+struct Page {
+    /// The number after which it continues.
+    last: u64,
+    /// The events, each after a tab.
+    events: String,
+}
+
+impl Page {
+    const fn empty(last: u64) -> Self {
+        Self {
+            last,
+            events: String::new(),
+        }
+    }
+
+    fn to_reply(&self) -> String {
+        format!("ok\t{}{}", self.last, self.events)
+    }
+}
 
 /// The extent of an entity's retained events, of which there is at least one.
 #[derive(Clone, Copy)]
@@ -36,6 +112,8 @@ struct Stream {
     trimmed: u64,
     last: u64,
     bytes: usize,
+    /// Whether the entity's first event is retained. Never true before [`Format::V3`].
+    is_whole: bool,
 }
 
 impl Stream {
@@ -44,6 +122,7 @@ impl Stream {
         for number in [self.trimmed, self.last, self.bytes as u64] {
             out.number(number);
         }
+        out.extend(self.is_whole.then_some(1));
         out
     }
 }
@@ -55,12 +134,20 @@ impl Entities {
                 trimmed: from.number()?,
                 last: from.number()?,
                 bytes: from.small()?,
+                is_whole: from.flag().unwrap_or(false),
             })
         })
     }
 
-    pub(super) fn last_event(&self, key: &str) -> u64 {
-        self.stream(key).map_or(0, |stream| stream.last)
+    /// Returns the number that subscribers see on the last event, or 0 if there is none.
+    pub(super) fn last_event(&self, epoch: u64, key: &str) -> u64 {
+        self.stream(key)
+            .map_or(0, |stream| event_base(epoch) + stream.last)
+    }
+
+    /// Returns whether the bucket has had a call. Otherwise it has only polls.
+    pub(crate) const fn has_had_calls(&self) -> bool {
+        self.last_number > 0
     }
 
     /// Appends the events of one call, trims earlier ones to the history's size, and answers the
@@ -71,8 +158,18 @@ impl Entities {
             trimmed: floor,
             last: floor,
             bytes: 0,
+            is_whole: turn.format >= Format::V3,
         });
         let before = stream.last;
+        if turn.format >= Format::V3
+            && let Some(expiry) = self.records.deadline(&Kind::Stream.key(key))
+        {
+            // The stream goes on, but the events of the deleted entity must still go.
+            let mut last = Vec::new();
+            last.number(before);
+            self.records
+                .put_until(&Kind::Erasure.numbered(key, expiry), &last, expiry);
+        }
         for event in events {
             stream.last += 1;
             stream.bytes += event.len() + OVERHEAD;
@@ -83,68 +180,89 @@ impl Entities {
             .attribute(HISTORY)
             .and_then(parse_size)
             .unwrap_or(DEFAULT_HISTORY);
-        while stream.bytes > history
-            && stream.trimmed < before
-            && let Some((_, event)) = self.records.pop_first(&Kind::Event.key(key))
-        {
-            stream.trimmed += 1;
-            stream.bytes -= event.len() + OVERHEAD;
+        while stream.bytes > history && stream.trimmed < before {
+            self.drop_oldest_event(key, &mut stream);
         }
         self.records.put(&Kind::Stream.key(key), &stream.encode());
         while let Some((_, poll)) = self.records.pop_first(&Kind::Poll.key(key)) {
             let address = Address::from_bytes(&poll).expect("the address was encoded here");
-            turn.answer(
-                &address,
-                self.events_after(key, before).expect("they are retained"),
-            );
+            let page = self.page(turn.epoch, key, event_base(turn.epoch) + before);
+            turn.answer(&address, page.expect("they are retained").to_reply());
         }
     }
 
-    /// Returns a reply with the events that follow the number `after`, or with the oldest ones for
-    /// 0. Returns `None` if the next event is not retained or has not happened yet.
-    pub(crate) fn events_after(&self, key: &str, after: u64) -> Option<String> {
+    fn drop_oldest_event(&mut self, key: &str, stream: &mut Stream) {
+        let oldest = self.records.pop_first(&Kind::Event.key(key));
+        let (_, event) = oldest.expect("the stream has it");
+        stream.trimmed += 1;
+        stream.bytes -= event.len() + OVERHEAD;
+        stream.is_whole = false;
+    }
+
+    /// Returns the events that follow the number `after`, or the oldest ones for 0. Returns `None`
+    /// if the next event is not retained or has not happened yet.
+    fn page(&self, epoch: u64, key: &str, after: u64) -> Option<Page> {
         let stream = self.stream(key)?;
-        let mut last = if after == 0 { stream.trimmed } else { after };
+        let base = event_base(epoch);
+        let mut last = if after == 0 {
+            stream.trimmed
+        } else {
+            after.checked_sub(base)?
+        };
         if !(stream.trimmed..stream.last).contains(&last) {
             return None;
         }
         if self.injected_bug == Some(Bug::SkipsEvent) && last + 1 < stream.last {
             last += 1;
         }
-        let mut events = self
+        let mut records = self
             .records
             .starting_at(&Kind::Event.numbered(key, last + 1));
-        let mut page = String::new();
-        while last < stream.last && page.len() < PAGE {
-            page.extend(["\t", text(events.next()?.value)]);
+        let mut events = String::new();
+        while last < stream.last && events.len() < PAGE {
+            events.extend(["\t", text(records.next()?.value)]);
             last += 1;
         }
-        Some(format!("ok\t{last}{page}"))
+        Some(Page {
+            last: base + last,
+            events,
+        })
+    }
+
+    /// Returns the reply to a poll, if a replica that may lag can give it.
+    pub(crate) fn read_events(&self, epoch: u64, key: &str, position: &Position) -> Option<String> {
+        let after = position.after?;
+        if let Some(history) = &position.history
+            && (after == 0 || *history != format!("{epoch:x}"))
+        {
+            return None;
+        }
+        Some(self.page(epoch, key, after)?.to_reply())
     }
 
     pub(super) fn poll_events(
         &mut self,
         turn: &mut Turn<'_>,
         key: &str,
-        mut fields: Fields<'_>,
+        fields: Fields<'_>,
     ) -> Result<(), Failure> {
-        let last = self.last_event(key);
-        let Some(after) = fields.position()? else {
-            turn.reply(format!("ok\t{last}"));
-            return Ok(());
+        let Position { after, history } = Position::parse(fields, turn.format)?;
+        let page = match after {
+            Some(after) => {
+                self.check_history(turn, key, after, history.as_deref().unwrap_or_default())?;
+                self.next_page(turn.epoch, key, after)?
+            }
+            None => Page::empty(self.last_event(turn.epoch, key)),
         };
-        if let Some(page) = self.events_after(key, after) {
-            turn.reply(page);
-        } else if after != last {
-            let retained = match self.stream(key) {
-                Some(stream) => format!("the events {} to {last}", stream.trimmed + 1),
-                None => "no events".into(),
-            };
-            let reason =
-                format!("can't continue after event {after}: the key {key:?} has {retained}");
-            return Err(Failure::new(ErrorCode::Expired, reason));
+        let name = history_name(turn, page.last);
+        if history.as_ref().is_some_and(|history| *history != name) {
+            turn.reply(format!("ok\t{}@{name}{}", page.last, page.events));
+        } else if after.is_none() || !page.events.is_empty() {
+            turn.reply(page.to_reply());
         } else if let Origin::Client { server, .. } = turn.sender.0 {
-            let record = Kind::Poll.numbered(key, server.into());
+            // A server shares a poll only between equal positions.
+            let mut record = Kind::Poll.numbered(key, server.into());
+            record.extend(history.unwrap_or_default().bytes());
             let expiry = coarse_deadline(turn, POLL_LIFE, MINUTE);
             self.records
                 .put_until(&record, &turn.sender.to_bytes(), expiry);
@@ -152,17 +270,85 @@ impl Entities {
         Ok(())
     }
 
-    /// Schedules the removal of an entity's events. A further event cancels it.
+    /// Checks what the number of a position can't show, if the position names its history.
+    fn check_history(
+        &self,
+        turn: &Turn<'_>,
+        key: &str,
+        after: u64,
+        history: &str,
+    ) -> Result<(), Failure> {
+        if history.is_empty() {
+            return Ok(());
+        }
+        let (epoch, since) = history.split_once('.').unwrap_or((history, ""));
+        let is_old = since.parse().is_ok_and(|since| {
+            period(turn).saturating_sub(since) >= LINGER.as_micros() / PERIOD.as_micros()
+        });
+        let reason = if u64::from_str_radix(epoch, 16) != Ok(turn.epoch) {
+            "its type was restored, or has lost its state"
+        } else if after == 0 && self.stream(key).is_some_and(|stream| !stream.is_whole) {
+            "its first event is no longer retained"
+        } else if after == 0 && is_old && self.event_floor > 0 {
+            "it may have been created and deleted since"
+        } else {
+            return Ok(());
+        };
+        let reason = format!("can't continue the key {key:?} after {after}@{history}: {reason}");
+        Err(Failure::new(ErrorCode::Expired, reason))
+    }
+
+    /// Returns the events after the number `after`, which are none if that is the last one.
+    fn next_page(&self, epoch: u64, key: &str, after: u64) -> Result<Page, Failure> {
+        let last = self.last_event(epoch, key);
+        if after == last {
+            return Ok(Page::empty(last));
+        }
+        self.page(epoch, key, after).ok_or_else(|| {
+            let retained = match self.stream(key) {
+                Some(stream) => {
+                    let first = event_base(epoch) + stream.trimmed + 1;
+                    format!("the events {first} to {last}")
+                }
+                None => "no events".into(),
+            };
+            let reason =
+                format!("can't continue after event {after}: the key {key:?} has {retained}");
+            Failure::new(ErrorCode::Expired, reason)
+        })
+    }
+
+    /// Schedules the removal of an entity's events. After a further event, only the earlier ones
+    /// are removed.
     pub(super) fn close_stream(&mut self, turn: &Turn<'_>, key: &str) {
+        let record = Kind::Stream.key(key);
+        if turn.format >= Format::V3 && self.records.deadline(&record).is_some() {
+            return;
+        }
         if let Some(stream) = self.stream(key) {
             let expiry = coarse_deadline(turn, LINGER, MINUTE);
-            self.records
-                .put_until(&Kind::Stream.key(key), &stream.encode(), expiry);
+            self.records.put_until(&record, &stream.encode(), expiry);
+        }
+    }
+
+    /// Removes the events of a deleted entity whose key has published again.
+    pub(super) fn erase_events(&mut self, erasure: &[u8]) {
+        let key = owner_of(erasure);
+        let last = self.records.read(erasure, Read::number).unwrap_or(0);
+        self.records.remove(erasure);
+        if let Some(mut stream) = self.stream(key) {
+            while stream.trimmed < last {
+                self.drop_oldest_event(key, &mut stream);
+            }
+            let record = Kind::Stream.key(key);
+            let expiry = self.records.deadline(&record).unwrap_or(0);
+            self.records.put_until(&record, &stream.encode(), expiry);
         }
     }
 
     pub(super) fn remove_stream(&mut self, key: &str) {
-        self.event_floor = self.event_floor.max(self.last_event(key));
+        let last = self.stream(key).map_or(0, |stream| stream.last);
+        self.event_floor = self.event_floor.max(last);
         self.records.remove(&Kind::Stream.key(key));
         self.records.remove_all(&Kind::Event.key(key));
         self.records.remove_all(&Kind::Poll.key(key));

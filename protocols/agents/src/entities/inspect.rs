@@ -17,7 +17,7 @@ pub(crate) const FILTERS: [(&str, u8); 4] = [
 
 impl Entities {
     /// Returns the reply to the request `show`.
-    pub(super) fn show(&self, key: &str) -> String {
+    pub(super) fn show(&self, epoch: u64, key: &str) -> String {
         let head = self.head(key);
         let status = head.as_ref().map_or("idle", Head::status);
         let [calls, timers, deferred] =
@@ -27,7 +27,7 @@ impl Entities {
         });
         let (state, last, reason) = (
             self.state(key),
-            self.last_event(key),
+            self.last_event(epoch, key),
             head.unwrap_or_default().reason,
         );
         let mut reply = format!(

@@ -50,6 +50,9 @@ pub(super) enum Kind {
     Stream = b'f',
     /// An event, by its number.
     Event = b'e',
+    /// The number of a deleted entity's last event, by the deadline at which the events up to it are
+    /// removed. It exists only if the key has published again.
+    Erasure = b'g',
     /// A request that waits for the next event, by its server. It expires at its deadline.
     Poll = b'p',
     /// The index of deadlines. It has no owner; the suffix is a deadline and its record's key.
@@ -136,6 +139,10 @@ impl Records {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         self.pairs.get(key).map(|pair| pair.value)
+    }
+
+    pub(super) fn deadline(&self, key: &[u8]) -> Option<u64> {
+        Some(self.pairs.get(key)?.tag).filter(|deadline| *deadline != 0)
     }
 
     /// Decodes the record at `key`, if there is one.

@@ -31,6 +31,8 @@ const HOUR: Duration = Duration::from_millis(3_600_000);
 const AWAIT_AGENT: Duration = HOUR.times(24);
 /// How many callbacks one request fails.
 const MAX_ABANDONED: usize = 1_024;
+/// Begins the payload of a timer that a restore sets. A route and a callback's number follow.
+pub(super) const RESTORED: &str = "restored";
 
 /// Sends a message on behalf of the entity `sender`. `awaited` is the number of its callback's
 /// record.
@@ -95,11 +97,41 @@ impl Entities {
             .map(|first| (owner_of(first.key), self.last_number))
     }
 
-    /// Fails callbacks with numbers up to `last`, because their route was removed.
-    pub(super) fn abandon_route(&mut self, turn: &Turn<'_>, route: &str, last: u64) {
-        let result = format!(
-            "failed\t{route} was removed from the grid before it replied, so the call may or may not have taken effect"
-        );
+    /// Returns the payloads of timers that fail the callbacks which wait on the routes that a restore
+    /// has `cut`.
+    pub(crate) fn abandoning_timers(
+        &self,
+        cut: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = Vec<u8>> {
+        self.awaited_routes()
+            .filter(move |(route, _)| cut(route))
+            .map(|(route, last)| format!("{RESTORED}\t{route}\t{last}").into())
+    }
+
+    pub(super) fn abandon_after_restore(
+        &mut self,
+        turn: &mut Turn<'_>,
+        timer: &[u8],
+    ) -> Result<(), Failure> {
+        let mut fields = Fields::parse(&timer[RESTORED.len() + 1..])?;
+        let route = fields.next();
+        let last = fields.number("callback")?;
+        let cause = format!("this type was restored without its messages to and from {route}");
+        self.abandon_route(turn, route, last, &cause);
+        let has_more = self
+            .records
+            .numbered(Kind::Awaited, route, 0..=last)
+            .next()
+            .is_some();
+        if has_more {
+            turn.wake(Duration::ZERO, timer);
+        }
+        Ok(())
+    }
+
+    /// Fails callbacks with numbers up to `last`, because no reply will come on their route.
+    pub(super) fn abandon_route(&mut self, turn: &Turn<'_>, route: &str, last: u64, cause: &str) {
+        let result = format!("failed\t{cause}, so the call may or may not have taken effect");
         let awaited = self.records.numbered(Kind::Awaited, route, 0..=last);
         let awaited = awaited.map(|(number, value)| (number, String::from(text(value))));
         for (number, callback) in Vec::from_iter(awaited.take(MAX_ABANDONED)) {

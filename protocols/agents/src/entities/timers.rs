@@ -98,6 +98,8 @@ impl Entities {
                 self.issue_ticket(owner, self.head(owner).expect("it has a deadline"));
             } else if Kind::Stream.is_kind_of(&record) {
                 self.remove_stream(owner);
+            } else if Kind::Erasure.is_kind_of(&record) {
+                self.erase_events(&record);
             } else if Kind::Idempotent.is_kind_of(&record) {
                 self.expire_generation(&record);
             } else if Kind::Client.is_kind_of(&record) {

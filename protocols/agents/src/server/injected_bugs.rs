@@ -174,6 +174,10 @@ injected_bugs! {
     NeverBalanced: "never-balanced",
     /// A server takes over the leadership of replica groups whose leaders have not offered it.
     LeadersFlap: "leaders-flap",
+    /// An agent that is restored by itself loses the messages between its own keys.
+    RestoredWithoutOwnSends: "restore-no-own-sends",
+    /// An agent that a backup lacks handles messages before an older backup can be loaded into it.
+    MissingAgentOpened: "missing-agent-opened",
     /// Two servers without a link don't reach each other through a third.
     NoTunnels: "no-tunnels",
     /// A server that has not heard of a new agent says that it does not exist.
@@ -227,6 +231,22 @@ impl Flawed {
             {
                 replica.end_pause(coordinator);
                 dirty.insert(group);
+            }
+        }
+    }
+
+    fn inject_restore_bug(&mut self) {
+        let defect = self.defect;
+        for Replica { state, .. } in self.replicas() {
+            if defect == Some(Defect::MissingAgentOpened) {
+                state.end_vacancy();
+            } else if defect == Some(Defect::RestoredWithoutOwnSends)
+                && state.is_loading_own_streams()
+            {
+                for bucket in state.buckets.values_mut() {
+                    bucket.outbox.retain(|to, _| !to.is_agent());
+                    bucket.inbox.retain(|from, _| !from.is_agent());
+                }
             }
         }
     }
@@ -628,6 +648,7 @@ impl Protocol for Flawed {
         self.inject_membership_bug(cx);
         self.inject_read_bug(cx);
         self.inject_backup_bug();
+        self.inject_restore_bug();
         match self.bug {
             Some(Flaw::LocalClock) => {
                 let now = cx.now().since(Instant::ZERO).as_micros();

@@ -8,9 +8,13 @@
 //! every epoch encodes a first id, from which these ids count. The first id is derived from the
 //! wall clock, because a resource that checks fencing tokens needs later tokens to be higher.
 //!
+//! The events of entities count from 1 instead, except in a *successor*: a history that is known to
+//! replace another, whose numbers subscribers may still hold.
+//!
 //! A server knows the wall clock from its *incarnation*, the id of this run of its process, which
 //! is normally its start time in nanoseconds since 1970.
 
+use crate::format::Format;
 use crate::keys::{GroupId, mix};
 use crate::replica::ReplicaEnv;
 use chatroom_machine::Instant;
@@ -18,6 +22,8 @@ use chatroom_machine::Instant;
 /// The top byte that marks an epoch as encoding the first id to hand out. Untagged epochs are
 /// nanoseconds since 1970.
 const TAG: u64 = 0xfe << 56;
+/// Takes the place of [`TAG`] in a successor. Needs [`Format::V3`].
+const SUCCESSOR_TAG: u64 = 0xfd << 56;
 /// Limits the first id to 53 bits, so that ids stay exact for clients that parse numbers as
 /// doubles.
 const ID_MASK: u64 = (1 << 53) - 1;
@@ -38,10 +44,42 @@ pub(crate) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
         return unique;
     }
     let uptime = env.now.as_micros().wrapping_mul(1_000);
-    if env.incarnation >= EARLIEST_TIME {
+    let epoch = if env.incarnation >= EARLIEST_TIME {
         epoch_from(id_at(env.incarnation, env.now), env.scope.group.id)
     } else {
         TAG | mix(unique, uptime) & ID_MASK
+    };
+    if env.format >= Format::V3 && env.scope.agent.kind.is_entity() && may_replace_state(env) {
+        succeeding(epoch)
+    } else {
+        epoch
+    }
+}
+
+/// Returns whether a group that begins may stand in for state that was lost or removed.
+fn may_replace_state(env: &ReplicaEnv<'_>) -> bool {
+    let scope = env.scope;
+    env.generation > 0
+        || !scope.agent.durable
+        || scope.directory.table.has_reset(scope.group)
+        || scope.directory.table.had_namesake(scope.table_entry)
+}
+
+/// Marks a tagged epoch as that of a successor.
+pub(super) const fn succeeding(epoch: u64) -> u64 {
+    SUCCESSOR_TAG | epoch & ID_MASK
+}
+
+pub(super) const fn is_successor(epoch: u64) -> bool {
+    epoch & !ID_MASK == SUCCESSOR_TAG
+}
+
+/// Returns the number from which the events of entities count in an epoch.
+pub(crate) const fn event_base(epoch: u64) -> u64 {
+    if is_successor(epoch) {
+        epoch & ID_MASK
+    } else {
+        0
     }
 }
 
@@ -69,7 +107,7 @@ pub(super) const fn epoch_from(first_id: u64, group: GroupId) -> u64 {
 
 /// Returns the number from which lock tokens, lease ids and revisions count in an epoch.
 pub(crate) const fn first_id(epoch: u64) -> u64 {
-    if epoch & !ID_MASK == TAG {
+    if epoch & !ID_MASK == TAG || is_successor(epoch) {
         epoch & ID_MASK
     } else {
         0

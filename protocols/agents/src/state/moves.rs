@@ -8,6 +8,7 @@
 //! retransmit their messages to the bucket, as usual.
 
 use super::backlog::timer_size;
+use super::epoch::is_successor;
 use super::sessions::Handover;
 use super::{Bucket, Effects, Scope, State, Stop, Writer};
 use crate::agent::AnyAgent;
@@ -200,6 +201,11 @@ impl State {
             )?;
         }
         for (id, to) in used.iter().copied().chain(unused) {
+            if is_successor(self.epoch) {
+                // Even an unused bucket takes this epoch along, since its events count from there.
+                let new = Bucket::new(self.kind(scope), self.epoch);
+                self.buckets.entry(id).or_insert(new);
+            }
             let bytes = match self.pack(id, effects) {
                 Some(mut packed) => {
                     packed.sessions = self.sessions.export(id, scope.group.id, to);

@@ -5,12 +5,18 @@
 //! buckets, and its buckets' clocks stand still. So another attempt can load the group again from
 //! the start, even if other groups have finished and are running.
 
-use super::epoch::epoch_from;
+mod streams;
+mod vacancy;
+
+pub(crate) use vacancy::VACANCY;
+
+use super::epoch::{epoch_from, succeeding};
 use super::{Bucket, Effects, Packed, Scope, State, first_id};
 use crate::agent::{AnyAgent, BucketAddress};
 use crate::backup::{Record, Section};
 use crate::codec::{Read, Write};
-use crate::message::{Endpoint, Position};
+use crate::entities::Entities;
+use crate::format::Format;
 use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
@@ -20,6 +26,37 @@ use chatroom_store::KeyValue;
 /// The error for requests to a group that is being restored.
 pub(crate) const RESTORING: &str = KeyValue::RESTORING;
 const MOVING: &str = "its buckets are moving: wait until `chatroom grid apply` is done";
+/// How a backup is loaded. All but the first of these need [`Format::V3`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mode {
+    /// The agent is restored by itself, and keeps its message streams instead of those in the
+    /// backup.
+    pub(crate) is_isolated: bool,
+    /// Despite that, it gets the backup's streams between its own buckets.
+    pub(crate) loads_own_streams: bool,
+    /// The agent's data is discarded, and is no reason to refuse.
+    pub(crate) overwrites: bool,
+    /// The events of entities get new numbers.
+    pub(crate) renumbers_events: bool,
+}
+
+impl Mode {
+    fn to_byte(self) -> u8 {
+        u8::from(self.is_isolated)
+            | u8::from(self.loads_own_streams) << 1
+            | u8::from(self.overwrites) << 2
+            | u8::from(self.renumbers_events) << 3
+    }
+
+    const fn from_byte(byte: u8) -> Self {
+        Self {
+            is_isolated: byte & 1 != 0,
+            loads_own_streams: byte & 1 << 1 != 0,
+            overwrites: byte & 1 << 2 != 0,
+            renumbers_events: byte & 1 << 3 != 0,
+        }
+    }
+}
 
 /// A log entry of a restore. It has no effect if it is repeated or out of order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +66,7 @@ pub(crate) struct Step<'a> {
     /// The number from which lock tokens, lease ids and revisions count after the restore. It also
     /// identifies the attempt.
     pub(crate) first_id: u64,
-    /// Whether the agent keeps its own message streams instead of those in the backup.
-    pub(crate) is_isolated: bool,
+    pub(crate) mode: Mode,
     /// Counts the steps of this attempt in this group.
     pub(crate) number: u64,
     pub(crate) action: Action<'a>,
@@ -42,6 +78,8 @@ pub(crate) enum Action<'a> {
     /// Loads these [`Record`]s.
     Load(&'a [u8]),
     Finish,
+    /// Finishes, and leaves the group [vacant](vacancy). Needs [`Format::V3`].
+    FinishVacant,
 }
 
 impl<'a> Step<'a> {
@@ -49,7 +87,7 @@ impl<'a> Step<'a> {
         for number in [self.backup, self.first_id, self.number] {
             out.number(number);
         }
-        out.push(self.is_isolated.into());
+        out.push(self.mode.to_byte());
         match self.action {
             Action::Begin => out.push(0),
             Action::Load(records) => {
@@ -57,6 +95,7 @@ impl<'a> Step<'a> {
                 out.bytes(records);
             }
             Action::Finish => out.push(2),
+            Action::FinishVacant => out.push(3),
         }
     }
 
@@ -65,15 +104,26 @@ impl<'a> Step<'a> {
             backup: from.number()?,
             first_id: from.number()?,
             number: from.number()?,
-            is_isolated: from.flag()?,
+            mode: Mode::from_byte(from.byte()?),
             action: match from.byte()? {
                 0 => Action::Begin,
                 1 => Action::Load(from.bytes()?),
                 2 => Action::Finish,
+                3 => Action::FinishVacant,
                 _ => return None,
             },
         })
     }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Loading,
+    Finished,
+    Vacant,
+    /// Loading with [`Mode::loads_own_streams`].
+    LoadingOwnStreams,
 }
 
 /// A group's latest restore.
@@ -83,9 +133,10 @@ pub(crate) struct Restoration {
     first_id: u64,
     /// The number of the last step that was applied.
     step: u64,
-    /// The time on the log's clock at which the buckets' clocks were stopped.
+    /// The time on the log's clock at which the buckets' clocks were stopped or, in a vacant group,
+    /// at which it became so.
     began: u64,
-    is_finished: bool,
+    stage: Stage,
     /// Why the attempt has failed, or empty.
     failure: String,
     /// The sections of the bucket that is arriving.
@@ -101,19 +152,25 @@ impl Restoration {
         for number in [self.backup, self.first_id, self.step, self.began] {
             out.number(number);
         }
-        out.extend([self.is_finished, self.is_streaming].map(u8::from));
+        out.extend([self.stage as u8, self.is_streaming.into()]);
         for bytes in [self.failure.as_bytes(), &self.packed, &self.snapshot] {
             out.bytes(bytes);
         }
     }
 
     pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        const STAGES: [Stage; 4] = [
+            Stage::Loading,
+            Stage::Finished,
+            Stage::Vacant,
+            Stage::LoadingOwnStreams,
+        ];
         Some(Self {
             backup: from.number()?,
             first_id: from.number()?,
             step: from.number()?,
             began: from.number()?,
-            is_finished: from.flag()?,
+            stage: *STAGES.get(usize::from(from.byte()?))?,
             is_streaming: from.flag()?,
             failure: from.text()?.into(),
             packed: from.bytes()?.into(),
@@ -121,15 +178,12 @@ impl Restoration {
         })
     }
 
+    const fn is_finished(&self) -> bool {
+        matches!(self.stage, Stage::Finished | Stage::Vacant)
+    }
+
     const fn is_attempt_of(&self, step: Step<'_>) -> bool {
         self.backup == step.backup && self.first_id == step.first_id
-    }
-}
-
-impl Bucket {
-    pub(super) fn retain_streams(&mut self, keeps: impl Fn(Endpoint) -> bool) {
-        self.inbox.retain(|from, _| keeps(*from));
-        self.outbox.retain(|to, _| keeps(*to));
     }
 }
 
@@ -137,13 +191,19 @@ impl State {
     pub(crate) fn is_restoring(&self) -> bool {
         self.restoration
             .as_ref()
-            .is_some_and(|latest| !latest.is_finished)
+            .is_some_and(|latest| !latest.is_finished())
     }
 
     pub(crate) fn has_restored(&self, backup: u64) -> bool {
         self.restoration
             .as_ref()
-            .is_some_and(|latest| latest.is_finished && latest.backup == backup)
+            .is_some_and(|latest| latest.is_finished() && latest.backup == backup)
+    }
+
+    pub(crate) fn is_loading_own_streams(&self) -> bool {
+        self.restoration
+            .as_ref()
+            .is_some_and(|latest| latest.stage == Stage::LoadingOwnStreams)
     }
 
     /// Checks that the restore to which `step` belongs would destroy nothing.
@@ -152,9 +212,9 @@ impl State {
             Ok(())
         } else if !self.moves.leaving.is_empty() {
             Err(MOVING.into())
-        } else if self.has_data(scope)
+        } else if !step.mode.overwrites && self.has_data(scope)
             || self.has_postponed_messages()
-            || !step.is_isolated && self.has_agent_streams()
+            || !step.mode.is_isolated && self.has_agent_streams()
         {
             Err("it has data: expected a new agent, which has none".into())
         } else {
@@ -166,6 +226,11 @@ impl State {
         let kind = self.kind(scope);
         if kind.is_store() {
             return self.used() > 0;
+        }
+        // Subscribers reconnect by themselves, and their polls must not prevent a restore.
+        if kind.is_entity() && self.format >= Format::V3 {
+            let mut buckets = self.buckets.values().filter_map(Bucket::agent_as);
+            return buckets.any(Entities::has_had_calls);
         }
         let start = |agent: &dyn AnyAgent| {
             let mut bytes = Vec::new();
@@ -227,6 +292,11 @@ impl State {
                 backup: step.backup,
                 first_id: step.first_id,
                 began: self.now,
+                stage: if step.mode.loads_own_streams {
+                    Stage::LoadingOwnStreams
+                } else {
+                    Stage::Loading
+                },
                 ..Restoration::default()
             }
         } else if let Some(latest) = self.restoration.take_if(is_next) {
@@ -237,10 +307,13 @@ impl State {
         let outcome = scope.call("restore", || {
             match step.action {
                 Action::Begin => self.clear(scope, step, effects),
-                Action::Load(records) => {
-                    self.load(scope, &mut restoration, step.is_isolated, records)?
-                }
+                Action::Load(records) => self.load(scope, &mut restoration, step, records)?,
                 Action::Finish => self.resume(&mut restoration, effects),
+                Action::FinishVacant => {
+                    self.resume(&mut restoration, effects);
+                    restoration.stage = Stage::Vacant;
+                    restoration.began = self.now;
+                }
             }
             Ok(())
         });
@@ -253,18 +326,20 @@ impl State {
         self.find_next_expiry();
     }
 
-    /// Discards what an earlier attempt has loaded. The message streams to and from servers, which
-    /// carry clients' requests and replies, are kept. If the agent is restored by itself, so are
-    /// those to and from other agents.
+    /// Discards the data, which an earlier attempt may have loaded, and the message streams that the
+    /// backup [replaces](Mode::loads).
     fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);
+        if step.mode.renumbers_events && kind.is_entity() {
+            self.epoch = succeeding(self.epoch);
+        }
         for bucket in self.buckets.values_mut() {
             effects
                 .garbage
                 .extend([core::mem::replace(&mut bucket.agent, (kind.new)().into())]);
             bucket.epoch = self.epoch;
-            let keeps = |endpoint: Endpoint| step.is_isolated || !endpoint.is_agent();
+            let keeps = |other| !step.mode.loads(scope.agent.id, other);
             for (to, outgoing) in bucket.outbox_entries().filter(|(to, _)| !keeps(*to)) {
                 self.backlog.remove(to, outgoing);
                 self.waiting -= 1;
@@ -279,7 +354,7 @@ impl State {
         &mut self,
         scope: Scope<'_>,
         restoration: &mut Restoration,
-        is_isolated: bool,
+        step: Step<'_>,
         mut records: &[u8],
     ) -> Result<(), String> {
         while let Some(Record {
@@ -298,9 +373,8 @@ impl State {
                     Some(())
                 }
                 Section::Snapshot => self.load_snapshot(scope, id, restoration, bytes),
-                Section::End => self.complete_bucket(scope, id, restoration, is_isolated),
-                Section::Sent if is_isolated => Some(()),
-                Section::Sent => self.rewind_inbox(id, bytes),
+                Section::End => self.complete_bucket(scope, address, restoration, step),
+                Section::Sent => self.rewind_inbox(scope, address, step, bytes),
             };
             loaded.ok_or_else(|| {
                 format!(
@@ -338,10 +412,11 @@ impl State {
     fn complete_bucket(
         &mut self,
         scope: Scope<'_>,
-        id: u16,
+        saved: BucketAddress,
         restoration: &mut Restoration,
-        is_isolated: bool,
+        step: Step<'_>,
     ) -> Option<()> {
+        let id = saved.bucket;
         let mut packed = Packed::read(scope, &core::mem::take(&mut restoration.packed))?;
         let snapshot = core::mem::take(&mut restoration.snapshot);
         let is_streamed = core::mem::take(&mut restoration.is_streaming);
@@ -353,11 +428,15 @@ impl State {
             bucket.agent = (self.kind(scope).new)().into();
             bucket.restore_whole(&snapshot)?;
         }
-        bucket.retain_streams(|endpoint| endpoint.is_agent() && !is_isolated);
+        bucket.select_streams(scope, step, saved.agent);
         if let Some(mut own) = self.buckets.remove(&id) {
             self.waiting -= own.waiting();
             for (to, outgoing) in own.outbox_entries() {
                 self.backlog.remove(to, outgoing);
+            }
+            if step.mode.loads_own_streams {
+                // Outputs of overwritten data may have waited for their checksum until after `clear`.
+                own.retain_streams(|other| !step.mode.loads(scope.agent.id, other));
             }
             bucket.inbox.append(&mut own.inbox);
             bucket.outbox.append(&mut own.outbox);
@@ -371,26 +450,8 @@ impl State {
         if let Some(store) = bucket.agent_as_mut::<Store>() {
             store.key_value_mut().advance_ids(gap);
         }
+        self.fail_cut_callbacks(scope, step.mode, &mut packed);
         self.install(id, packed, restoration.began);
-        Some(())
-    }
-
-    /// Moves a bucket's record of applied messages back to the last one that their sender remembers
-    /// sending. Otherwise the bucket would drop that sender's next messages as duplicates.
-    fn rewind_inbox(&mut self, id: u16, mut record: &[u8]) -> Option<()> {
-        let sender = Endpoint::Agent(BucketAddress::read(&mut record)?);
-        let sent = Position::read(&mut record)?;
-        let known = self
-            .buckets
-            .get_mut(&id)
-            .and_then(|bucket| bucket.inbox.get_mut(&sender));
-        for applied in known
-            .into_iter()
-            .flatten()
-            .filter(|applied| applied.epoch == sent.epoch)
-        {
-            *applied = sent.min(*applied);
-        }
         Some(())
     }
 
@@ -404,6 +465,7 @@ impl State {
             .map(|((at, order), timer)| ((at.saturating_add(pause), order), timer))
             .collect();
         effects.touched.extend(self.receivers());
-        (effects.resumed, restoration.is_finished) = (true, true);
+        effects.resumed = true;
+        restoration.stage = Stage::Finished;
     }
 }

@@ -211,7 +211,8 @@ impl State {
                     }
                     None => answer = Some(text),
                 },
-                Output::Answer(to, text) => {
+                Output::Answer(mut to, text) => {
+                    self.readdress(scope, id, &mut to);
                     for retry in self.sessions.answer_deferred(&to, &text) {
                         self.answer(id, &retry, Some(text.clone()), effects);
                     }

@@ -47,7 +47,7 @@ pub(crate) enum Call<'a> {
     /// Drops all copies and ends all pauses of this coordinator. Has no reply.
     Close,
     /// Checks that a restore may begin. Returns two flags: whether the group has already restored
-    /// this backup completely, and whether it is durable and has not begun to.
+    /// this backup completely, and whether it has not begun to.
     Check { version: u64, step: Step<'a> },
     /// Succeeds once the step of a restore is applied.
     Restore { version: u64, step: Step<'a> },

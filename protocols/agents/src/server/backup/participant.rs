@@ -110,9 +110,13 @@ impl Agents {
                     state
                         .check_restorable(Scope::new(&self.directory, group), step)
                         .map_err(Declined::Refused)?;
-                    let is_new = self.is_stored(group)
-                        && !state.is_restoring()
-                        && !state.has_restored(step.backup);
+                    let may_have_begun = if step.mode.loads_own_streams {
+                        state.is_loading_own_streams()
+                    } else {
+                        // A group without a disk may have forgotten it.
+                        state.is_restoring() || !self.is_stored(group)
+                    };
+                    let is_new = !may_have_begun && !state.has_restored(step.backup);
                     Ok([state.has_restored(step.backup).into(), is_new.into()].into())
                 })
             }
@@ -138,7 +142,7 @@ impl Agents {
         let group = self.directory.find_group(id).ok_or(Declined::NotNow)?;
         let replica = self.replicas[group].as_ref().filter(|replica| {
             replica.is_active_leader()
-                && replica.state.format >= Format::V2
+                && replica.state.format >= self.format.max(Format::V2)
                 && replica.state.assignment.version <= version
                 && self.directory.table.version == version
         });
@@ -172,14 +176,14 @@ impl Agents {
             let Step {
                 backup,
                 first_id,
-                is_isolated,
+                mode,
                 number,
                 ..
             } = step;
             Some(Awaited::Applied(Step {
                 backup,
                 first_id,
-                is_isolated,
+                mode,
                 number,
                 action: Action::Load(&[]),
             }))

@@ -9,9 +9,10 @@ use super::calls::Call;
 use super::{Agents, Cx, DONE, Failure, Progress, TICK, out_of_order};
 use crate::agent::{BucketAddress, echo};
 use crate::backup::{Manifest, Record, SavedAgent, Section};
+use crate::format::Format;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
-use crate::state::{Action, Step, id_after, id_at};
+use crate::state::{Action, Mode, Step, id_after, id_at};
 use crate::table::put;
 use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use chatroom_machine::Instant;
 pub(super) struct Restore {
     manifest: Manifest,
     first_id: u64,
+    mode: Mode,
     stage: Stage,
     /// This grid's id of each agent, by its id in the backup.
     agents: BTreeMap<u64, u64>,
@@ -54,7 +56,7 @@ impl Restore {
         Step {
             backup: self.manifest.id,
             first_id: self.first_id,
-            is_isolated: self.manifest.is_isolated,
+            mode: self.mode,
             number,
             action,
         }
@@ -91,7 +93,19 @@ impl Agents {
                 bucket,
             })
         });
+        let is_current = self.format >= Format::V3;
+        let has_new_entities = manifest.agents.iter().any(|saved| saved.needs_v3);
+        if !is_current && (has_new_entities || manifest.overwrites) {
+            let why = "this restore needs version 0.1.1 or later on every server";
+            return Err((ErrorCode::Unavailable, why.into()));
+        }
         let mut restore = Restore {
+            mode: Mode {
+                is_isolated: manifest.is_isolated,
+                loads_own_streams: manifest.is_isolated && is_current,
+                overwrites: manifest.overwrites,
+                renumbers_events: has_new_entities,
+            },
             first_id: id_after(manifest.first_id, id_at(self.incarnation, cx.now())),
             missing: addresses.collect(),
             manifest,
@@ -209,17 +223,11 @@ impl Agents {
         self.call(cx, group, None, &call);
     }
 
-    fn send_step_to_all(&mut self, cx: &Cx<'_>, restore: &mut Restore, action: Action<'_>) {
-        for group in Vec::from_iter(restore.groups.keys().copied()) {
-            self.send_step(cx, restore, group, action);
-        }
-    }
-
     pub(super) fn prepare_restore(&mut self, cx: &mut Cx<'_>, restore: &mut Restore) -> Progress {
         let results = core::mem::take(&mut self.backups.round.results);
         let table = &self.directory.table;
-        // A check's result says whether the group has completed this restore, and whether it is
-        // durable and has not even begun it.
+        // A check's result says whether the group has completed this restore, and whether it has
+        // not even begun it.
         let count = |flags: [u8; 2]| {
             results
                 .iter()
@@ -239,7 +247,12 @@ impl Agents {
                 );
             }
             Stage::Checking => {
-                self.send_step_to_all(cx, restore, Action::Begin);
+                // For the same reason, a shard that has become empty since gets new streams to the
+                // agent's other shards.
+                restore.mode.loads_own_streams &= complete == 0 || new == 0;
+                for group in Vec::from_iter(restore.groups.keys().copied()) {
+                    self.send_step(cx, restore, group, Action::Begin);
+                }
                 restore.stage = Stage::Closing;
             }
             // Adopting ids replaces groups, which is safe only now that no client can write to
@@ -330,7 +343,20 @@ impl Agents {
         if !restore.missing.is_empty() {
             return Err(damaged());
         }
-        self.send_step_to_all(cx, restore, Action::Finish);
+        let may_wait = self.format >= Format::V3 && !restore.mode.is_isolated;
+        let agents = restore.manifest.agents.iter();
+        let missing = agents.filter(|saved| may_wait && saved.is_missing());
+        let missing = BTreeSet::from_iter(missing.map(|saved| saved.id));
+        for group in Vec::from_iter(restore.groups.keys().copied()) {
+            let index = self.directory.find_group(group);
+            let agent = index.map(|index| self.directory.agent_of(index).id);
+            let action = if agent.is_some_and(|agent| missing.contains(&agent)) {
+                Action::FinishVacant
+            } else {
+                Action::Finish
+            };
+            self.send_step(cx, restore, group, action);
+        }
         restore.stage = Stage::Opening;
         Ok(None)
     }

@@ -14,6 +14,7 @@ use super::calls::{Call, Source};
 use super::{Agents, Cx, DONE, Failure, Progress, out_of_order};
 use crate::backup::{Manifest, SavedAgent};
 use crate::directory::Directory;
+use crate::format::Format;
 use crate::keys::{GroupId, mix};
 use crate::state::{Holding, Inventory, id_at};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -94,7 +95,7 @@ impl Agents {
             ),
             Stage::Pausing => (Stage::Resuming, Call::Resume),
             Stage::Resuming | Stage::Salvaging => {
-                let mut manifest = save.plan(&results)?;
+                let mut manifest = save.plan(&results, self.format)?;
                 manifest.id = mix(self.incarnation, cx.now().as_micros());
                 manifest.first_id = manifest.first_id.max(id_at(self.incarnation, cx.now()));
                 save.stage = Stage::Reading;
@@ -127,7 +128,7 @@ impl Agents {
 impl Save {
     /// Chooses the newest copy of each key bucket, and queues the calls that read the chosen
     /// copies.
-    fn plan(&mut self, results: &[(Source, Vec<u8>)]) -> Result<Manifest, Failure> {
+    fn plan(&mut self, results: &[(Source, Vec<u8>)], format: Format) -> Result<Manifest, Failure> {
         let (directory, is_alone) = (&self.directory, self.stage == Stage::Salvaging);
         let mut copies: BTreeMap<GroupId, Vec<(u32, Inventory)>> = BTreeMap::new();
         for ((group, server), bytes) in results {
@@ -189,6 +190,7 @@ impl Save {
                 }
                 manifest.notes.push(note);
                 manifest.has_gaps = true;
+                has_data |= missing == all;
             }
             let mut buckets = BTreeMap::new();
             for (bucket, (source, used)) in holdings {
@@ -201,6 +203,7 @@ impl Save {
                 name: (*agent.name).into(),
                 id: agent.id,
                 kind: entry.spec.kind.clone(),
+                needs_v3: agent.kind.is_entity() && format >= Format::V3,
                 is_sharded: agent.is_sharded,
                 has_data: agent.durable && has_data,
                 buckets,

@@ -5,6 +5,7 @@
 
 use super::Waiter;
 use crate::agent::BucketAddress;
+use crate::entities::Position;
 use crate::entities::syntax::{ClientCall, Failure, Fields};
 use crate::gateway::Availability;
 use crate::message::Endpoint;
@@ -32,12 +33,13 @@ pub(super) struct Calls {
 struct Poll {
     agent: u64,
     key: String,
-    after: u64,
+    /// Never `now`.
+    position: Position,
 }
 
 impl Poll {
     fn empty_reply(&self) -> String {
-        format!("ok\t{}", self.after)
+        format!("ok\t{}", self.position.after.unwrap_or_default())
     }
 }
 
@@ -52,6 +54,15 @@ struct Open {
 }
 
 impl Agents {
+    /// Events never change, so any replica that has them can serve them.
+    fn local_events(&self, address: BucketAddress, poll: &Poll) -> Option<String> {
+        let replica = self.replicas[self.group_of(Endpoint::Agent(address))?].as_ref()?;
+        let state = Some(&replica.state).filter(|state| !state.is_restoring())?;
+        let epoch = state.buckets.get(&address.bucket)?.epoch;
+        let entities = state.entities(address.bucket)?;
+        entities.read_events(epoch, &poll.key, &poll.position)
+    }
+
     /// Validates and logs a request, whose `fields` begin with the entity's key.
     pub(super) fn submit_call(
         &mut self,
@@ -66,21 +77,20 @@ impl Agents {
         let call = (verb == "call")
             .then(|| ClientCall::parse(fields))
             .transpose()?;
-        let after = match verb {
-            "events" => fields.position()?,
+        let position = match verb {
+            "events" => Some(Position::parse(fields, self.format)?),
             _ => None,
         };
         let address = self.admit(agent, Some(message.as_bytes()));
         let address = address.map_err(|(code, reason)| server_failure(code, reason))?;
-        let poll = after.map(|after| Poll {
+        let position = position.filter(|position| position.after.is_some());
+        let poll = position.map(|position| Poll {
             agent: address.agent,
             key: key.into(),
-            after,
+            position,
         });
         if let Some(poll) = &poll {
-            // Events never change, so any replica that has them can serve them.
-            let local = self.local_entities(address);
-            if let Some(page) = local.and_then(|entities| entities.events_after(key, poll.after)) {
+            if let Some(page) = self.local_events(address, poll) {
                 self.answer_poll(cx, waiter, poll, page.as_bytes());
                 return Ok(());
             }
