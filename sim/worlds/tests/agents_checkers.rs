@@ -216,7 +216,12 @@ fn an_exemption_covers_one_group_and_one_interval() {
         ("at 2000000 stop 1\n", false),
         ("at 2000000 cut 0=1\nat 4000000 mend 0=1\n", false),
         ("at 12000000 cut 0=1\n", false),
+        ("at 2000000 cut 0=1\nat 2000000 cut 0=2\n", false),
         ("at 8900000 cut 0=1\n", true),
+        (
+            "at 2000000 cut 0=1\nat 2000000 cut 1=2\nat 2000000 cut 1=3\n",
+            true,
+        ),
         ("at 2000000 stop 1\nat 2000000 stop 2\n", true),
     ] {
         let plan = plan("keys", &(say(1, "get a") + fault + &say(9, "get a")));
@@ -277,9 +282,10 @@ impl<J: Observer<Node<Agents>>> Observer<Node<Agents>> for Injected<J> {
 #[test]
 fn an_overflow_and_a_false_refusal_are_caught() {
     // The request reaches its agent, and the reply is lost.
+    let cuts = "at 2000000 cut 3>0\nat 2000000 cut 3>1\nat 2000000 cut 3>2\n";
     let plan = plan(
         "keys",
-        &("at 2000000 cut 3>0\n".to_owned() + &say(2, "agent single\\nput a 1")),
+        &(cuts.to_owned() + &say(2, "agent single\\nput a 1")),
     );
     assert_eq!(violated(&AgentServers::default(), &plan), None);
     for (bug, property) in [

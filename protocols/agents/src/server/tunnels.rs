@@ -311,8 +311,7 @@ impl Agents {
         let is_request = matches!(packet.payload, Payload::Open { .. });
         if !is_request {
             let own = self.tunnels.by_peer.get(&peer);
-            if !own.is_some_and(|own| (own.relay, own.id, own.version) == (relay, packet.id, None))
-            {
+            if own.is_none_or(|own| (own.relay, own.id, own.version) != (relay, packet.id, None)) {
                 return self.send_packet(cx, peer, tunnel, Payload::Close);
             }
             self.tunnels.by_peer.remove(&peer);
