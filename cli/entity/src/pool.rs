@@ -1,7 +1,8 @@
 //! A thread pool in which a blocked job does not delay the others.
 //!
 //! The last idle thread starts a spare one before it takes a job. So the pool grows with the number
-//! of jobs that run at once, and a burst of short jobs needs few threads.
+//! of jobs that run at once, and a burst of short jobs needs few threads. If it can't start one, it
+//! declines the job, which would otherwise make the next ones wait.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -10,10 +11,13 @@ use std::{io, thread};
 
 /// A thread exits after this long without a job, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of queued jobs. A server hands out no more at a time.
+pub(crate) const MAX_JOBS: usize = 4096;
 
 pub(crate) struct Pool<Job> {
     run: Box<dyn Fn(Job) + Send + Sync>,
-    /// Maximum number of threads, and also of queued jobs.
+    decline: Box<dyn Fn(Job) + Send + Sync>,
+    /// Maximum number of running jobs.
     limit: usize,
     state: Mutex<State<Job>>,
     queued: Condvar,
@@ -29,6 +33,7 @@ impl<Job: Send + 'static> Pool<Job> {
     pub(crate) fn start(
         limit: usize,
         run: impl Fn(Job) + Send + Sync + 'static,
+        decline: impl Fn(Job) + Send + Sync + 'static,
     ) -> io::Result<Arc<Self>> {
         let state = Mutex::new(State {
             queue: VecDeque::new(),
@@ -37,6 +42,7 @@ impl<Job: Send + 'static> Pool<Job> {
         });
         let pool = Arc::new(Self {
             run: Box::new(run),
+            decline: Box::new(decline),
             limit,
             state,
             queued: Condvar::new(),
@@ -45,11 +51,12 @@ impl<Job: Send + 'static> Pool<Job> {
         Ok(pool)
     }
 
-    /// Queues a job, or gives it back if the queue is full.
-    pub(crate) fn submit(&self, job: Job) -> Result<(), Job> {
+    /// Queues a job, or declines it if the queue is full.
+    pub(crate) fn submit(&self, job: Job) {
         let mut state = self.lock();
-        if state.queue.len() >= self.limit {
-            return Err(job);
+        if state.queue.len() >= MAX_JOBS {
+            drop(state);
+            return (self.decline)(job);
         }
         state.queue.push_back(job);
         let is_first = state.queue.len() == 1;
@@ -58,7 +65,6 @@ impl<Job: Send + 'static> Pool<Job> {
         if is_first {
             self.queued.notify_one();
         }
-        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, State<Job>> {
@@ -83,11 +89,15 @@ impl<Job: Send + 'static> Pool<Job> {
                 .wait_timeout_while(state, IDLE_TIMEOUT, |state| state.queue.is_empty())
                 .unwrap_or_else(PoisonError::into_inner);
             if let Some(job) = state.queue.pop_front() {
-                state.idle -= 1;
-                if state.idle == 0 && state.threads < self.limit {
-                    // If the system has no more threads, jobs wait for the existing ones.
-                    let _ = self.grow(&mut state);
+                let has_spare =
+                    state.idle > 1 || state.threads <= self.limit && self.grow(&mut state).is_ok();
+                if !has_spare {
+                    drop(state);
+                    (self.decline)(job);
+                    state = self.lock();
+                    continue;
                 }
+                state.idle -= 1;
                 let has_more = !state.queue.is_empty();
                 drop(state);
                 if has_more {
@@ -111,7 +121,7 @@ mod tests {
     use std::sync::{RwLock, mpsc};
 
     #[test]
-    fn threads_and_queue_are_bounded() {
+    fn jobs_beyond_the_limit_are_declined() {
         static GATE: RwLock<()> = RwLock::new(());
         let closed = GATE.write().unwrap();
         let (sender, started) = mpsc::channel();
@@ -119,16 +129,13 @@ mod tests {
             sender.send(job).unwrap();
             drop(GATE.read());
         };
-        let pool = Pool::start(2, run).unwrap();
-        let next = || started.recv_timeout(Duration::from_secs(120)).unwrap();
-        assert_eq!([1, 2].map(|job| pool.submit(job)), [Ok(()), Ok(())]);
-        assert_eq!(next() + next(), 3);
-        assert_eq!(
-            [3, 4, 5].map(|job| pool.submit(job)),
-            [Ok(()), Ok(()), Err(5)]
-        );
-        assert_eq!(pool.lock().threads, 2);
+        let (sender, declined) = mpsc::channel();
+        let pool = Pool::start(2, run, move |job| sender.send(job).unwrap()).unwrap();
+        let next = |jobs: &mpsc::Receiver<u8>| jobs.recv_timeout(Duration::from_secs(120)).unwrap();
+        (1..=4).for_each(|job| pool.submit(job));
+        assert_eq!(next(&started) + next(&started), 3);
+        assert_eq!([next(&declined), next(&declined)], [3, 4]);
+        assert_eq!(pool.lock().threads, 3);
         drop(closed);
-        assert_eq!(next() + next(), 7);
     }
 }

@@ -1,6 +1,6 @@
 //! The connection to `chatroom run` or `chatroom test`, which started this process.
 
-use crate::pool::Pool;
+use crate::pool::{MAX_JOBS, Pool};
 use crate::task::{Failure, Task, Types, fields};
 use crate::testing::simulation::Simulation;
 use crate::{Error, Result, panics};
@@ -10,8 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{env, process};
 
 const PROTOCOL_VERSION: u32 = 1;
-/// Maximum number of threads, and of tasks waiting for one. A server hands out no more at a time.
-const MAX_TASKS: usize = 4096;
 
 /// Answers messages until the socket closes.
 pub(crate) fn run(types: Types, mut simulation: Simulation) -> Result<()> {
@@ -47,30 +45,57 @@ pub(crate) fn exit(result: Result<()>) -> ! {
 
 fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>) -> Result<()> {
     let answers = Arc::clone(output);
-    let pool = Pool::start(MAX_TASKS, move |line: String| {
+    let worker = process::id();
+    let run = move |line: String| {
         let task = Task::parse(&line).unwrap_or_else(|error| exit(Err(error)));
         let (answer, failure) = task.answer(&types, None);
+        let has_failed = failure.is_some();
         if let Some(Failure { summary, backtrace }) = failure {
             let backtrace = backtrace.map(|backtrace| backtrace.to_string());
             log(format!("{summary}\n{}", backtrace.unwrap_or_default()).trim_end());
         }
+        // A child that the handler has forked must not answer in its parent's place.
+        if process::id() != worker {
+            process::exit(has_failed.into());
+        }
         answers.send(answer);
-    })?;
+    };
+    let refusals = Arc::clone(output);
+    let decline = move |line: String| {
+        let [_, number] = fields(&line);
+        let reason = "the worker can start no further thread";
+        refusals.send(format!("again\t{number}\t{reason}\tfull"));
+    };
+    let pool = Pool::start(thread_limit(), run, decline)?;
     for line in lines {
         match fields(&line) {
             ["ping"] => output.send("pong".to_owned()),
-            ["task"] => {
-                if let Err(line) = pool.submit(line) {
-                    let [_, number] = fields(&line);
-                    output.send(format!(
-                        "again\t{number}\t{MAX_TASKS} calls wait for a thread"
-                    ));
-                }
-            }
+            ["task"] => pool.submit(line),
             [name] => return Err(unknown_message(name)),
         }
     }
     Ok(())
+}
+
+/// Returns how many handlers may run at once. Their stacks count against a memory limit even if
+/// they are unused, and may take a third of it.
+#[cfg(unix)]
+fn thread_limit() -> usize {
+    use rustix::process::{Resource, getrlimit};
+    /// The standard library's size of a stack, in bytes.
+    const DEFAULT_STACK: u64 = 2 << 20;
+
+    let stack = env::var("RUST_MIN_STACK").ok();
+    let stack = stack.and_then(|size| size.parse().ok());
+    let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
+    let memory = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
+    let count = memory / 3 / stack.unwrap_or(DEFAULT_STACK).max(1);
+    count.clamp(1, MAX_JOBS as u64) as usize
+}
+
+#[cfg(not(unix))]
+const fn thread_limit() -> usize {
+    MAX_JOBS
 }
 
 pub(crate) fn unknown_message(name: &str) -> Error {
