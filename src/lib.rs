@@ -103,6 +103,8 @@ pub fn main() -> ExitCode {
                 arguments.map(|argument| argument.to_string_lossy().into_owned()),
             )
         }
+        #[cfg(all(unix, feature = "tools"))]
+        Some(word) if word == chatroom_run::IN_SESSION => Err(chatroom_run::exec_in_session()),
         #[cfg(not(unix))]
         Some(word) if word == "serve" => Err(Failure::denied(
             format!(

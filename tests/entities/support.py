@@ -52,11 +52,13 @@ class App:
     """A `chatroom run` in a new folder, which is ready when the constructor returns.
 
     `code` is the `Path` of an application, or Python source. `test` is a test case, or its class in `setUpClass`,
-    with which the application ends; with None, call `close`. With `http`, the gateway listens at `url`."""
+    with which the application ends; with None, call `close`. With `http`, the gateway listens at `url`.
+    `prefix` is a command that runs the program."""
 
-    def __init__(self, test, code, *options, servers=1, http=False, env=None, start=True):
+    def __init__(self, test, code, *options, servers=1, http=False, env=None, start=True, prefix=()):
         self.folder = Path(tempfile.mkdtemp(prefix="chatroom-")).resolve()
         self.host, self.process = next(HOSTS), None
+        self.prefix = prefix
         if test is not None:
             (test.addClassCleanup if isinstance(test, type) else test.addCleanup)(self.close)
         self.file = code if isinstance(code, Path) else self.folder / "app.py"
@@ -83,7 +85,7 @@ class App:
         before = self.log().count("ready: ")
         with open(self.folder / "log", "ab") as log:
             self.process = subprocess.Popen(
-                [PROGRAM, "run", self.file, *self.options],
+                [*self.prefix, PROGRAM, "run", self.file, *self.options],
                 cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.wait_for("ready: ", before + 1)
 

@@ -5,16 +5,18 @@ import os
 import signal
 import socket
 import ssl
+import subprocess
+import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
-from support import HTTP_PORT, MASTERS, PROGRAM, TIMEOUT, App, Servers, children, until
+from support import HTTP_PORT, MASTERS, PROGRAM, ROOT, TIMEOUT, App, Servers, children, until
 
 import chatroom
 
 CODE = """
-import asyncio, ctypes, os, pathlib, time
+import asyncio, ctypes, os, pathlib, subprocess, time
 import chatroom
 
 @chatroom.entity
@@ -45,15 +47,28 @@ class Counter:
         os._exit(7)
 
     def loop(self, ctx) -> None:
-        while True:
+        while not os.path.exists("mended"):
             time.sleep(0.01)
 
     def hold_interpreter(self, ctx) -> None:
         pathlib.Path("began-holding").touch()
-        ctypes.PyDLL(None).sleep(1000)
+        if not os.path.exists("mended"):
+            ctypes.PyDLL(None).sleep(1000)
 
     async def hold_event_loop(self, ctx) -> None:
-        time.sleep(1000)
+        self.loop(ctx)
+
+    def spawn(self, ctx) -> int:
+        return subprocess.Popen(["sleep", "1000"]).pid
+
+    def session(self, ctx) -> list[int]:
+        return [os.getpid(), os.getsid(0)]
+
+    def orphan(self, ctx) -> int:
+        return int(subprocess.check_output("true & echo $!", shell=True))
+
+    def exists(self, ctx, pid: int) -> bool:
+        return os.path.exists(f"/proc/{pid}")
 """
 SECOND = CODE.replace('"first"', '"later"')
 EXTRA = """
@@ -137,14 +152,36 @@ class Processes(Case):
 
     def test_sigkill_leaves_no_process_even_if_that_hangs(self):
         app = self.start()
+        spawned = self.counter().spawn()
         connection = socket.create_connection((app.host, MASTERS))
         self.addCleanup(connection.close)
         connection.sendall(b"@grid entities\ncall\t1\tCounter\ta\thold_interpreter\t{}\tclient\t1\t1\n")
         until((app.folder / "began-holding").exists, "the worker hangs")
         os.kill(app.servers()[0], signal.SIGSTOP)
-        processes = children(app.process.pid)
+        processes = [*children(app.process.pid), spawned]
         app.process.kill()
         until(lambda: not any(map(is_running, processes)), "all children have ended")
+
+    def test_a_worker_has_a_session_that_ends_with_it(self):
+        self.start()
+        worker, session = self.counter().session()
+        self.assertEqual(worker, session)
+        spawned = self.counter().spawn()
+        os.kill(worker, signal.SIGKILL)
+        until(lambda: not is_running(spawned), "the worker's child has ended")
+
+    def test_process_1_reaps_orphans_and_passes_signals_on(self):
+        unshare = ["unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]
+        if subprocess.run([*unshare, "true"], check=False).returncode:
+            self.skipTest("needs a namespace for processes")
+        app = self.start(prefix=unshare)
+        orphan = self.counter().orphan()
+        until(lambda: not self.counter().exists(pid=orphan), "the orphan is gone")
+        [first] = children(app.process.pid)
+        os.kill(first, signal.SIGHUP)
+        app.wait_for("a new worker serves")
+        os.kill(first, signal.SIGTERM)
+        self.assertEqual(app.process.wait(TIMEOUT), 0)
 
     def test_mistakes_are_explained(self):
         app = self.start()
@@ -185,9 +222,38 @@ class Reloads(Case):
         self.release(calls)
         until(lambda: len(app.workers()) == 1, "the old workers have ended")
 
+    def test_a_crashed_worker_is_replaced_although_the_code_on_disk_is_broken(self):
+        script = f'#!/bin/sh\nPYTHONPATH={ROOT}/cli/python exec {sys.executable} -m chatroom._worker app.py\n'
+        for name in ["app.py", "executable"]:
+            with self.subTest(name):
+                app = self.app = App(self, CODE, start=False)
+                app.file = app.folder / name
+                if name == "executable":
+                    app.file.write_text(script)
+                    app.file.chmod(0o755)
+                app.start()
+                self.connect(app.addresses)
+                worker, _ = self.counter().session()
+                app.file.unlink()
+                app.file.write_text("def (")
+                app.wait_for("the previous worker keeps running")
+                os.kill(worker, signal.SIGKILL)
+                self.assertEqual(self.counter().version(), "first")
+
+    def test_sighup_during_the_start_is_harmless(self):
+        app = App(self, CODE, start=False)
+        python = app.folder / "bin/python3"
+        python.parent.mkdir()
+        python.write_text(f'#!/bin/sh\n[ "$1" = -c ] && kill -HUP $PPID\nexec {sys.executable} "$@"\n')
+        python.chmod(0o755)
+        (app.folder / "pyvenv.cfg").touch()
+        app.environment["VIRTUAL_ENV"] = str(app.folder)
+        app.start()
+        self.assertEqual(app.stop(), 0)
+
     def test_types_come_and_go_without_loss(self):
         app = self.start()
-        app.grid.write_text(app.grid.read_text().replace("shards = 1", "shards = 2"))
+        app.grid.write_text(app.grid.read_text().replace("shards = 1", "shards = 2"), encoding="utf-16")
         self.succeeds("grid", "apply", app.grid)
         app.write(CODE + EXTRA)
         app.wait_for("added Extra")
@@ -203,12 +269,16 @@ class Reloads(Case):
 
     def test_a_new_type_does_not_undo_another_file(self):
         app = self.start("--no-reload")
-        (app.folder / "other.toml").write_text(app.grid.read_text().replace("shards = 1", "shards = 2"))
+        routes = 'shards = 1\nroutes.tally = ["Counter"]'
+        (app.folder / "other.toml").write_text(app.grid.read_text().replace("shards = 1", routes))
         self.succeeds("grid", "apply", "other.toml")
         app.write(CODE + EXTRA)
         app.process.send_signal(signal.SIGHUP)
         app.wait_for("the grid lacks Extra")
         self.assertIn("nothing to do", self.succeeds("grid", "plan", "other.toml"))
+        (app.folder / "draft").write_text(app.grid.read_text().replace("shards = 1", routes, 1))
+        (app.folder / "draft").replace(app.grid)
+        app.wait_for("added Extra")
 
 
 class Isolation(Case):
@@ -237,21 +307,32 @@ class Isolation(Case):
         self.repair("retry", "bad")
         self.assertIsNone(crash.result())
 
-    def test_an_endless_handler_parks_only_its_key(self):
+    def test_an_endless_handler_holds_up_only_its_key_and_only_while_it_hangs(self):
         app = self.start("--call-timeout", "1s")
         (app.folder / "released").touch()
         for handler in ["loop", "hold_interpreter", "hold_event_loop"]:
             with self.subTest(handler):
                 endless = self.threads.submit(getattr(self.counter(handler), handler))
                 count, other = 0, self.counter(f"beside-{handler}")
-                while f"{handler} is parked" not in app.log():
+                while app.log().count(f"in {handler}, the worker did not finish") < 3:
                     other.slow()
                     count += 2
                     self.assertEqual(other.add(), count)
                     self.assertFalse(wait([endless], timeout=0.1).done)
-                self.repair("skip", handler)
-                self.assertRaises(chatroom.FailedError, endless.result)
+                self.assertIn("retrying", self.succeeds("entity", "show", "Counter", handler))
+                (app.folder / "mended").touch()
+                self.assertIsNone(endless.result())
+                (app.folder / "mended").unlink()
         until(lambda: len(app.workers()) == 1, "no handler loops any more")
+
+    def test_calls_wait_at_the_limit_of_concurrency(self):
+        self.start("--concurrency", "2", "--call-timeout", "5m")
+        calls = self.begin_slow_calls(2)
+        third = self.threads.submit(self.counter().exists, pid=1)
+        until(lambda: "busy" in self.succeeds("entity", "show", "Counter", "a"), "the third call is accepted")
+        self.assertFalse(third.done())
+        self.release(calls)
+        self.assertTrue(third.result())
 
 
 class SeparateServers(Case):

@@ -1,51 +1,81 @@
 //! Starts child processes that end with this process, even if it gets SIGKILL.
 //!
-//! All children join the process group of a *reaper*: another copy of this program, which waits
-//! for its standard input to close, and then kills that group. This also covers a worker that
-//! hangs, and the processes that handlers have started. A Ctrl-C does not reach the group, so the
-//! supervisor can stop its children in order.
+//! A *reaper*, another copy of this program, waits for its standard input to close, and then kills
+//! them. Servers join the reaper's process group. Each worker has a session of its own, whose id the
+//! reaper is told. So the processes that handlers start end with their worker, and have no terminal
+//! at which a prompt would stop them all. A Ctrl-C reaches no child, so the supervisor can stop them
+//! in order.
 
-use rustix::process::{Signal, getpid, kill_process_group};
+use chatroom_serve::failure::Failure;
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, setsid};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use std::collections::BTreeSet;
+use std::env;
+use std::io::{self, PipeWriter, Write};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::{env, io};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Arc, Weak};
+
+/// The first argument with which this program calls [`exec_in_session`].
+pub const IN_SESSION: &str = "exec-in-session";
 
 /// The reaper's process. Dropping this kills all children.
 #[derive(Debug)]
-pub(crate) struct Reaper(Child);
+pub(crate) struct Reaper {
+    process: Child,
+    input: Option<Arc<PipeWriter>>,
+}
 
 impl Drop for Reaper {
     fn drop(&mut self) {
-        // Waiting closes its standard input first.
-        let _ = self.0.wait();
+        self.input = None;
+        let _ = self.process.wait();
     }
 }
 
-/// Prepares commands to run in the reaper's process group.
+/// Starts processes that the reaper knows.
 #[derive(Clone, Debug)]
 pub(crate) struct Children {
     program: PathBuf,
     group: i32,
+    reaper: Weak<PipeWriter>,
 }
 
 impl Children {
     pub(crate) fn new() -> io::Result<(Self, Reaper)> {
-        let program = env::current_exe()?;
-        let mut children = Self { program, group: 0 };
+        let (reader, writer) = io::pipe()?;
+        let input = Arc::new(writer);
+        let mut children = Self {
+            program: env::current_exe()?,
+            group: 0,
+            reaper: Arc::downgrade(&input),
+        };
         let mut command = children.chatroom();
-        let reaper = command
-            .args(["run", "--reaper"])
-            .stdin(Stdio::piped())
-            .spawn()?;
-        children.group = reaper.id().cast_signed();
-        Ok((children, Reaper(reaper)))
+        let process = command.args(["run", "--reaper"]).stdin(reader).spawn()?;
+        children.group = process.id().cast_signed();
+        let input = Some(input);
+        Ok((children, Reaper { process, input }))
     }
 
-    pub(crate) fn spawn(&self, mut command: Command) -> io::Result<Child> {
-        command.process_group(self.group).spawn()
+    /// Starts the program of `command`, with its arguments and variables, in a new session.
+    pub(crate) fn spawn_session(&self, command: &Command, input: Stdio) -> io::Result<Session> {
+        // On Linux, this works even after an upgrade has removed the program's file.
+        let own = Some(Path::new("/proc/self/exe")).filter(|path| path.exists());
+        let mut starter = Command::new(own.unwrap_or(&self.program));
+        starter.arg(IN_SESSION).arg(command.get_program());
+        starter.args(command.get_args());
+        starter.envs(
+            command
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+        let session = Session {
+            leader: starter.process_group(self.group).stdin(input).spawn()?,
+            reaper: self.reaper.clone(),
+        };
+        session.tell_reaper();
+        Ok(session)
     }
 
     /// Returns a command for this program, without the variables that would give it options.
@@ -61,12 +91,75 @@ impl Children {
     }
 }
 
+/// A process, and those that it has started in its group. Dropping this kills them.
+#[derive(Debug)]
+pub(crate) struct Session {
+    leader: Child,
+    reaper: Weak<PipeWriter>,
+}
+
+impl Session {
+    /// Returns the status of the first process, if that has exited.
+    pub(crate) fn status(&mut self) -> Option<ExitStatus> {
+        self.leader.try_wait().ok()?
+    }
+
+    pub(crate) fn kill(&self) {
+        kill_session(self.leader.id().cast_signed());
+    }
+
+    /// Tells the reaper that this session has begun or, the second time, that it has ended.
+    fn tell_reaper(&self) {
+        if let Some(reaper) = self.reaper.upgrade() {
+            // If someone has killed the reaper, workers still exit when their sockets close.
+            let _ = (&*reaper).write_all(format!("{}\n", self.leader.id()).as_bytes());
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.kill();
+        self.tell_reaper();
+    }
+}
+
+fn kill_session(id: i32) {
+    // Group 1 would mean all processes.
+    if let Some(leader) = Pid::from_raw(id.max(0)).filter(|leader| !leader.is_init()) {
+        // The leader may not have its group yet, and either may be gone.
+        let _ = kill_process(leader, Signal::KILL);
+        let _ = kill_process_group(leader, Signal::KILL);
+    }
+}
+
+/// Starts a session, and becomes the program that the further arguments name. The standard library
+/// can't do this for a child without `unsafe`. Returns only if it fails.
+#[must_use]
+pub fn exec_in_session() -> Failure {
+    let mut words = env::args_os().skip(2);
+    let program = words.next().unwrap_or_default();
+    let error = match setsid() {
+        Ok(_) => Command::new(&program).args(words).exec(),
+        Err(error) => error.into(),
+    };
+    let hint = "`chatroom run` expects a Python file, or an executable for this system";
+    Failure::denied(format!("cannot be executed: {error}"), hint).at(program.display())
+}
+
 /// Runs the reaper.
 pub(crate) fn reap() -> io::Result<()> {
     // If the supervisor dies while a child is stopped, the kernel sends SIGHUP to the group.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::default())?;
     }
-    io::copy(&mut io::stdin(), &mut io::sink())?;
+    let mut sessions = BTreeSet::new();
+    for line in io::stdin().lines() {
+        let id = line?.parse().map_err(io::Error::other)?;
+        if !sessions.remove(&id) {
+            sessions.insert(id);
+        }
+    }
+    sessions.into_iter().for_each(kill_session);
     Ok(kill_process_group(getpid(), Signal::KILL)?)
 }

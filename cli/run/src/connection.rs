@@ -1,7 +1,7 @@
 //! A non-blocking connection on which a server hands out tasks.
 
 use crate::buffer::{self, Input, if_ready};
-use crate::task::{ConnectionId, Task, first_field};
+use crate::task::{Task, first_field};
 use chatroom_client::Tls;
 use chatroom_tls::rustls::ClientConnection;
 use rustix::event::{PollFd, PollFlags};
@@ -18,6 +18,9 @@ const WINDOW: usize = 4096;
 const PING_INTERVAL: Duration = Duration::from_millis(700);
 /// The timeout for connecting, and how long a server may be silent.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Identifies one connection to a server. Ids are never reused.
+pub(crate) type ConnectionId = u64;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -94,8 +97,8 @@ impl Connection {
         self.unanswered == 0
     }
 
-    /// Reads from the socket, and appends the tasks that have arrived.
-    pub(crate) fn receive(&mut self, id: ConnectionId, tasks: &mut Vec<Task>) -> io::Result<()> {
+    /// Reads from the socket, and appends the tasks that have arrived, with their numbers.
+    pub(crate) fn receive(&mut self, tasks: &mut Vec<(u64, Task)>) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             if_ready(tls.read_tls(&mut self.socket))?;
             tls.process_new_packets().map_err(io::Error::other)?;
@@ -111,7 +114,7 @@ impl Connection {
             };
             match first_field(message) {
                 ("task", rest) => {
-                    let task = Task::parse(id, rest);
+                    let task = Task::parse(rest);
                     tasks.push(task.ok_or_else(|| unexpected("expected a task's fields"))?);
                 }
                 ("codes" | "entities", "") => {}

@@ -5,8 +5,8 @@
 
 use crate::options::LocalOptions;
 use crate::site::address;
-use chatroom_serve::GridFile;
 use chatroom_serve::failure::Failure;
+use chatroom_serve::{GridFile, input};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -120,7 +120,7 @@ impl Folder {
         if self.stored.is_empty() {
             replace(&grid, &(self.head() + &tables(types, self.servers.len())))?;
         } else if self.stored != self.servers {
-            let text = fs::read_to_string(&grid).map_err(failed(&grid))?;
+            let text = read_text(&grid)?;
             let moves = self
                 .stored
                 .as_flattened()
@@ -157,8 +157,16 @@ pub(crate) fn append_types(grid: &Path, types: &[String]) -> Result<(), Failure>
     let orders = file.orders();
     let mut new = types.to_vec();
     new.retain(|name| !orders.contains(&format!("@grid want agent {name} ")));
-    let text = fs::read_to_string(grid).map_err(failed(grid))?;
-    replace(grid, &(text + &tables(&new, file.servers() as usize)))
+    if new.is_empty() {
+        return Ok(());
+    }
+    let added = tables(&new, file.servers() as usize);
+    replace(grid, &(read_text(grid)? + &added))
+}
+
+/// Reads a grid file in any encoding that the servers accept.
+fn read_text(grid: &Path) -> Result<String, Failure> {
+    fs::read(grid).and_then(input::text).map_err(failed(grid))
 }
 
 fn tables(types: &[String], servers: usize) -> String {
@@ -169,17 +177,20 @@ fn tables(types: &[String], servers: usize) -> String {
     types.iter().map(table).collect()
 }
 
-/// Replaces a file atomically and durably.
-fn replace(path: &Path, text: &str) -> Result<(), Failure> {
+/// Replaces a grid file atomically and durably, unless the servers could not read the new text.
+fn replace(grid: &Path, text: &str) -> Result<(), Failure> {
+    let draft = grid.with_extension("partial");
     let write = || {
-        let draft = path.with_extension("partial");
         let mut file = File::create(&draft)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(draft, path)?;
-        File::open(path.with_file_name("."))?.sync_all()
+        file.sync_all()
     };
-    write().map_err(failed(path))
+    write().map_err(failed(grid))?;
+    // For example, no table can be added to `agent = { … }`.
+    GridFile::read(&draft)?;
+    fs::rename(&draft, grid)
+        .and_then(|()| File::open(grid.with_file_name("."))?.sync_all())
+        .map_err(failed(grid))
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> Failure {

@@ -10,6 +10,7 @@ mod children;
 mod connection;
 mod folder;
 mod inbox;
+mod init;
 mod options;
 mod pool;
 mod program;
@@ -25,4 +26,8 @@ mod watch;
 pub use program::{Mode, Program};
 // These work only in the program `chatroom`, whose other subcommands they start.
 #[doc(hidden)]
-pub use {options::Options, supervisor::run};
+pub use {
+    children::{IN_SESSION, exec_in_session},
+    options::Options,
+    supervisor::run,
+};

@@ -15,9 +15,12 @@ pub struct Options {
     /// The application: a Python file, or an executable that was built with `chatroom-entity`.
     #[arg(value_name = "APP", required = true)]
     pub(crate) application: Option<PathBuf>,
-    /// How long one run of a handler may take. A call that exceeds this three times parks its key.
+    /// How long one run of a handler may take. A call that exceeds this is stopped, and tried again.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = positive_duration)]
     pub(crate) call_timeout: Duration,
+    /// The most calls that one worker runs at once. Others wait, and their timeout does not run.
+    #[arg(long, value_name = "N", default_value = "4096", value_parser = value_parser!(u16).range(1..=4096))]
+    pub(crate) concurrency: u16,
     /// Do not watch the code for changes. SIGHUP still reloads it.
     #[arg(long)]
     pub(crate) no_reload: bool,

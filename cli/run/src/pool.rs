@@ -1,7 +1,8 @@
 //! Decides which worker runs a task, and which call is to blame when a worker fails. Does no I/O.
 //!
 //! Normally one *main* worker runs all tasks. To replace it, a new worker starts first, and the old
-//! one then *drains*: it finishes its tasks and gets no more.
+//! one then *drains*: it finishes its tasks and gets no more. A task's deadline begins when a worker
+//! has room for it.
 //!
 //! When a worker exits or stops answering, any of its tasks may be the cause. A new main worker
 //! takes the fresh tasks, while these *suspects* run again in a *quarantine* worker. They start
@@ -9,35 +10,44 @@
 //! that started last is the likeliest cause, and gets a worker to itself. The others are bisected,
 //! which also finds a call that fails only after a while.
 //!
-//! A call is reported as `crashed` in two cases only: it was the only task that its worker ever had,
-//! or it exceeded its deadline in a worker that still answered. From then on it is a *culprit*, and
-//! always runs alone. A server parks a key after three reports, so never for another call's fault.
+//! A call is reported as `crashed` only if it was the only task that its worker ever had. From then
+//! on it is a *culprit*, and always runs alone. A server parks a key after three reports, so never
+//! for another call's fault.
+//!
+//! A call that exceeds its deadline may only be waiting for a service that is down, so it is handed
+//! back, and its server retries it without end. Its run is *abandoned*: only the end of its process
+//! stops a handler, so the worker drains and is then killed. The call's next runs stay out of the
+//! main worker. Such *laggards* share a worker, but one that has blocked its worker is a culprit.
 
-use crate::task::{ConnectionId, Task, first_field};
+mod claims;
+mod worker;
+
+use crate::connection::ConnectionId;
+use crate::task::{Overrun, Task, first_field};
+pub(crate) use claims::Claim;
+use claims::Claims;
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, mem};
 use tracing::{error, info, warn};
+use worker::{Role, Worker};
 
 /// The longest interval between two calls of [`Pool::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(250);
-/// How long a worker may take to load its code.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a worker may take to answer a ping. Calls to other keys may wait meanwhile.
-const PONG_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same in quarantine, where a hang is expected, and a mistake only splits the suspects further.
-const QUARANTINE_PONG_TIMEOUT: Duration = Duration::from_secs(1);
-/// The head start of each suspect, in which it can fail before the next one begins.
-const STAGGER: Duration = Duration::from_millis(2);
+/// How long the runs of a closed connection go on, unless a server hands out their tasks again. By
+/// then another host has them.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first and the longest pause between starts of a main worker that keeps failing by itself.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The maximum numbers of workers. Culprits have their own, so that suspects never wait for them.
+/// The maximum numbers of workers. Each role has its own, so that it never waits for another.
 const MAX_QUARANTINE_WORKERS: usize = 8;
 const MAX_CULPRIT_WORKERS: usize = 4;
+const MAX_LAGGARD_WORKERS: usize = 2;
 const MAX_DRAINING_WORKERS: usize = 4;
-/// Further culprits are handed back, so that they can't fill a server's window of tasks.
+/// Further ones are handed back, so that they can't fill a server's window of tasks.
 const MAX_WAITING_CULPRITS: usize = 256;
+const MAX_LAGGARDS: usize = 2048;
 /// The size in bytes of the largest answer that a server accepts.
 const MAX_ANSWER: usize = 1 << 20;
 /// After this many `crashed` reports, a server parks the key.
@@ -45,114 +55,46 @@ const MAX_CRASHES: u32 = 3;
 
 pub(crate) type WorkerId = u64;
 
+/// Where a worker's code comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Source {
+    #[default]
+    Disk,
+    /// The code of the last main worker, since that on disk does not start.
+    Saved,
+}
+
 /// Carries out a pool's decisions.
 pub(crate) trait Io {
     /// Starts a worker. A failure is reported later, through [`Pool::handle_failure`].
-    fn start(&mut self, worker: WorkerId);
-    /// Ends a worker's process, unless it has already exited.
+    fn start(&mut self, worker: WorkerId, source: Source);
+    /// Makes a worker's code the [saved](Source::Saved) one. Returns whether that is possible.
+    fn save_code(&mut self, worker: WorkerId) -> bool;
+    /// Lets an idle worker exit.
     fn end(&mut self, worker: WorkerId);
+    /// Ends a worker and its handlers at once, unless it has already exited.
+    fn kill(&mut self, worker: WorkerId);
     fn tell_worker(&mut self, worker: WorkerId, message: fmt::Arguments<'_>);
     fn tell_server(&mut self, connection: ConnectionId, message: fmt::Arguments<'_>);
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    /// Becomes the main worker once it has loaded its code.
-    Successor,
-    Main,
-    Draining,
-    Quarantine,
-    Culprit,
-}
-
-/// A ping that has no answer yet.
-#[derive(Debug)]
-struct Ping {
-    /// When it was sent, or when the worker last got further through the tasks ahead of it.
-    since: Duration,
-    /// The number of the last task ahead of it.
-    behind: u64,
-}
-
-#[derive(Debug)]
-struct Worker {
-    role: Role,
-    /// Whether it was started for a single task.
-    is_alone: bool,
-    started: Duration,
-    /// The time of its `hello`, or of the last ping that it has answered. Results don't count: a
-    /// worker with a blocked event loop may still run other handlers.
-    heard: Option<Duration>,
-    ping: Option<Ping>,
-    next_ping: Duration,
-    /// The tasks that it was started for, and has not got yet.
-    unsent: VecDeque<Task>,
-    /// Its tasks with their deadlines, by a number that increases.
-    running: BTreeMap<u64, (Task, Duration)>,
-    last_number: u64,
-    highest_answered: u64,
-}
-
-impl Worker {
-    fn run(&mut self, io: &mut impl Io, id: WorkerId, task: Task, deadline: Duration) {
-        self.last_number += 1;
-        let number = self.last_number;
-        io.tell_worker(id, format_args!("task\t{number}\t{}", task.fields));
-        self.running.insert(number, (task, deadline));
-    }
-
-    /// Extends the time for a pong, if the worker is merely working through a backlog.
-    fn note_progress(&mut self, answered: u64, now: Duration) {
-        if answered > self.highest_answered {
-            self.highest_answered = answered;
-            if let Some(ping) = self.ping.as_mut().filter(|ping| answered <= ping.behind) {
-                ping.since = now;
-            }
-        }
-    }
-
-    fn is_idle(&self) -> bool {
-        self.running.is_empty() && self.unsent.is_empty()
-    }
-
-    fn ping_interval(&self) -> Duration {
-        if self.heard.is_some() && self.ping.is_none() && !self.unsent.is_empty() {
-            STAGGER
-        } else {
-            TICK
-        }
-    }
-
-    /// Returns why the worker counts as hung, if it does.
-    fn hang(&self, now: Duration, call_timeout: Duration) -> Option<String> {
-        if self.heard.is_none() {
-            let is_late = now >= self.started + START_TIMEOUT;
-            return is_late.then(|| format!("sent no `hello` within {START_TIMEOUT:?}"));
-        }
-        // A call that is alone delays nobody, so it may block its worker until its deadline.
-        if self.is_alone {
-            let (_, deadline) = self.running.values().next()?;
-            return (now >= *deadline).then(|| overrun(call_timeout));
-        }
-        let timeout = if self.role == Role::Quarantine {
-            QUARANTINE_PONG_TIMEOUT
-        } else {
-            PONG_TIMEOUT
-        };
-        let is_silent = now >= self.ping.as_ref()?.since + timeout;
-        is_silent.then(|| format!("did not answer for {timeout:?}"))
-    }
 }
 
 /// The workers of one application, and their tasks. The servers' windows bound all its queues.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     call_timeout: Duration,
+    /// The most tasks that one worker gets at a time.
+    concurrency: usize,
     /// The options with which `chatroom entity` reaches the servers, for the log.
     repair_options: String,
     now: Duration,
+    claims: Claims,
+    /// When to abandon the runs for which no server waits.
+    abandon_at: Option<Duration>,
     workers: BTreeMap<WorkerId, Worker>,
     last_worker: WorkerId,
+    /// The code for the next worker.
+    source: Source,
+    has_saved_code: bool,
     /// The entity types of the latest main worker.
     types: Vec<String>,
     /// Why there is no main worker, if the last attempt to start one has failed.
@@ -160,17 +102,19 @@ pub(crate) struct Pool {
     /// When to start a new main worker.
     replace_at: Option<Duration>,
     backoff: Duration,
-    /// Tasks that wait for a main worker.
-    fresh: Vec<Task>,
+    /// Tasks that wait for room in a main worker.
+    fresh: VecDeque<Task>,
     /// Groups of tasks that each wait for a quarantine worker.
     suspects: VecDeque<VecDeque<Task>>,
     culprits: VecDeque<Task>,
+    laggards: VecDeque<Task>,
 }
 
 impl Pool {
-    pub(crate) fn new(call_timeout: Duration, repair_options: String) -> Self {
+    pub(crate) fn new(call_timeout: Duration, concurrency: usize, repair_options: String) -> Self {
         Self {
             call_timeout,
+            concurrency,
             repair_options,
             replace_at: Some(Duration::ZERO),
             ..Self::default()
@@ -188,13 +132,15 @@ impl Pool {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        let is_empty = self.fresh.is_empty() && self.suspects.is_empty();
-        is_empty && self.culprits.is_empty() && self.workers.values().all(Worker::is_idle)
+        let mut queues = [&self.fresh, &self.culprits, &self.laggards].into_iter();
+        let is_empty = queues.all(VecDeque::is_empty) && self.suspects.is_empty();
+        is_empty && self.workers.values().all(Worker::is_idle)
     }
 
     /// Returns how soon the next [`tick`](Self::tick) is due.
     pub(crate) fn timeout(&self) -> Duration {
-        let intervals = self.workers.values().map(Worker::ping_interval);
+        let workers = self.workers.values();
+        let intervals = workers.map(|worker| worker.ping_interval(self.concurrency));
         intervals.min().unwrap_or(TICK)
     }
 
@@ -205,48 +151,60 @@ impl Pool {
         self.now
     }
 
-    /// Replaces the main worker by one with the current code.
+    /// Replaces the main worker by one with the code on disk.
     pub(crate) fn reload(&mut self, io: &mut impl Io) {
         // A worker that is starting may have read the previous code, or hang in it.
-        let outdated = self.with_role(Role::Successor).next();
-        if let Some(id) = outdated {
+        let starting = self.with_role(Role::Successor).next();
+        if let Some(id) = starting {
             self.workers.remove(&id);
-            io.end(id);
+            io.kill(id);
         }
+        for worker in self.workers.values_mut() {
+            worker.is_outdated = true;
+        }
+        self.source = Source::Disk;
         self.replace_at = Some(self.now);
     }
 
-    pub(crate) fn handle_task(&mut self, io: &mut impl Io, task: Task) {
-        let mut workers = self.workers.iter_mut();
-        if let Some(why) = &self.outage {
-            hand_back(io, &task, why);
-        } else if task.crashes > 0 && self.culprits.len() < MAX_WAITING_CULPRITS {
-            self.culprits.push_back(task);
-        } else if task.crashes > 0 {
-            hand_back(io, &task, "too many calls wait for a worker of their own");
-        } else if let Some((id, main)) = workers.find(|(_, worker)| worker.role == Role::Main) {
-            main.run(io, *id, task, self.now + self.call_timeout);
-        } else {
-            self.fresh.push(task);
+    pub(crate) fn handle_task(&mut self, io: &mut impl Io, claim: Claim, task: Task) {
+        if let Some(task) = self.claims.add(io, claim, task) {
+            self.enqueue(io, task);
         }
     }
 
-    /// Forgets the tasks of a closed connection, which the server hands out again. Those that are
-    /// running keep their deadlines.
-    pub(crate) fn handle_disconnect(&mut self, connection: ConnectionId) {
-        let remains = |task: &Task| task.connection != Some(connection);
-        self.fresh.retain(remains);
-        self.culprits.retain(remains);
-        self.suspects.retain_mut(|group| {
-            group.retain(remains);
-            !group.is_empty()
-        });
-        for worker in self.workers.values_mut() {
-            worker.unsent.retain(remains);
-            for (task, _) in worker.running.values_mut() {
-                task.connection.take_if(|own| *own == connection);
-            }
+    fn enqueue(&mut self, io: &mut impl Io, task: Task) {
+        if let Some(why) = &self.outage {
+            return self.claims.hand_back(io, task, why);
         }
+        if task.crashes > 0 || task.overrun == Some(Overrun::Blocked) {
+            if self.culprits.len() < MAX_WAITING_CULPRITS {
+                return self.culprits.push_back(task);
+            }
+            let why = "too many calls wait for a worker of their own";
+            self.claims.hand_back(io, task, why);
+        } else if task.overrun.is_some() {
+            let workers = self.with_role(Role::Laggard);
+            let running: usize = workers.map(|id| self.workers[&id].load()).sum();
+            if running + self.laggards.len() < MAX_LAGGARDS {
+                return self.laggards.push_back(task);
+            }
+            let why = "too many calls have exceeded their deadline (--call-timeout)";
+            self.claims.hand_back(io, task, why);
+        } else {
+            self.fresh.push_back(task);
+        }
+    }
+
+    /// Forgets the waiting tasks of a closed connection, which the server hands out again.
+    pub(crate) fn handle_disconnect(&mut self, io: &mut impl Io, connection: ConnectionId) {
+        self.claims.disconnect(connection);
+        let queues = [&mut self.fresh, &mut self.culprits, &mut self.laggards].into_iter();
+        let unsent = self.workers.values_mut().map(|worker| &mut worker.unsent);
+        for queue in queues.chain(&mut self.suspects).chain(unsent) {
+            *queue = self.claims.keep_claimed(io, mem::take(queue));
+        }
+        self.suspects.retain(|group| !group.is_empty());
+        self.abandon_at = Some(self.now + RECLAIM_TIMEOUT);
     }
 
     /// Handles one line from a worker.
@@ -267,60 +225,95 @@ impl Pool {
             return Ok(());
         };
         let (word, rest) = first_field(message);
-        let mut starts_next = true;
         if worker.heard.is_none() {
             let types = parse_hello(message)?;
             worker.heard = Some(self.now);
             if worker.role == Role::Successor {
-                self.promote_successor(io, types);
-                return Ok(());
+                self.promote(io, id, types);
             }
         } else if word == "pong" {
-            // A late pong says nothing about the tasks that have waited behind its ping.
-            worker.heard = worker.ping.take().map(|ping| ping.since).or(worker.heard);
+            worker.note_pong();
         } else {
-            let (number, effects) = first_field(rest);
+            let (number, rest) = first_field(rest);
             let ("done" | "again", Ok(number)) = (word, number.parse()) else {
                 return Err("`done TASK`, `again TASK` or `pong`");
             };
-            starts_next = number == worker.last_number && !worker.unsent.is_empty();
-            worker.note_progress(number, self.now);
-            match worker.running.remove(&number) {
-                Some((task, _)) if message.len() > MAX_ANSWER => {
-                    let size = message.len();
-                    let why =
-                        format!("the effects have {size} bytes: expected at most {MAX_ANSWER}");
-                    answer(io, &task, "done", &format!("return\tfailed\t{why}"));
-                }
-                Some((task, _)) => answer(io, &task, word, effects),
-                // The task has exceeded its deadline, and was reported.
-                None => {}
+            let Some(task) = worker.take(number, self.now) else {
+                return Ok(());
+            };
+            let ends_head_start = number == worker.last_number && !worker.unsent.is_empty();
+            if word == "again" && first_field(rest).1 == "full" {
+                self.handle_declined(io, id, task);
+                return Ok(());
+            }
+            self.pass_on(io, task, word, rest);
+            if !ends_head_start {
+                return Ok(());
             }
         }
-        if starts_next {
-            if let Some(task) = worker.unsent.pop_front() {
-                worker.run(io, id, task, self.now + self.call_timeout);
-            }
-            worker.next_ping = self.now + worker.ping_interval();
-        }
+        self.send_next(io, id);
         Ok(())
     }
 
-    fn promote_successor(&mut self, io: &mut impl Io, types: Vec<String>) {
+    /// Passes a worker's answer on to the servers.
+    fn pass_on(&mut self, io: &mut impl Io, mut task: Task, word: &str, rest: &str) {
+        task.overrun = None;
+        let size = rest.len();
+        if size <= MAX_ANSWER {
+            return self.claims.close(io, task, word, rest);
+        }
+        let why = format!("the effects have {size} bytes: expected at most {MAX_ANSWER}");
+        let effects = format!("return\tfailed\t{why}");
+        self.claims.close(io, task, "done", &effects);
+    }
+
+    /// Lets a task wait again for which its worker had no thread.
+    fn handle_declined(&mut self, io: &mut impl Io, id: WorkerId, task: Task) {
+        let worker = self.workers.get_mut(&id).expect("it has just answered");
+        if worker.note_full() {
+            let load = worker.load();
+            warn!("a worker's limits allow no further thread; calls wait while it runs {load}");
+        }
+        let queue = match worker.role {
+            Role::Successor | Role::Main | Role::Draining => &mut self.fresh,
+            Role::Quarantine | Role::Culprit => &mut worker.unsent,
+            Role::Laggard => &mut self.laggards,
+        };
+        for task in self.claims.keep_claimed(io, [task]) {
+            queue.push_front(task);
+        }
+    }
+
+    /// Sends a worker the next of the tasks that it was given.
+    fn send_next(&mut self, io: &mut impl Io, id: WorkerId) {
+        let worker = self.workers.get_mut(&id).expect("it is in the pool");
+        if worker.has_room(self.concurrency)
+            && let Some(task) = worker.unsent.pop_front()
+        {
+            worker.run(io, task, self.now + self.call_timeout);
+        }
+        worker.schedule_ping(self.now, self.concurrency);
+    }
+
+    fn promote(&mut self, io: &mut impl Io, successor: WorkerId, types: Vec<String>) {
         for worker in self.workers.values_mut() {
             match worker.role {
                 Role::Main => worker.role = Role::Draining,
                 Role::Successor => worker.role = Role::Main,
-                Role::Draining | Role::Quarantine | Role::Culprit => {}
+                Role::Draining | Role::Quarantine | Role::Culprit | Role::Laggard => {}
             }
         }
-        if !self.types.is_empty() {
-            info!("a new worker serves {}", types.join(", "));
+        self.source = self.workers[&successor].source;
+        let names = types.join(", ");
+        if self.source == Source::Saved {
+            warn!("the previous code serves {names} in a new worker, until the next reload");
+        } else {
+            self.has_saved_code = io.save_code(successor);
+            if !self.types.is_empty() {
+                info!("a new worker serves {names}");
+            }
         }
         (self.types, self.outage) = (types, None);
-        for task in std::mem::take(&mut self.fresh) {
-            self.handle_task(io, task);
-        }
     }
 
     /// Gives up a worker. `what` completes a sentence that begins with "the worker".
@@ -328,23 +321,30 @@ impl Pool {
         let Some(worker) = self.workers.remove(&id) else {
             return;
         };
-        io.end(id);
+        io.kill(id);
         if worker.heard.is_none() {
-            return self.handle_failed_start(io, &worker, what);
+            return self.handle_failed_start(io, worker, what);
         }
         if worker.role == Role::Main {
             // If a call may be the cause, a pause would let one key delay all others.
             if worker.is_idle() && self.now < worker.started + MAX_BACKOFF {
-                self.increase_backoff();
+                self.replace_after_backoff();
             } else {
                 self.backoff = Duration::ZERO;
+                self.replace_at = Some(self.now);
             }
-            self.replace_at = Some(self.now + self.backoff);
         }
-        let tasks = worker.running.into_values().map(|(task, _)| task);
-        let mut tasks: VecDeque<_> = tasks.filter(|task| task.connection.is_some()).collect();
-        if worker.is_alone {
-            tasks.iter().for_each(|task| self.blame(io, task, what));
+        self.enqueue_again(io, worker.abandoned.into_values());
+        let running = worker.running.into_values().map(|(task, _)| task);
+        let mut tasks = self.claims.keep_claimed(io, running);
+        if worker.is_alone && worker.last_number == 1 {
+            for task in tasks {
+                self.blame(io, task, what);
+            }
+            self.give_to_another(worker.role, worker.unsent);
+        } else if worker.is_alone {
+            tasks.extend(worker.unsent);
+            self.give_to_another(worker.role, tasks);
         } else if worker.role == Role::Quarantine {
             let last = tasks.pop_back();
             for mut group in [worker.unsent, tasks] {
@@ -359,6 +359,22 @@ impl Pool {
         self.suspects.retain(|group| !group.is_empty());
     }
 
+    fn enqueue_again(&mut self, io: &mut impl Io, tasks: impl Iterator<Item = Task>) {
+        for task in self.claims.keep_claimed(io, tasks) {
+            self.enqueue(io, task);
+        }
+    }
+
+    /// Lets the tasks of a quarantine or culprit worker wait for the next one.
+    fn give_to_another(&mut self, role: Role, mut tasks: VecDeque<Task>) {
+        if role == Role::Culprit {
+            tasks.append(&mut self.culprits);
+            self.culprits = tasks;
+        } else if !tasks.is_empty() {
+            self.suspects.push_front(tasks);
+        }
+    }
+
     /// Gives up a worker that was killed from outside. If it was still loading its code, that says
     /// nothing about the code, so another one is started.
     pub(crate) fn handle_kill(&mut self, io: &mut impl Io, id: WorkerId, what: &str) {
@@ -367,42 +383,53 @@ impl Pool {
         }
         warn!("a starting worker {what}; trying again");
         self.workers.remove(&id);
-        io.end(id);
-        self.increase_backoff();
-        self.replace_at = Some(self.now + self.backoff);
+        io.kill(id);
+        self.replace_after_backoff();
     }
 
-    fn handle_failed_start(&mut self, io: &mut impl Io, worker: &Worker, what: &str) {
+    fn handle_failed_start(&mut self, io: &mut impl Io, worker: Worker, what: &str) {
+        if self.has_saved_code && !worker.is_outdated {
+            // If the saved code fails too, the cause lies elsewhere, and either may work next.
+            self.source = match worker.source {
+                Source::Disk => Source::Saved,
+                Source::Saved => Source::Disk,
+            };
+        }
         let why = format!("the code does not start: its worker {what}");
-        if worker.role != Role::Successor {
-            for task in &worker.unsent {
-                hand_back(io, task, &why);
-            }
-        } else if self.with_role(Role::Main).next().is_some() {
+        let main = self.with_role(Role::Main).next();
+        let mut tasks = worker.unsent;
+        if worker.role == Role::Laggard {
+            tasks.append(&mut self.laggards);
+        } else if worker.role != Role::Successor {
+            warn!("{why}");
+        } else if let Some(main) = main {
             warn!("{why}; the previous worker keeps running");
+            if !self.workers[&main].abandoned.is_empty() {
+                self.replace_after_backoff();
+            }
         } else {
             // The owner of the pool reports a failure of the very first worker.
             if !self.types.is_empty() {
                 error!("{why}; trying again");
             }
-            for task in self.fresh.drain(..) {
-                hand_back(io, &task, &why);
-            }
-            self.outage = Some(why);
-            self.increase_backoff();
-            self.replace_at = Some(self.now + self.backoff);
+            tasks.append(&mut self.fresh);
+            self.outage = Some(why.clone());
+            self.replace_after_backoff();
+        }
+        for task in tasks {
+            self.claims.hand_back(io, task, &why);
         }
     }
 
-    fn increase_backoff(&mut self) {
+    fn replace_after_backoff(&mut self) {
         self.backoff = (2 * self.backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        self.replace_at = Some(self.now + self.backoff);
     }
 
-    fn blame(&self, io: &mut impl Io, task: &Task, what: &str) {
-        answer(io, task, "crashed", &format!("the worker {what}"));
+    fn blame(&mut self, io: &mut impl Io, task: Task, what: &str) {
         let [kind, key, handler] = task.names();
         let (key, options) = (shell_quoted(key), &self.repair_options);
-        if task.crashes < MAX_CRASHES - 1 || task.connection.is_none() {
+        if task.crashes < MAX_CRASHES - 1 {
             warn!("{kind} {key}: in {handler}, the worker {what}");
         } else {
             let separator = if key.starts_with("'-") { " --" } else { "" };
@@ -411,92 +438,144 @@ impl Pool {
                  `chatroom entity retry {options}{separator} {kind} {key}`, or use `skip` to fail the call"
             );
         }
+        let why = format!("the worker {what}");
+        self.claims.close(io, task, "crashed", &why);
     }
 
-    /// Enforces deadlines, and starts and ends workers. Call it after each batch of input.
+    /// Enforces deadlines, starts and ends workers, and sends them tasks. Call it after each batch
+    /// of input.
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
-        let (mut hung, mut overdue) = (Vec::new(), Vec::new());
-        self.workers.retain(|id, worker| {
-            // A worker that has answered a ping from after a call's deadline got to run that call.
-            while let Some(oldest) = worker.running.first_entry()
-                && Some(oldest.get().1) <= worker.heard
-            {
-                overdue.push(oldest.remove().0);
-                if worker.role == Role::Main {
-                    // Only the end of its process stops the handler.
-                    self.replace_at = Some(self.now);
-                }
+        self.abandon_runs(io);
+        let ids: Vec<_> = self.workers.keys().copied().collect();
+        for id in ids {
+            self.feed(io, id);
+            let worker = self.workers.get_mut(&id).expect("it is in the pool");
+            let is_needed = match worker.role {
+                Role::Successor | Role::Main => true,
+                _ if worker.is_draining() => !worker.running.is_empty(),
+                Role::Laggard => !worker.is_idle() || !self.laggards.is_empty(),
+                Role::Draining | Role::Quarantine | Role::Culprit => !worker.is_idle(),
+            };
+            if !is_needed {
+                self.retire(io, id);
+            } else if let Some(what) = worker.hang(self.now) {
+                self.handle_failure(io, id, &what);
+            } else {
+                worker.ping_if_due(io, self.now);
             }
-            if worker.is_idle() && !matches!(worker.role, Role::Main | Role::Successor) {
-                io.end(*id);
-                return false;
-            }
-            if worker.ping.is_none() && worker.heard.is_some() && worker.next_ping <= self.now {
-                worker.ping = Some(Ping {
-                    since: self.now,
-                    behind: worker.last_number,
-                });
-                io.tell_worker(*id, format_args!("ping"));
-            }
-            hung.extend(
-                worker
-                    .hang(self.now, self.call_timeout)
-                    .map(|what| (*id, what)),
-            );
-            true
-        });
-        for task in overdue {
-            self.blame(io, &task, &overrun(self.call_timeout));
-        }
-        for (id, what) in hung {
-            self.handle_failure(io, id, &what);
         }
         self.start_workers(io);
     }
 
-    fn start_workers(&mut self, io: &mut impl Io) {
-        if self.replace_at.is_some_and(|time| time <= self.now)
-            && (self.with_role(Role::Draining).count() < MAX_DRAINING_WORKERS
-                || self.with_role(Role::Main).next().is_none())
-        {
-            self.replace_at = None;
-            if self.with_role(Role::Successor).next().is_none() {
-                self.start(io, Role::Successor, VecDeque::new());
+    /// Abandons the runs that have exceeded their deadlines, and those that another host has taken.
+    fn abandon_runs(&mut self, io: &mut impl Io) {
+        let ends_reclaim = self.abandon_at.take_if(|time| *time <= self.now).is_some();
+        let timeout = self.call_timeout;
+        for worker in self.workers.values_mut() {
+            let mut has_abandoned =
+                ends_reclaim && worker.abandon_unless(|task| self.claims.is_claimed(task));
+            while let Some(task) = worker.abandon_overdue(self.now) {
+                let why = format!(
+                    "the worker did not finish the call within {timeout:?} (--call-timeout)"
+                );
+                let [kind, key, handler] = task.names();
+                warn!("{kind} {}: in {handler}, {why}", shell_quoted(key));
+                self.claims.report(io, task, "again", &why);
+                has_abandoned = true;
             }
-        }
-        while self.with_role(Role::Quarantine).count() < MAX_QUARANTINE_WORKERS
-            && let Some(group) = self.suspects.pop_front()
-        {
-            self.start(io, Role::Quarantine, group);
-        }
-        while self.with_role(Role::Culprit).count() < MAX_CULPRIT_WORKERS
-            && let Some(task) = self.culprits.pop_front()
-        {
-            self.start(io, Role::Culprit, [task].into());
+            if has_abandoned && worker.role == Role::Main {
+                self.replace_at = Some(self.now);
+            }
         }
     }
 
-    fn start(&mut self, io: &mut impl Io, role: Role, tasks: VecDeque<Task>) {
-        self.last_worker += 1;
-        let worker = Worker {
-            role,
-            is_alone: tasks.len() == 1,
-            started: self.now,
-            heard: None,
-            ping: None,
-            next_ping: self.now,
-            unsent: tasks,
-            running: BTreeMap::new(),
-            last_number: 0,
-            highest_answered: 0,
+    /// Gives a worker the waiting tasks that it has room for.
+    fn feed(&mut self, io: &mut impl Io, id: WorkerId) {
+        let worker = self.workers.get_mut(&id).expect("it is in the pool");
+        let queue = match worker.role {
+            Role::Main => &mut self.fresh,
+            Role::Laggard => &mut self.laggards,
+            // After an outage, a new process for each call would take too long.
+            role @ (Role::Quarantine | Role::Culprit) => {
+                if worker.is_idle() && !worker.is_draining() && self.assign(id, role) {
+                    self.send_next(io, id);
+                }
+                return;
+            }
+            Role::Successor | Role::Draining => return,
         };
-        self.workers.insert(self.last_worker, worker);
-        io.start(self.last_worker);
+        while worker.has_room(self.concurrency)
+            && let Some(task) = queue.pop_front()
+        {
+            worker.run(io, task, self.now + self.call_timeout);
+        }
+    }
+
+    /// Gives a worker the next culprit, or the next group of suspects. Returns whether there was one.
+    fn assign(&mut self, id: WorkerId, role: Role) -> bool {
+        let worker = self.workers.get_mut(&id).expect("it is in the pool");
+        if role == Role::Culprit {
+            worker.unsent.extend(self.culprits.pop_front());
+        } else {
+            worker.unsent = self.suspects.pop_front().unwrap_or_default();
+        }
+        worker.is_alone = worker.unsent.len() == 1;
+        !worker.unsent.is_empty()
+    }
+
+    /// Ends a worker that runs nothing but abandoned tasks.
+    fn retire(&mut self, io: &mut impl Io, id: WorkerId) {
+        let worker = self.workers.remove(&id).expect("it is in the pool");
+        if worker.abandoned.is_empty() && worker.heard.is_some() {
+            io.end(id);
+        } else {
+            io.kill(id);
+        }
+        self.give_to_another(worker.role, worker.unsent);
+        self.enqueue_again(io, worker.abandoned.into_values());
+    }
+
+    fn start_workers(&mut self, io: &mut impl Io) {
+        if self.replace_at.is_some_and(|time| time <= self.now)
+            && (self.count(Role::Draining) < MAX_DRAINING_WORKERS || self.count(Role::Main) == 0)
+        {
+            self.replace_at = None;
+            if self.count(Role::Successor) == 0 {
+                self.start(io, Role::Successor);
+            }
+        }
+        while !self.suspects.is_empty() && self.count(Role::Quarantine) < MAX_QUARANTINE_WORKERS {
+            let id = self.start(io, Role::Quarantine);
+            self.assign(id, Role::Quarantine);
+        }
+        while !self.culprits.is_empty() && self.count(Role::Culprit) < MAX_CULPRIT_WORKERS {
+            let id = self.start(io, Role::Culprit);
+            self.assign(id, Role::Culprit);
+        }
+        if !self.laggards.is_empty()
+            && self.count(Role::Laggard) < MAX_LAGGARD_WORKERS
+            && (self.with_role(Role::Laggard)).all(|id| self.workers[&id].is_draining())
+        {
+            self.start(io, Role::Laggard);
+        }
+    }
+
+    fn start(&mut self, io: &mut impl Io, role: Role) -> WorkerId {
+        self.last_worker += 1;
+        let id = self.last_worker;
+        let worker = Worker::new(id, role, self.source, self.now);
+        self.workers.insert(id, worker);
+        io.start(id, self.source);
+        id
     }
 
     fn with_role(&self, role: Role) -> impl Iterator<Item = WorkerId> {
         let workers = self.workers.iter();
         workers.filter_map(move |(id, worker)| (worker.role == role).then_some(*id))
+    }
+
+    fn count(&self, role: Role) -> usize {
+        self.with_role(role).count()
     }
 }
 
@@ -514,21 +593,6 @@ fn parse_hello(message: &str) -> Result<Vec<String>, &'static str> {
         return Err("type names of 1 to 63 ASCII letters, digits, `_` or `-`");
     }
     Ok(types)
-}
-
-fn overrun(call_timeout: Duration) -> String {
-    format!("did not finish the call within {call_timeout:?} (--call-timeout)")
-}
-
-fn answer(io: &mut impl Io, task: &Task, word: &str, rest: &str) {
-    if let Some(connection) = task.connection {
-        io.tell_server(connection, format_args!("{word}\t{}\t{rest}", task.number));
-    }
-}
-
-/// Lets the server retry a task later, without counting that against its call.
-fn hand_back(io: &mut impl Io, task: &Task, why: &str) {
-    answer(io, task, "again", why);
 }
 
 /// Quotes a word for a command that an operator may paste into a shell.

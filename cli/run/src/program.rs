@@ -1,7 +1,8 @@
 //! An application's file, and how to start a worker from it.
 
 use crate::python::Python;
-use std::os::fd::OwnedFd;
+use std::fs::File;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{self, Path, PathBuf};
@@ -23,6 +24,15 @@ pub enum Mode {
 pub struct Program {
     pub(crate) path: PathBuf,
     pub(crate) python: Option<Python>,
+}
+
+/// The code that a worker has loaded, which outlasts a change on disk.
+#[derive(Debug)]
+pub(crate) enum Code {
+    /// The message `code` of a Python worker, with its modules' sources.
+    Sources(String),
+    /// A deploy replaces this file, since the system refuses to overwrite one that runs.
+    Executable(File),
 }
 
 impl Program {
@@ -56,21 +66,36 @@ impl Program {
     /// # Errors
     /// The process can't be started.
     pub fn spawn(&self, mode: Mode) -> io::Result<(Child, UnixStream)> {
-        let (mut command, socket) = self.command(mode)?;
-        Ok((command.spawn()?, socket))
+        let (ours, theirs) = UnixStream::pair()?;
+        let mut command = self.command(mode, None)?;
+        Ok((command.stdin(OwnedFd::from(theirs)).spawn()?, ours))
     }
 
-    pub(crate) fn command(&self, mode: Mode) -> io::Result<(Command, UnixStream)> {
-        let mut command = match &self.python {
-            Some(python) => python.worker(&self.path),
-            None => Command::new(&self.path),
+    /// Opens the executable, if the application is one and can later be started from the open file.
+    pub(crate) fn executable(&self) -> Option<Code> {
+        if self.python.is_some() || cfg!(not(target_os = "linux")) {
+            return None;
+        }
+        File::open(&self.path).ok().map(Code::Executable)
+    }
+
+    /// Returns the command for a worker with the `saved` code, or else with that on disk.
+    pub(crate) fn command(&self, mode: Mode, saved: Option<&Code>) -> io::Result<Command> {
+        let mut command = match (&self.python, saved) {
+            (Some(python), _) if mode == Mode::Test => python.worker(&self.path, &[]),
+            // Earlier releases of the package ignore these options.
+            (Some(python), None) => python.worker(&self.path, &["-Xchatroom_code=send"]),
+            (Some(python), Some(_)) => python.worker(&self.path, &["-Xchatroom_code=receive"]),
+            (None, Some(Code::Executable(file))) => {
+                let own = fs::canonicalize("/proc/self")?;
+                Command::new(own.join(format!("fd/{}", file.as_raw_fd())))
+            }
+            (None, _) => Command::new(&self.path),
         };
         match mode {
             Mode::Serve => command.env("CHATROOM_WORKER", "serve"),
             Mode::Test => command.envs([("CHATROOM_WORKER", "test"), ("PYTHONHASHSEED", "0")]),
         };
-        let (ours, theirs) = UnixStream::pair()?;
-        command.stdin(OwnedFd::from(theirs));
-        Ok((command, ours))
+        Ok(command)
     }
 }

@@ -61,9 +61,10 @@ impl Python {
         })
     }
 
-    /// Returns the command that runs the entities of `file`.
-    pub(crate) fn worker(&self, file: &Path) -> Command {
+    /// Returns the command that runs the entities of `file`, with the interpreter's `options`.
+    pub(crate) fn worker(&self, file: &Path, options: &[&str]) -> Command {
         let mut command = Command::new(&self.interpreter);
+        command.args(options);
         command.args(["-m", "chatroom._worker"]).arg(file);
         command.envs(self.search_path.iter().map(|path| ("PYTHONPATH", path)));
         command

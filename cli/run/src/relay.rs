@@ -4,44 +4,46 @@
 //! socket once, so batches grow with the load.
 
 use crate::buffer::{self, Input};
-use crate::children::Children;
-use crate::connection::Connection;
-use crate::pool::{Io, Pool, WorkerId};
-use crate::program::{Mode, Program};
-use crate::task::ConnectionId;
+use crate::children::{Children, Session};
+use crate::connection::{Connection, ConnectionId};
+use crate::pool::{Claim, Io, Pool, Source, WorkerId};
+use crate::program::{Code, Mode, Program};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
-use std::process::Child;
 use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
 /// How long a worker may take to exit after its socket has closed, before it is killed.
-const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A worker that sends a longer line, in bytes, counts as crashed.
 const MAX_LINE: usize = 64 << 20;
 
 #[derive(Debug)]
 struct Process {
-    child: Child,
+    session: Session,
+    /// What it was started from, if that came from disk and is known.
+    code: Option<Code>,
     /// `None` once the worker has closed it.
     socket: Option<UnixStream>,
     input: Input,
-    /// Has at most the tasks of the servers' windows, and a ping.
+    /// Has at most the saved code, the tasks of the servers' windows, and a ping.
     output: VecDeque<u8>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Relay {
     program: Program,
+    saved_code: Option<Code>,
     children: Children,
     workers: BTreeMap<WorkerId, Process>,
     failed_starts: Vec<(WorkerId, io::Error)>,
     /// Workers that the pool has given up, each with the time at which it is killed.
-    exiting: Vec<(Child, Instant)>,
+    exiting: Vec<(Session, Instant)>,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
     last_connection: ConnectionId,
     /// Connections that have failed, for the owner to replace.
@@ -55,6 +57,7 @@ impl Relay {
     pub(crate) fn new(program: Program, children: Children) -> Self {
         Self {
             program,
+            saved_code: None,
             children,
             workers: BTreeMap::new(),
             failed_starts: Vec::new(),
@@ -80,42 +83,39 @@ impl Relay {
             pool.handle_failure(self, id, &format!("cannot be executed: {error}"));
         }
         self.flush(pool);
-        for (child, _) in self
-            .exiting
-            .iter_mut()
-            .filter(|(_, time)| *time <= self.last_round)
-        {
-            // It may have exited meanwhile.
-            let _ = child.kill();
+        for (session, deadline) in &self.exiting {
+            if *deadline <= self.last_round {
+                session.kill();
+            }
         }
 
-        let mut sources = vec![Source::Wakeups];
+        let mut owners = vec![Owner::Wakeups];
         let mut sockets = vec![PollFd::new(wakeups, PollFlags::IN)];
         for (id, worker) in &self.workers {
             if let Some(socket) = &worker.socket {
                 let mut flags = PollFlags::IN;
                 flags.set(PollFlags::OUT, !worker.output.is_empty());
-                sources.push(Source::Worker(*id));
+                owners.push(Owner::Worker(*id));
                 sockets.push(PollFd::new(socket, flags));
             }
         }
-        sources.extend(self.connections.keys().map(|id| Source::Server(*id)));
+        owners.extend(self.connections.keys().map(|id| Owner::Server(*id)));
         sockets.extend(self.connections.values().map(Connection::poll_fd));
         let timeout = Timespec::try_from(pool.timeout()).map_err(io::Error::other)?;
         rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&timeout)))?;
         let mut events = sockets
             .iter()
             .map(|socket| socket.revents() - PollFlags::OUT);
-        sources.retain(|_| events.next().is_some_and(|flags| !flags.is_empty()));
+        owners.retain(|_| events.next().is_some_and(|flags| !flags.is_empty()));
 
         let previous = mem::replace(&mut self.last_round, Instant::now());
         self.now = pool.advance(self.last_round - previous);
         let mut is_woken = false;
-        for source in sources {
-            match source {
-                Source::Wakeups => is_woken = true,
-                Source::Worker(id) => drop(self.read_worker(pool, id)),
-                Source::Server(id) => self.read_server(pool, id),
+        for owner in owners {
+            match owner {
+                Owner::Wakeups => is_woken = true,
+                Owner::Worker(id) => drop(self.read_worker(pool, id)),
+                Owner::Server(id) => self.read_server(pool, id),
             }
         }
         Ok(is_woken)
@@ -138,7 +138,7 @@ impl Relay {
     }
 
     fn disconnect(&mut self, pool: &mut Pool, id: ConnectionId, error: io::Error) {
-        pool.handle_disconnect(id);
+        pool.handle_disconnect(self, id);
         self.lost
             .extend(self.connections.remove(&id).zip(Some(error)));
     }
@@ -146,12 +146,16 @@ impl Relay {
     fn read_server(&mut self, pool: &mut Pool, id: ConnectionId) {
         let mut tasks = Vec::new();
         if let Some(connection) = self.connections.get_mut(&id)
-            && let Err(error) = connection.receive(id, &mut tasks)
+            && let Err(error) = connection.receive(&mut tasks)
         {
             return self.disconnect(pool, id, error);
         }
-        for task in tasks {
-            pool.handle_task(self, task);
+        for (number, task) in tasks {
+            let claim = Claim {
+                connection: id,
+                number,
+            };
+            pool.handle_task(self, claim, task);
         }
     }
 
@@ -171,6 +175,11 @@ impl Relay {
         let mut input = mem::take(&mut worker.input);
         loop {
             match input.line(MAX_LINE) {
+                Ok(Some(line)) if line.starts_with("code\t") && self.program.python.is_some() => {
+                    if let Some(worker) = self.workers.get_mut(&id) {
+                        worker.code = Some(Code::Sources(line.to_owned()));
+                    }
+                }
                 Ok(Some(line)) => pool.handle_message(self, id, line),
                 Ok(None) => break,
                 Err(error) => {
@@ -188,7 +197,7 @@ impl Relay {
     /// Reports the workers that have exited. Call it after SIGCHLD.
     pub(crate) fn reap(&mut self, pool: &mut Pool) {
         let workers = self.workers.iter_mut();
-        let exited = workers.filter_map(|(id, worker)| Some((*id, worker.child.try_wait().ok()??)));
+        let exited = workers.filter_map(|(id, worker)| Some((*id, worker.session.status()?)));
         for (id, status) in exited.collect::<Vec<_>>() {
             // Calls that it has finished need not run again.
             while self.read_worker(pool, id) {}
@@ -200,7 +209,7 @@ impl Relay {
             }
         }
         self.exiting
-            .retain_mut(|(child, _)| matches!(child.try_wait(), Ok(None)));
+            .retain_mut(|(session, _)| session.status().is_none());
     }
 
     /// Closes all sockets, and gives the workers time to exit by themselves.
@@ -209,45 +218,65 @@ impl Relay {
         while let Some(id) = self.workers.keys().next() {
             self.end(*id);
         }
-        for (child, deadline) in &mut self.exiting {
-            while matches!(child.try_wait(), Ok(None)) && Instant::now() < *deadline {
-                std::thread::sleep(EXIT_TIMEOUT / 100);
+        for (mut session, deadline) in self.exiting {
+            while session.status().is_none() && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(5));
             }
-            let _ = child.kill().and_then(|()| child.wait());
         }
     }
 
-    fn spawn(&self) -> io::Result<Process> {
-        let (command, socket) = self.program.command(Mode::Serve)?;
+    fn spawn(&self, source: Source) -> io::Result<Process> {
+        let saved = self.saved_code.as_ref().filter(|_| source == Source::Saved);
+        let command = self.program.command(Mode::Serve, saved)?;
+        let (socket, theirs) = UnixStream::pair()?;
+        let input = OwnedFd::from(theirs).into();
         socket.set_nonblocking(true)?;
+        let mut output = VecDeque::new();
+        if let Some(Code::Sources(message)) = saved {
+            writeln!(output, "{message}")?;
+        }
         Ok(Process {
-            child: self.children.spawn(command)?,
+            code: self.program.executable().filter(|_| saved.is_none()),
+            session: self.children.spawn_session(&command, input)?,
             socket: Some(socket),
             input: Input::default(),
-            output: VecDeque::new(),
+            output,
         })
     }
 }
 
 /// What a polled socket belongs to.
-enum Source {
+enum Owner {
     Wakeups,
     Worker(WorkerId),
     Server(ConnectionId),
 }
 
 impl Io for Relay {
-    fn start(&mut self, worker: WorkerId) {
-        match self.spawn() {
+    fn start(&mut self, worker: WorkerId, source: Source) {
+        match self.spawn(source) {
             Ok(process) => drop(self.workers.insert(worker, process)),
             Err(error) => self.failed_starts.push((worker, error)),
         }
     }
 
+    fn save_code(&mut self, worker: WorkerId) -> bool {
+        let process = self.workers.get_mut(&worker);
+        self.saved_code = process.and_then(|process| process.code.take());
+        self.saved_code.is_some()
+    }
+
     fn end(&mut self, worker: WorkerId) {
         if let Some(process) = self.workers.remove(&worker) {
             self.exiting
-                .push((process.child, Instant::now() + EXIT_TIMEOUT));
+                .push((process.session, Instant::now() + EXIT_TIMEOUT));
+        }
+    }
+
+    fn kill(&mut self, worker: WorkerId) {
+        if let Some(process) = self.workers.remove(&worker) {
+            process.session.kill();
+            self.exiting.push((process.session, Instant::now()));
         }
     }
 

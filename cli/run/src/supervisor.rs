@@ -4,6 +4,7 @@ use crate::children::{self, Children};
 use crate::connection::Connection;
 use crate::folder::Folder;
 use crate::inbox::Inbox;
+use crate::init;
 use crate::options::Options;
 use crate::pool::{Pool, TICK, shell_quoted};
 use crate::program::Program;
@@ -21,7 +22,7 @@ use chatroom_tls::{Credentials, Files, Identity};
 use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use std::{io, mem};
+use std::{io, mem, process};
 use tracing::{info, warn};
 
 /// How long running calls get to finish at a stop. The others run again later.
@@ -33,12 +34,14 @@ const MIN_DIAL_PAUSE: Duration = Duration::from_millis(10);
 const MAX_DIAL_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a server has turned the supervisor away.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
+/// How often types that wait for an operator are looked at again.
+const REGISTRATION_INTERVAL: Duration = Duration::from_secs(3);
 
 enum Event {
     Connected(Box<Connection>),
     CodeChanged(Watch),
     /// The grid serves these types of the code.
-    Registered(Vec<String>),
+    Registered(Box<Registrar>, Vec<String>),
     GatewayClosed,
 }
 
@@ -48,10 +51,11 @@ struct Supervisor {
     pool: Pool,
     relay: Relay,
     servers: Servers,
-    registrar: Registrar,
-    /// The types of the latest registration, and whether that is still under way.
+    /// `None` while a registration is under way.
+    registrar: Option<Box<Registrar>>,
+    /// The types of the latest registration, and when to repeat it, if the grid lacks some.
     registered: Vec<String>,
-    is_registering: bool,
+    register_at: Option<Instant>,
     /// The end of the line that announces readiness, until that is printed.
     announcement: Option<String>,
     takes_tasks: bool,
@@ -68,6 +72,11 @@ pub fn run(
     let (Some(application), false) = (&options.application, options.reaper) else {
         return children::reap().map_err(system_failure);
     };
+    if process::id() == 1 {
+        process::exit(init::run().map_err(system_failure)?);
+    }
+    // Until this exists, SIGHUP would end the process.
+    let inbox = Inbox::new().map_err(system_failure)?;
     let _log = logging::start(options.log.unwrap_or(Verbosity::Info), options.log_format);
     let hint = "docs/ENTITIES.md in Chatroom's source shows how to write an application";
     let program = Program::new(application).map_err(|error| Failure::usage(error, hint))?;
@@ -86,20 +95,20 @@ pub fn run(
     let (children, _reaper) = Children::new().map_err(system_failure)?;
     let grid = shell_quoted(&site.grid.to_string_lossy());
     let mut supervisor = Supervisor {
-        inbox: Inbox::new().map_err(system_failure)?,
+        inbox,
         pool: Pool::new(
             options.call_timeout,
+            options.concurrency.into(),
             format!("--server {}", site.servers[0]),
         ),
         relay: Relay::new(program.clone(), children.clone()),
         servers: Servers::default(),
-        registrar: Registrar {
-            grid: site.grid.clone(),
-            config: site.config.clone(),
-            children: folder.as_ref().map(|_| children.clone()),
-        },
+        registrar: Some(Box::new(Registrar::new(
+            &site,
+            folder.as_ref().map(|_| children.clone()),
+        ))),
         registered: Vec::new(),
-        is_registering: false,
+        register_at: None,
         announcement: None,
         takes_tasks: true,
         site,
@@ -151,13 +160,7 @@ impl Supervisor {
                 self.servers.maintain(self.announcement.is_none())?;
                 next_check = Instant::now() + TICK;
             }
-            let is_attached = self.relay.connections.values().any(|each| each.is_attached);
-            if is_attached && !self.is_registering && self.registered != self.pool.types() {
-                let (registrar, types) = (self.registrar.clone(), self.pool.types().to_vec());
-                (self.registered, self.is_registering) = (types.clone(), true);
-                self.inbox
-                    .spawn(move || Event::Registered(registrar.register(&types)))?;
-            }
+            self.register_types()?;
             for (connection, error) in mem::take(&mut self.relay.lost) {
                 warn!("lost the server at {}: {error}", connection.address);
                 let pause = if connection.is_attached {
@@ -170,6 +173,22 @@ impl Supervisor {
             self.round()?;
         }
         Ok(())
+    }
+
+    /// Starts a registration on another thread, if one is due.
+    fn register_types(&mut self) -> Result<(), Failure> {
+        let is_attached = self.relay.connections.values().any(|each| each.is_attached);
+        let is_due = self.registered != self.pool.types()
+            || self.register_at.is_some_and(|time| time <= Instant::now());
+        let Some(mut registrar) = self.registrar.take_if(|_| is_attached && is_due) else {
+            return Ok(());
+        };
+        let types = self.pool.types().to_vec();
+        self.registered.clone_from(&types);
+        self.inbox.spawn(move || {
+            let served = registrar.register(&types);
+            Event::Registered(registrar, served)
+        })
     }
 
     /// Waits for input, and handles it.
@@ -206,8 +225,10 @@ impl Supervisor {
                 self.pool.reload(&mut self.relay);
                 self.watch(watch)?;
             }
-            Event::Registered(types) => {
-                self.is_registering = false;
+            Event::Registered(registrar, types) => {
+                self.registrar = Some(registrar);
+                self.register_at =
+                    (types != self.registered).then(|| Instant::now() + REGISTRATION_INTERVAL);
                 if let Some(rest) = self.announcement.take() {
                     let types = if types.is_empty() {
                         "no type".into()

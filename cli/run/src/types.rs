@@ -2,60 +2,93 @@
 
 use crate::children::Children;
 use crate::folder::append_types;
+use crate::site::Site;
 use chatroom_client::Config;
 use chatroom_client::entities::{Entities, Filter};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 use tracing::{info, warn};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The exit status of `chatroom grid` for a file that can't be applied.
+const WRONG_FILE: i32 = 2;
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Registrar {
-    pub(crate) grid: PathBuf,
-    pub(crate) config: Config,
+    grid: PathBuf,
+    config: Config,
     /// Runs `chatroom grid`. `None` for a grid that only its operator may change.
-    pub(crate) children: Option<Children>,
+    children: Option<Children>,
+    /// The types of the last attempt, and the warnings that were logged about them.
+    types: Vec<String>,
+    warnings: BTreeSet<String>,
+}
+
+/// Why types were not added.
+enum Obstacle {
+    /// The servers can't make the change now.
+    Passing(String),
+    /// Only the user can remove it.
+    Lasting(String),
 }
 
 impl Registrar {
+    pub(crate) fn new(site: &Site, children: Option<Children>) -> Self {
+        Self {
+            grid: site.grid.clone(),
+            config: site.config.clone(),
+            children,
+            types: Vec::new(),
+            warnings: BTreeSet::new(),
+        }
+    }
+
     /// Blocks until the grid serves `types`, except those that need an operator. Returns the types
     /// that it serves.
-    pub(crate) fn register(&self, types: &[String]) -> Vec<String> {
+    pub(crate) fn register(&mut self, types: &[String]) -> Vec<String> {
+        if self.types != types {
+            self.types = types.to_vec();
+            self.warnings.clear();
+        }
         let client = Entities::new(self.config.clone());
-        let mut logged = String::new();
         loop {
             match self.attempt(&client, types) {
                 Ok(served) => return served,
-                Err(why) if why == logged => {}
-                Err(why) => {
-                    warn!("waiting for the grid: {why}");
-                    logged = why;
-                }
+                Err(why) => self.warn_once(format!("waiting for the grid: {why}")),
             }
             sleep(RETRY_INTERVAL);
         }
     }
 
-    fn attempt(&self, client: &Entities, types: &[String]) -> Result<Vec<String>, String> {
-        let grid = self.grid.display();
+    fn warn_once(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            warn!("{warning}");
+            self.warnings.insert(warning);
+        }
+    }
+
+    fn attempt(&mut self, client: &Entities, types: &[String]) -> Result<Vec<String>, String> {
+        let grid = self.grid.display().to_string();
         let present = client.types().map_err(|error| error.message)?;
-        let (mut served, missing): (Vec<_>, _) = types
+        let (mut served, missing): (Vec<_>, Vec<_>) = types
             .iter()
             .cloned()
             .partition(|name| present.contains(name));
-        let names = missing.join(", ");
-        match &self.children {
-            _ if missing.is_empty() => {}
-            Some(children) if self.add(children, &missing)? => {
-                info!("added {names} to the grid");
-                served = types.to_vec();
+        if !missing.is_empty() {
+            let names = missing.join(", ");
+            match self.add(&missing) {
+                Ok(()) => {
+                    info!("added {names} to the grid");
+                    served = types.to_vec();
+                }
+                Err(Obstacle::Passing(why)) => return Err(why),
+                Err(Obstacle::Lasting(why)) => self.warn_once(format!(
+                    "the grid lacks {names}: {why}. Check that {grid} has each with type = \"entity\", and \
+                     that `chatroom grid plan` shows only changes that you want; then run `chatroom grid apply`"
+                )),
             }
-            _ => warn!(
-                "the grid lacks {names}: check that {grid} has each with type = \"entity\", and that \
-                 `chatroom grid plan` shows only changes that you want; then run `chatroom grid apply`"
-            ),
         }
         for name in &served {
             // Only shards with a leader answer.
@@ -65,37 +98,38 @@ impl Registrar {
         }
         if self.children.is_some() {
             for name in present.iter().filter(|name| !types.contains(name)) {
-                warn!(
+                self.warn_once(format!(
                     "the code has no type {name}: its data is kept, and its calls wait. To delete it, \
                      remove it from {grid}, and run `chatroom grid apply --delete` with that file"
-                );
+                ));
             }
         }
         Ok(served)
     }
 
-    /// Appends types to the grid file, and applies it. Returns false, without applying it, if that
-    /// would change more: the user has then edited the file, or applied another one.
-    fn add(&self, children: &Children, types: &[String]) -> Result<bool, String> {
-        append_types(&self.grid, types).map_err(|failure| failure.message().to_owned())?;
+    /// Appends types to the grid file, and applies it, unless that would change more: the user has
+    /// then edited the file, or applied another one.
+    fn add(&self, types: &[String]) -> Result<(), Obstacle> {
+        let lasting = |why: &str| Obstacle::Lasting(why.to_owned());
+        let Some(children) = &self.children else {
+            return Err(lasting("only its operator changes it"));
+        };
+        append_types(&self.grid, types).map_err(|failure| lasting(failure.message()))?;
         let run = |words: &[&str]| {
-            let output = children
-                .chatroom()
-                .arg("grid")
-                .args(words)
-                .arg(&self.grid)
-                .output();
-            let output = output.map_err(|error| error.to_string())?;
-            if output.status.success() {
-                Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-            } else {
-                Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+            let mut command = children.chatroom();
+            let output = command.arg("grid").args(words).arg(&self.grid).output();
+            let output = output.map_err(|error| Obstacle::Passing(error.to_string()))?;
+            let why = String::from_utf8_lossy(&output.stderr);
+            match output.status.code() {
+                Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+                Some(WRONG_FILE) => Err(lasting(why.trim())),
+                _ => Err(Obstacle::Passing(why.trim().to_owned())),
             }
         };
-        match version_if_additive(&run(&["plan"])?) {
-            Some(version) => run(&["apply", "--from", version]).map(|_| true),
-            None => Ok(false),
-        }
+        let plan = run(&["plan"])?;
+        let version = version_if_additive(&plan);
+        let version = version.ok_or_else(|| lasting("its file has other changes too"))?;
+        run(&["apply", "--from", version]).map(drop)
     }
 }
 
@@ -104,8 +138,6 @@ fn version_if_additive(plan: &str) -> Option<&str> {
     let (version, steps) = plan.strip_prefix("from version ")?.split_once(":\n")?;
     let is_additive = |step: &str| {
         step.starts_with("add ") && step.contains(", of type entity;")
-            // Every entity type has a route to every other.
-            || step.starts_with("set routes of ")
             || step.starts_with("finish ")
     };
     steps

@@ -4,6 +4,7 @@ use super::*;
 
 const STEP: Duration = Duration::from_millis(2);
 const LOAD_TIME: Duration = Duration::from_millis(100);
+const CONCURRENCY: usize = 4096;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -11,19 +12,29 @@ struct Process {
     /// What it will say, and when. `exit` ends it.
     script: VecDeque<(Duration, String)>,
     blocked_until: Duration,
+    /// How many tasks it has not answered.
+    load: usize,
 }
 
 #[derive(Default)]
 struct Model {
     now: Duration,
+    /// Whether the code on disk does not start.
     is_broken: bool,
+    saves_code: bool,
+    /// The load at which a worker declines tasks.
+    threads: Option<usize>,
+    /// When the service is back for which the handlers `need` and `cling` wait.
+    outage_until: Duration,
+    runs: usize,
+    highest_load: usize,
     processes: BTreeMap<WorkerId, Process>,
     answers: Vec<String>,
 }
 
 impl Io for Model {
-    fn start(&mut self, worker: WorkerId) {
-        let first = if self.is_broken {
+    fn start(&mut self, worker: WorkerId, source: Source) {
+        let first = if self.is_broken && source == Source::Disk {
             "exit"
         } else {
             "hello\t1\tT"
@@ -33,10 +44,18 @@ impl Io for Model {
             .script
             .push_back((self.now + LOAD_TIME, first.into()));
         let limit = 2 + MAX_QUARANTINE_WORKERS + MAX_CULPRIT_WORKERS + MAX_DRAINING_WORKERS;
-        assert!(self.processes.len() <= limit);
+        assert!(self.processes.len() <= limit + MAX_LAGGARD_WORKERS);
+    }
+
+    fn save_code(&mut self, _: WorkerId) -> bool {
+        self.saves_code
     }
 
     fn end(&mut self, worker: WorkerId) {
+        assert_eq!(self.processes.remove(&worker).unwrap().load, 0);
+    }
+
+    fn kill(&mut self, worker: WorkerId) {
         self.processes.remove(&worker).unwrap();
     }
 
@@ -48,12 +67,23 @@ impl Io for Model {
         let (mut time, mut line) = (self.now.max(process.blocked_until), "pong".to_owned());
         if let ["task", number, .., handler] = message.split('\t').collect::<Vec<_>>()[..] {
             let (action, seconds) = handler.split_once(' ').unwrap();
-            time += Duration::from_secs(seconds.parse().unwrap());
-            line = format!("done\t{number}\treturn\tok\t{worker}");
-            match action {
-                "wait" => {}
-                "block" => process.blocked_until = time,
-                other => line = other.into(),
+            let mut end = time + Duration::from_secs(seconds.parse().unwrap());
+            if matches!(action, "need" | "cling") {
+                end = end.max(self.outage_until);
+            }
+            if self.threads == Some(process.load) {
+                line = format!("again\t{number}\tno thread\tfull");
+            } else {
+                time = end;
+                line = format!("done\t{number}\treturn\tok\t{worker}");
+                match action {
+                    "wait" | "need" => {}
+                    "block" | "cling" => process.blocked_until = time,
+                    other => line = other.into(),
+                }
+                process.load += 1;
+                self.runs += 1;
+                self.highest_load = self.highest_load.max(process.load);
             }
         }
         let index = process.script.partition_point(|(other, _)| *other <= time);
@@ -68,7 +98,8 @@ impl Io for Model {
 struct Call {
     handler: &'static str,
     crashes: u32,
-    /// The `done` or `again` that it got.
+    overruns: u32,
+    /// The `done` that it got, or an `again` that says that the code does not start.
     answer: String,
 }
 
@@ -76,15 +107,21 @@ struct World {
     pool: Pool,
     model: Model,
     calls: Vec<Call>,
+    /// When each call that was handed back comes again.
+    retries: VecDeque<(Duration, usize)>,
 }
 
 impl World {
     fn new() -> Self {
-        let (pool, model) = (Pool::new(CALL_TIMEOUT, String::new()), Model::default());
+        Self::with(Model::default())
+    }
+
+    fn with(model: Model) -> Self {
         let mut world = Self {
-            pool,
+            pool: Pool::new(CALL_TIMEOUT, CONCURRENCY, String::new()),
             model,
             calls: Vec::new(),
+            retries: VecDeque::new(),
         };
         world.run(1);
         world
@@ -95,6 +132,7 @@ impl World {
             self.calls.push(Call {
                 handler,
                 crashes: 0,
+                overruns: 0,
                 answer: String::new(),
             });
             self.hand_out(self.calls.len() - 1);
@@ -105,9 +143,18 @@ impl World {
         let Call {
             handler, crashes, ..
         } = self.calls[number];
-        let fields = format!("{number}\tT\tkey\tid\t0\t{crashes}\tclient\t{handler}");
-        self.pool
-            .handle_task(&mut self.model, Task::parse(1, &fields).unwrap());
+        let fields = format!("{number}\tT\tkey\tid{number}\t0\t{crashes}\tclient\t{handler}");
+        self.offer(1, &fields);
+    }
+
+    fn offer(&mut self, connection: ConnectionId, fields: &str) {
+        let (number, task) = Task::parse(fields).unwrap();
+        let claim = Claim { connection, number };
+        self.pool.handle_task(&mut self.model, claim, task);
+    }
+
+    fn main(&self) -> WorkerId {
+        self.pool.with_role(Role::Main).next().unwrap()
     }
 
     fn run(&mut self, seconds: u64) {
@@ -120,7 +167,10 @@ impl World {
             for (id, process) in &mut self.model.processes {
                 let is_due = |(time, _): &(Duration, _)| process.blocked_until.max(*time) <= now;
                 let due = process.script.partition_point(is_due);
-                lines.extend(process.script.drain(..due).map(|(_, line)| (*id, line)));
+                for (_, line) in process.script.drain(..due) {
+                    process.load -= usize::from(line.starts_with("done"));
+                    lines.push((*id, line));
+                }
             }
             for (id, line) in lines {
                 match &*line {
@@ -137,9 +187,19 @@ impl World {
                     if call.crashes < MAX_CRASHES {
                         self.hand_out(number);
                     }
+                } else if answer.starts_with("again") && !answer.contains("does not start") {
+                    call.overruns += u32::from(answer.contains("did not finish"));
+                    self.retries
+                        .push_back((now + Duration::from_secs(1), number));
                 } else {
                     call.answer = answer;
                 }
+            }
+            while let Some((time, number)) = self.retries.front().copied()
+                && time <= now
+            {
+                self.retries.pop_front();
+                self.hand_out(number);
             }
         }
     }
@@ -149,20 +209,34 @@ impl World {
     fn assert_others_done(&self, faulty: &str) {
         for call in self.calls.iter().filter(|call| call.handler != faulty) {
             assert_eq!(
-                (first_field(&call.answer).0, call.crashes),
-                ("done", 0),
+                (first_field(&call.answer).0, call.crashes, call.overruns),
+                ("done", 0, 0),
                 "{faulty}"
             );
         }
     }
 
+    /// Asserts that the calls of `faulty` are parked if they crash, and still retried if they hang.
     #[track_caller]
-    fn assert_parked(&self, faulty: &str) {
+    fn assert_stuck(&self, faulty: &str) {
+        let hangs = faulty.ends_with("9999");
         for call in self.calls.iter().filter(|call| call.handler == faulty) {
-            assert_eq!(call.crashes, MAX_CRASHES, "{faulty}");
+            assert_eq!(
+                call.crashes,
+                if hangs { 0 } else { MAX_CRASHES },
+                "{faulty}"
+            );
+            assert_eq!(call.overruns > 1, hangs, "{faulty}");
         }
-        assert!(self.pool.is_idle());
-        assert_eq!(self.model.processes.len(), 1);
+        assert!(hangs || self.pool.is_idle());
+        assert!(self.model.processes.len() <= 1 + usize::from(hangs));
+    }
+
+    #[track_caller]
+    fn assert_all_done(&self) {
+        for call in &self.calls {
+            assert_eq!((first_field(&call.answer).0, call.crashes), ("done", 0));
+        }
     }
 }
 
@@ -184,7 +258,7 @@ fn one_faulty_call_delays_hundreds_of_slow_ones_by_seconds() {
             world.run(seconds);
             world.assert_others_done(faulty);
             world.run(100);
-            world.assert_parked(faulty);
+            world.assert_stuck(faulty);
         }
     }
 }
@@ -198,7 +272,7 @@ fn many_faulty_calls_are_all_found() {
     }
     world.run(30);
     world.assert_others_done("exit 0");
-    world.assert_parked("exit 0");
+    world.assert_stuck("exit 0");
 }
 
 #[test]
@@ -209,7 +283,7 @@ fn a_short_deadline_blames_no_call_in_a_blocked_worker() {
     world.call(5, "wait 0");
     world.run(10);
     world.assert_others_done("block 9999");
-    world.assert_parked("block 9999");
+    world.assert_stuck("block 9999");
 }
 
 #[test]
@@ -233,9 +307,11 @@ fn only_answers_to_a_backlog_excuse_a_missing_pong() {
         let mut world = World::new();
         world.model.processes.get_mut(&1).unwrap().blocked_until = 100 * CALL_TIMEOUT;
         world.call(backlog, "wait 0");
+        world.pool.tick(&mut world.model);
         for number in 1..=10 {
             world.run(1);
             world.call(1, "wait 0");
+            world.pool.tick(&mut world.model);
             let done = format!("done\t{number}\tdefer");
             world.pool.handle_message(&mut world.model, 1, &done);
         }
@@ -254,11 +330,19 @@ fn a_call_may_block_its_worker_until_its_deadline() {
 #[test]
 fn suspects_do_not_wait_for_culprits_and_a_kill_blames_nobody() {
     let mut world = World::new();
-    world.call(MAX_WAITING_CULPRITS + 10, "wait 9999");
-    world.run(32);
-    assert!(world.calls.last().unwrap().answer.starts_with("again"));
+    for number in 0..MAX_WAITING_CULPRITS + 10 {
+        world.calls.push(Call {
+            handler: "wait 9999",
+            crashes: 1,
+            overruns: 0,
+            answer: String::new(),
+        });
+        world.hand_out(number);
+    }
+    assert_eq!(world.model.answers.len(), 10);
     world.call(1, "wait 1");
-    let main = world.pool.with_role(Role::Main).next().unwrap();
+    world.pool.tick(&mut world.model);
+    let main = world.main();
     world
         .pool
         .handle_failure(&mut world.model, main, "was killed");
@@ -287,6 +371,7 @@ fn a_reload_drains_the_old_worker_and_broken_code_keeps_it() {
         world.pool.reload(&mut world.model);
         world.run(1);
         world.call(1, "wait 5");
+        world.pool.tick(&mut world.model);
     }
     world.run(6);
     assert_eq!(world.calls[0].answer, "done\t0\treturn\tok\t1");
@@ -324,25 +409,132 @@ fn without_a_worker_tasks_are_handed_back_and_starts_back_off() {
 }
 
 #[test]
-fn tasks_of_a_closed_connection_get_no_answer_but_keep_their_deadline() {
+fn code_that_does_not_start_is_replaced_by_the_last_that_did() {
+    for is_reloaded in [true, false] {
+        let mut world = World::with(Model {
+            saves_code: true,
+            ..Model::default()
+        });
+        world.model.is_broken = true;
+        if is_reloaded {
+            world.pool.reload(&mut world.model);
+            world.run(1);
+        }
+        let main = world.main();
+        world.pool.handle_failure(&mut world.model, main, "exited");
+        world.run(1);
+        world.call(1, "exit 0");
+        world.call(1, "wait 1");
+        world.run(5);
+        world.assert_others_done("exit 0");
+        world.assert_stuck("exit 0");
+        world.model.is_broken = false;
+        world.pool.reload(&mut world.model);
+        world.run(1);
+        assert_eq!(world.pool.workers[&world.main()].source, Source::Disk);
+    }
+}
+
+#[test]
+fn calls_go_on_soon_after_an_outage_of_any_length() {
+    for handler in ["need 0", "cling 0"] {
+        for seconds in [10, 40, 200] {
+            let mut world = World::new();
+            world.model.outage_until = Duration::from_secs(seconds);
+            world.call(200, handler);
+            world.run(seconds + 2);
+            world.assert_all_done();
+        }
+    }
+}
+
+#[test]
+fn calls_that_hang_for_ever_leave_the_main_worker_and_the_window_to_others() {
+    for (count, faulty) in [(3000, "wait 9999"), (3, "block 9999")] {
+        let mut world = World::new();
+        world.call(count, faulty);
+        world.run(45);
+        let main = world.main();
+        for _ in 0..8 {
+            world.call(1, "wait 0");
+            world.run(10);
+            world.assert_others_done(faulty);
+            assert!(count - world.retries.len() <= MAX_LAGGARDS);
+        }
+        assert_eq!(world.main(), main);
+    }
+}
+
+#[test]
+fn a_run_past_its_deadline_is_not_doubled_and_its_result_counts() {
     let mut world = World::new();
-    world.call(1, "wait 1");
+    world.call(1, "wait 35");
+    world.run(20);
+    world.call(1, "wait 20");
+    world.run(21);
+    world.assert_all_done();
+    assert_eq!((world.calls[0].overruns, world.model.runs), (1, 2));
+}
+
+#[test]
+fn a_task_that_comes_again_shares_its_run_or_gets_its_result() {
+    for pause in [1, 7] {
+        let mut world = World::new();
+        world.call(1, "wait 5");
+        world.run(1);
+        world.pool.handle_disconnect(&mut world.model, 1);
+        world.run(pause);
+        world.hand_out(0);
+        world.run(15);
+        world.assert_all_done();
+        assert_eq!((world.model.runs, world.pool.last_worker), (1, 1));
+    }
+}
+
+#[test]
+fn only_equal_tasks_share_a_run_and_each_server_gets_the_answer() {
+    let mut world = World::new();
+    for (number, state) in [(7, "old"), (8, "old"), (9, "new")] {
+        let fields = format!("{number}\tT\tkey\tid\t0\t0\tclient\t{state}\twait 5");
+        world.offer(number, &fields);
+    }
+    world.pool.tick(&mut world.model);
+    assert_eq!(world.model.runs, 2);
+    world
+        .pool
+        .handle_message(&mut world.model, 1, "done\t1\tdefer");
+    assert_eq!(world.model.answers, ["done\t7\tdefer", "done\t8\tdefer"]);
+}
+
+#[test]
+fn a_run_that_no_server_claims_again_is_stopped() {
+    let mut world = World::new();
     world.call(1, "wait 9999");
-    world.pool.handle_disconnect(1);
-    world.run(32);
-    assert!(
-        world
-            .calls
-            .iter()
-            .all(|call| call.answer.is_empty() && call.crashes == 0)
-    );
+    world.run(1);
+    world.pool.handle_disconnect(&mut world.model, 1);
+    world.run(RECLAIM_TIMEOUT.as_secs() + 1);
     assert!(world.model.processes.keys().eq([&2]));
+    assert!(world.pool.is_idle() && world.retries.is_empty());
+}
+
+#[test]
+fn the_wait_for_room_does_not_count_against_a_deadline() {
+    for (concurrency, threads) in [(5, None), (CONCURRENCY, Some(5))] {
+        let mut world = World::new();
+        world.pool.concurrency = concurrency;
+        world.model.threads = threads;
+        world.call(50, "wait 10");
+        world.run(101);
+        world.assert_others_done("");
+        assert_eq!((world.model.runs, world.model.highest_load), (50, 5));
+    }
 }
 
 #[test]
 fn an_oversized_answer_fails_its_call() {
     let mut world = World::new();
     world.call(1, "wait 1");
+    world.pool.tick(&mut world.model);
     let done = format!("done\t1\treturn\tok\t{}", "1".repeat(MAX_ANSWER));
     world.pool.handle_message(&mut world.model, 1, &done);
     assert!(world.model.answers[0].starts_with("done\t0\treturn\tfailed\tthe effects have"));

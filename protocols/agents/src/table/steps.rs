@@ -33,14 +33,24 @@ impl TableEntry {
         }
     }
 
-    /// Describes the steps that change this agent to `spec`.
+    /// Describes the steps that change this agent to `spec`, while the agents `added` join the grid.
     fn steps(
         &self,
         spec: &AgentSpec,
+        added: &[&AgentSpec],
         zones: &[String],
         size: &dyn Fn(GroupId) -> u64,
     ) -> Vec<String> {
-        let (name, was, mut steps) = (&spec.name, &self.spec, Vec::new());
+        let (name, mut steps) = (&spec.name, Vec::new());
+        let mut was = self.spec.clone();
+        // An entity type's route to a new one comes with that type, and is no step of its own.
+        for new in added
+            .iter()
+            .filter(|new| [&new.kind, &spec.kind] == ["entity"; 2])
+        {
+            let route = was.routes.entry(new.name.clone());
+            route.or_insert_with(|| [new.name.clone()].into());
+        }
         let spare = || self.groups.iter().filter(|group| group.is_spare);
         let initial_voters = servers(spare().flat_map(Group::hosts));
         if self.is_spare() {
@@ -106,7 +116,7 @@ impl TableEntry {
             }
             steps.push(step);
         }
-        if steps.is_empty() && spec != was {
+        if steps.is_empty() && *spec != was {
             steps.push(format!("set servers of {name}, which moves no replica"));
         }
         steps
@@ -130,9 +140,15 @@ impl Table {
         if let Some(name) = first(self).filter(|_| first(self) != first(before)) {
             steps.push(format!("send clients that name no agent to {name}"));
         }
+        let is_new = |spec: &&AgentSpec| {
+            by_name
+                .get(&*spec.name)
+                .is_some_and(|agent| agent.is_spare())
+        };
+        let new: Vec<_> = self.goal.iter().filter(is_new).collect();
         for spec in &self.goal {
             if let Some(agent) = by_name.remove(&*spec.name) {
-                steps.extend(agent.steps(spec, &self.zones, size));
+                steps.extend(agent.steps(spec, &new, &self.zones, size));
             }
         }
         if !before.is_settled() {
