@@ -7,7 +7,7 @@
 // Deeper levels of a state are not indented further, which bounds the size of the text.
 const MAX_INDENT = 16;
 const STUCK_STATUSES = {
-  parked: "This call has crashed a worker or exceeded its deadline three times. Later calls wait behind it.",
+  parked: "This call has crashed a worker three times. Later calls wait behind it.",
   retrying: "This call cannot run yet. It is retried automatically, and later calls wait behind it.",
 };
 
