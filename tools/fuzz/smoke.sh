@@ -10,10 +10,13 @@ cargo fuzz build --fuzz-dir . --sanitizer none
 # New inputs go to a copy, so that the corpora in the repository stay small and selected.
 found=$(mktemp -d)
 trap 'rm -rf "$found"' EXIT
-for target in core_calls frame_wire client_frames record_file plan_text storage_file; do
-    cp -r "corpus/$target" "$found/$target"
+for corpus in corpus/*; do
+    target=${corpus#corpus/}
+    dictionary=dictionaries/$target
+    [ -e "$dictionary" ] || dictionary=
+    cp -r "$corpus" "$found/$target"
     echo "$target for $seconds s" >&2
-    cargo fuzz run --fuzz-dir . --sanitizer none "$target" "$found/$target" -- \
+    cargo fuzz run --fuzz-dir . --sanitizer none "$target" "$found/$target" -- ${dictionary:+"-dict=$dictionary"} \
         -max_total_time="$seconds" -max_len=4096 -rss_limit_mb=1024 -print_final_stats=1 2>&1 |
         tee "$found/log" | grep -E "stat::number_of_executed|SUMMARY|panicked|cov: .*DONE" || true
     if ! grep -q "Done .* runs in" "$found/log"; then

@@ -5,12 +5,15 @@
 //! together reach the server in one write. The gateway stores nothing.
 
 #![cfg(unix)]
+#![allow(unexpected_cfgs, reason = "cargo-fuzz sets `fuzzing`")]
 
 mod arguments;
 mod client;
 mod connections;
 mod events;
 mod files;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod options;
 mod origin;
 mod response;
@@ -77,7 +80,8 @@ pub fn start(
     let (report, started) = mpsc::sync_channel(1);
     let run = move || {
         let serve = async {
-            let upstream = upstream::Upstream::spawn(servers);
+            let upstream = upstream::Upstream::new(servers);
+            tokio::task::spawn_local(Rc::clone(&upstream).run());
             let site = routes::Site::new(&options, upstream, tls, stopped)?;
             let listener = connections::listen(address).map_err(|error| {
                 let message = format!("cannot listen on --http {address}: {error}");

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::task::spawn_blocking;
 use tokio::time::{timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
@@ -42,14 +42,12 @@ impl Drop for Waiting<'_> {
 }
 
 impl Upstream {
-    pub(crate) fn spawn(servers: Config) -> Rc<Self> {
+    pub(crate) fn new(servers: Config) -> Rc<Self> {
         let deliver = |waiter: oneshot::Sender<_>, outcome| drop(waiter.send(outcome));
-        let upstream = Rc::new(Self {
+        Rc::new(Self {
             session: RefCell::new(Session::new(servers, deliver)),
             changed: Notify::new(),
-        });
-        spawn_local(Rc::clone(&upstream).run());
-        upstream
+        })
     }
 
     pub(crate) fn tls(&self) -> Option<Tls> {
@@ -73,22 +71,26 @@ impl Upstream {
         received.map_err(|error| Error::new(Code::Uncertain, error))?
     }
 
-    async fn run(self: Rc<Self>) {
+    /// Keeps a connection to a server while requests need one.
+    pub(crate) async fn run(self: Rc<Self>) {
         // The session writes nothing while it has no connection.
         let mut dial = self.write(tokio::io::sink()).await;
         loop {
             let connected = timeout_at(dial.deadline.into(), self.connect(dial)).await;
             dial = match connected.unwrap_or_else(|late| Err(late.into())) {
-                Ok(socket) => {
-                    let (reader, writer) = tokio::io::split(socket);
-                    or(self.read(reader), self.write(writer)).await
-                }
+                Ok(socket) => self.exchange(socket).await,
                 Err(error) => {
                     self.fail(error);
                     self.write(tokio::io::sink()).await
                 }
             };
         }
+    }
+
+    /// Uses a connection until the session asks for a new one.
+    pub(crate) async fn exchange(&self, socket: impl Socket) -> Dial {
+        let (reader, writer) = tokio::io::split(socket);
+        or(self.read(reader), self.write(writer)).await
     }
 
     async fn connect(&self, dial: Dial) -> io::Result<Box<dyn Socket>> {
@@ -107,7 +109,7 @@ impl Upstream {
     }
 
     /// Writes what the session wants to send, until it asks for a new connection.
-    async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> Dial {
+    pub(crate) async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> Dial {
         loop {
             let step = self.session.borrow_mut().poll(Instant::now());
             match step {

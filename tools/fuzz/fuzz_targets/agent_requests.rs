@@ -1,0 +1,11 @@
+#![no_main]
+//! See `bodies/agent_requests.rs`.
+
+#[path = "../bodies/agent_requests.rs"]
+mod body;
+#[path = "../bodies/grid.rs"]
+mod grid;
+#[path = "../bodies/script.rs"]
+mod script;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| body::agent_requests(data));

@@ -1,0 +1,6 @@
+#![no_main]
+//! See `cli/http/src/fuzz.rs`.
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    chatroom_http::fuzz::http_requests(data);
+});
