@@ -5,8 +5,9 @@ import http.client
 import json
 import shutil
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
-from support import HTTP_PORT, TIMEOUT, App
+from support import HTTP_PORT, TIMEOUT, App, until
 
 import chatroom
 import chatroom.aio
@@ -40,15 +41,20 @@ class Room:
 
 @chatroom.entity
 class Clerk:
+    def tell(self, ctx) -> None:
+        ctx.send(Room, "r").say()
+
     def wait(self, ctx) -> None:
         ctx.defer()
         return chatroom.LATER
 """
 
 
-class Streams(unittest.TestCase):
+class Case(unittest.TestCase):
+    servers = 1
+
     def setUp(self):
-        self.app = App(self, CODE, http=True)
+        self.app = App(self, CODE, servers=self.servers, http=True)
         self.client = chatroom.Entities(self.app.addresses, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
 
@@ -87,6 +93,8 @@ class Streams(unittest.TestCase):
         shutil.rmtree(self.app.folder / "state")
         self.app.start()
 
+
+class Streams(Case):
     def remove_room_and_add_it_again(self):
         self.app.stop()
         whole = self.app.grid.read_text()
@@ -164,6 +172,37 @@ class Streams(unittest.TestCase):
         self.assertIs(next(answers).value, False)
         self.client.get("Room", "desk").release(caller=caller)
         self.assertIs(next(answers).value, True)
+
+
+class LostDisk(Case):
+    servers = 3
+
+    def test_a_lost_type_is_reset_or_comes_from_an_older_backup(self):
+        table = '[agent.Room]\ntype = "entity"\n'
+        self.app.grid.write_text(self.app.grid.read_text().replace(table + "voters = 3", table + "servers = [2]"))
+        self.succeeds("grid", "apply", self.app.grid)
+        self.say("r", times=2)
+        self.assertEqual(next(self.subscribe("r", 0)).number, 1)
+        self.succeeds("backup", "older")
+        self.app.stop()
+        shutil.rmtree(self.app.folder / "state/local-agents-2")
+        # The application is not ready before the reset.
+        with ThreadPoolExecutor() as threads:
+            started = threads.submit(self.app.start)
+            self.client.get("Clerk", "c").tell()
+            self.assertIn("missing: all of Room", self.succeeds("backup", "--alone", "rescue"))
+            until(lambda: self.app.chatroom("grid", "apply", "--reset", "Room", self.app.grid).returncode == 0, "reset")
+            started.result()
+        self.say("r", times=5)
+        self.assert_expired("r", 2)
+
+        # The clerk's message waits until the type is restored, or a client has written to it.
+        for release, count in (["restore", "--agent", "Room", "older"], 3), (["entity", "call", "Room", "x", "say"], 1):
+            self.lose_state()
+            self.assertIn("--agent Room", self.succeeds("restore", "rescue"))
+            self.assertEqual(self.succeeds("entity", "show", "Room", "r", "--state"), "null\n")
+            self.succeeds(*release)
+            self.assertIn(count, (event.value[0] for event in self.subscribe("r", 0)))
 
 
 if __name__ == "__main__":
