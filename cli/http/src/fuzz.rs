@@ -79,11 +79,13 @@ async fn serve(stream: DuplexStream) -> io::Result<()> {
                 serde_json::from_str::<IgnoredAny>(arguments).expect("JSON");
                 format!("{tag}\tok\t{arguments}")
             }
-            ["events", tag, _, _, "now"] => format!("{tag}\tok\t2"),
-            ["events", tag, _, _, "0"] => format!("{tag}\tok\t2\t1\t2"),
-            ["events", tag, _, _, "1"] => format!("{tag}\tok\t2\t2"),
-            // This ends the stream.
-            ["events", tag, _, _, _] => format!("{tag}\texpired\tno more events"),
+            ["events", tag, _, _, after] => match after.split('@').next() {
+                Some("now") => format!("{tag}\tok\t2@history"),
+                Some("0") => format!("{tag}\tok\t2\t1\t2"),
+                Some("1") => format!("{tag}\tok\t2\t2"),
+                // This ends the stream.
+                _ => format!("{tag}\texpired\tno more events"),
+            },
             _ => panic!("{request:?}"),
         };
         let frame = format!("{}-{reply}", reply.len());
