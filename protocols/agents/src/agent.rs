@@ -4,6 +4,7 @@ use crate::codec::{Read, Write};
 use crate::entities::Entities;
 use crate::format::Format;
 use crate::probe::Probe;
+use crate::settings::Target;
 use crate::supervisor::Supervisor;
 use crate::types::{Locks, Store};
 use alloc::boxed::Box;
@@ -276,6 +277,7 @@ pub struct Turn<'a> {
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
     pub(crate) attributes: &'a BTreeMap<Arc<str>, Arc<str>>,
+    pub(crate) routes: &'a BTreeMap<Arc<str>, Vec<Target>>,
     /// The attributes that the agent declares. Only the test harness sets this, to make reading any
     /// other attribute panic.
     pub(crate) declared: Option<&'a [&'a str]>,

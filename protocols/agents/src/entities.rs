@@ -37,7 +37,6 @@ use crate::agent::{Agent, AgentType, Key, Origin, Turn};
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
-use alloc::format;
 use alloc::vec::Vec;
 use injected_bugs::Bug;
 use records::Records;
@@ -103,12 +102,8 @@ impl Entities {
             "redrive" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Redrive, fields),
             "drop" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Drop, fields),
             "purge" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Purge, fields),
-            // These concern the whole bucket, and have a client or a route in place of the key.
+            // This concerns the whole bucket, and has a client in place of the key.
             "forget" if is_v3 => self.forget_client(key),
-            "abandon" if is_v3 => {
-                let cause = format!("{key} was removed from the grid before it replied");
-                self.abandon_route(turn, key, fields.number("callback")?, &cause);
-            }
             _ => return Err(Failure::unexpected("request", verb, "one for entities")),
         }
         turn.reply("ok");
@@ -148,8 +143,8 @@ impl Agent for Entities {
                 Ok(())
             }
             Origin::Agent(..) => self.receive_call(turn, message),
-            Origin::Timer if message.starts_with(sends::RESTORED.as_bytes()) => {
-                self.abandon_after_restore(turn, message)
+            Origin::Timer if message.starts_with(sends::ABANDON.as_bytes()) => {
+                self.abandon_route(turn, message)
             }
             Origin::Timer => {
                 self.handle_alarm(turn);

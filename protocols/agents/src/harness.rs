@@ -126,6 +126,7 @@ impl<A: Agent> Alone<A> {
             port,
             sender: &sender,
             attributes: &self.attributes,
+            routes: &BTreeMap::new(),
             outputs: &mut outputs,
             declared: self.checks_attributes.then_some(A::ATTRIBUTES),
             warning: None,

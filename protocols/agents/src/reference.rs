@@ -937,6 +937,7 @@ impl Reference {
             port: &observed.port,
             sender,
             attributes: &settings.attributes,
+            routes: &settings.routes,
             outputs: &mut outputs,
             declared: None,
             warning: None,

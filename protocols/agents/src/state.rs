@@ -498,7 +498,12 @@ impl State {
                     }
                     // A leader may have an older table than the one before it.
                     if assignment.version >= self.assignment.version {
+                        let before = Arc::clone(&self.settings);
                         self.set(scope, settings)?;
+                        self.abandon_callbacks(
+                            Vec::from_iter(self.buckets.keys().copied()),
+                            &before,
+                        );
                         self.open_batch(scope, effects);
                         (self.assignment, self.assigned_at) = (assignment, slot);
                         self.begin_rehash(scope, had_begun);

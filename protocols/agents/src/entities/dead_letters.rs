@@ -8,7 +8,6 @@
 use super::Entities;
 use super::mailbox::{Call, Caller, MAX_REASON};
 use super::records::{Counter, Kind, number_of, text};
-use super::sends::send;
 use super::syntax::{Body, Outgoing};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
@@ -181,7 +180,7 @@ impl Entities {
                     body: Body::ToAgent(message),
                     callback: None,
                 };
-                send(turn, key, outgoing, None);
+                self.send(turn, key, outgoing);
             }
         }
     }

@@ -29,19 +29,15 @@ const UNHEARD: &str = "u";
 const HOUR: Duration = Duration::from_millis(3_600_000);
 /// An agent need not reply, so the record of such a callback expires. The callback remains valid.
 const AWAIT_AGENT: Duration = HOUR.times(24);
-/// How many callbacks one request fails.
+/// How many callbacks one timer fails.
 const MAX_ABANDONED: usize = 1_024;
-/// Begins the payload of a timer that a restore sets. A route and a callback's number follow.
-pub(super) const RESTORED: &str = "restored";
+/// Begins the payload of a timer that fails callbacks. A route, the number of the last callback and
+/// the cause follow.
+pub(super) const ABANDON: &str = "abandon\t";
 
-/// Sends a message on behalf of the entity `sender`. `awaited` is the number of its callback's
-/// record.
-pub(super) fn send(
-    turn: &mut Turn<'_>,
-    sender: &str,
-    outgoing: Outgoing<'_>,
-    awaited: Option<u64>,
-) {
+/// Sends a message on behalf of the entity `sender`. If it has a callback, `receipt` follows that in
+/// the reply's port.
+fn post(turn: &mut Turn<'_>, sender: &str, outgoing: Outgoing<'_>, receipt: &str) {
     let Outgoing {
         route,
         body,
@@ -57,16 +53,15 @@ pub(super) fn send(
         }
         Body::ToAgent(message) => (FROM_AGENT, message.into()),
     };
-    let mut port = match callback {
+    let port = match callback {
         Some(Invocation { handler, arguments }) => {
-            [route, source, sender, handler, arguments].join("\t")
+            [route, source, sender, handler, arguments].join("\t") + receipt
         }
         None if source == FROM_AGENT && turn.format >= Format::V3 => {
             [route, UNHEARD, sender, &message].join("\t")
         }
         None => route.into(),
     };
-    port.extend(awaited.map(|number| format!("\t{number}")));
     turn.send(&port, message);
 }
 
@@ -75,11 +70,13 @@ impl Entities {
     pub(super) fn send(&mut self, turn: &mut Turn<'_>, key: &str, outgoing: Outgoing<'_>) {
         let callback = outgoing.callback.filter(|_| turn.format >= Format::V3);
         let Some(Invocation { handler, arguments }) = callback else {
-            return send(turn, key, outgoing, None);
+            return post(turn, key, outgoing, "");
         };
         let number = self.next_number();
         let record = Kind::Awaited.numbered(outgoing.route, number);
-        let value = [key, handler, arguments].join("\t");
+        // Numbers repeat after a restore, but epochs don't.
+        let receipt = format!("\t{number}\t{:x}", turn.epoch);
+        let value = [key, handler, arguments].join("\t") + &receipt;
         match outgoing.body {
             Body::ToEntity { .. } => self.records.put(&record, value.as_bytes()),
             Body::ToAgent(_) => {
@@ -87,54 +84,40 @@ impl Entities {
                 self.records.put_until(&record, value.as_bytes(), expiry);
             }
         }
-        send(turn, key, outgoing, Some(number));
+        post(turn, key, outgoing, &receipt);
     }
 
-    /// Returns the routes on which callbacks wait, with the highest number that they may have.
-    pub(crate) fn awaited_routes(&self) -> impl Iterator<Item = (&str, u64)> {
+    /// Returns the routes on which callbacks wait.
+    pub(crate) fn awaited_routes(&self) -> impl Iterator<Item = &str> {
         self.records
             .first_of_each(Kind::Awaited as u8, &[])
-            .map(|first| (owner_of(first.key), self.last_number))
+            .map(|first| owner_of(first.key))
     }
 
-    /// Returns the payloads of timers that fail the callbacks which wait on the routes that a restore
-    /// has `cut`.
-    pub(crate) fn abandoning_timers(
-        &self,
-        cut: impl Fn(&str) -> bool,
-    ) -> impl Iterator<Item = Vec<u8>> {
-        self.awaited_routes()
-            .filter(move |(route, _)| cut(route))
-            .map(|(route, last)| format!("{RESTORED}\t{route}\t{last}").into())
+    /// Returns the payload of a timer that fails the callbacks which now wait on `route`, because
+    /// no reply will come.
+    pub(crate) fn abandoning_timer(&self, route: &str, cause: &str) -> Vec<u8> {
+        format!("{ABANDON}{route}\t{}\t{cause}", self.last_number).into()
     }
 
-    pub(super) fn abandon_after_restore(
+    /// Handles an [abandoning timer](Self::abandoning_timer).
+    pub(super) fn abandon_route(
         &mut self,
         turn: &mut Turn<'_>,
         timer: &[u8],
     ) -> Result<(), Failure> {
-        let mut fields = Fields::parse(&timer[RESTORED.len() + 1..])?;
+        let mut fields = Fields::parse(&timer[ABANDON.len()..])?;
         let route = fields.next();
         let last = fields.number("callback")?;
-        let cause = format!("this type was restored without its messages to and from {route}");
-        self.abandon_route(turn, route, last, &cause);
-        let has_more = self
-            .records
-            .numbered(Kind::Awaited, route, 0..=last)
-            .next()
-            .is_some();
-        if has_more {
-            turn.wake(Duration::ZERO, timer);
-        }
-        Ok(())
-    }
-
-    /// Fails callbacks with numbers up to `last`, because no reply will come on their route.
-    pub(super) fn abandon_route(&mut self, turn: &Turn<'_>, route: &str, last: u64, cause: &str) {
+        let cause = fields.next();
         let result = format!("failed\t{cause}, so the call may or may not have taken effect");
         let awaited = self.records.numbered(Kind::Awaited, route, 0..=last);
         let awaited = awaited.map(|(number, value)| (number, String::from(text(value))));
-        for (number, callback) in Vec::from_iter(awaited.take(MAX_ABANDONED)) {
+        let awaited = Vec::from_iter(awaited.take(MAX_ABANDONED));
+        if awaited.len() == MAX_ABANDONED {
+            turn.wake(Duration::ZERO, timer);
+        }
+        for (number, callback) in awaited {
             self.records.remove(&Kind::Awaited.numbered(route, number));
             let mut abandoned = Vec::new();
             abandoned.number(number);
@@ -144,6 +127,7 @@ impl Entities {
             let invocation = fields.invocation().expect("the callback was valid");
             self.enqueue(turn, key, invocation, Caller::Callback { result: &result });
         }
+        Ok(())
     }
 
     /// Adds the call of an entity or agent to its mailbox. The sender has committed the call, so no
@@ -172,6 +156,7 @@ impl Entities {
     pub(super) fn receive_reply(&mut self, turn: &mut Turn<'_>, reply: &[u8]) {
         let mut port = Fields(turn.port);
         let (route, source) = (port.next(), port.next());
+        let callback = port.0;
         let Ok(key) = port.name("key") else {
             return;
         };
@@ -185,12 +170,19 @@ impl Entities {
         let Ok(invocation) = port.invocation() else {
             return;
         };
-        if let Ok(number) = port.0.parse() {
-            let abandoned = self.records.read(&Kind::Abandoned.key(route), Read::number);
-            if Some(number) <= abandoned {
-                return;
+        if let Ok(number) = port.number("callback") {
+            let record = Kind::Awaited.numbered(route, number);
+            if self.records.get(&record) == Some(callback.as_bytes()) {
+                self.records.remove(&record);
+            } else {
+                // The callback has had its result. A second one can only be right if an agent replies
+                // again, or if the route has several receivers.
+                let abandoned = self.records.read(&Kind::Abandoned.key(route), Read::number);
+                let receivers = turn.routes.get(route).map_or(0, Vec::len);
+                if source == FROM_ENTITY && receivers <= 1 || Some(number) <= abandoned {
+                    return;
+                }
             }
-            self.records.remove(&Kind::Awaited.numbered(route, number));
         }
         let result = (source == FROM_ENTITY)
             .then(|| Fields::parse(reply).ok()?.result().ok())

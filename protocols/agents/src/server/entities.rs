@@ -9,7 +9,6 @@ mod calls;
 mod dispatch;
 mod goodbyes;
 mod listings;
-mod removals;
 mod results;
 mod supervisors;
 
@@ -239,7 +238,6 @@ impl Agents {
 
     pub(super) fn sweep_entities(&mut self, cx: &mut Cx<'_>) {
         self.expire_calls(cx);
-        self.abandon_removed_routes(cx);
         let host = &mut self.entities;
         host.expire_listings(cx);
         host.expire_supervisors();

@@ -1,4 +1,4 @@
-//! Lets a server find the calls of entities that are ready for a worker.
+//! What a replica group does for entities beside applying their messages.
 //!
 //! A *bucket* holds the entities whose keys hash to it.
 
@@ -6,8 +6,11 @@ use super::{Scope, State};
 use crate::entities::Entities;
 use crate::entities::quota::MESSAGE_LIMIT;
 use crate::format::Format;
+use crate::settings::Settings;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::vec::Vec;
 
 impl State {
     pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
@@ -18,6 +21,47 @@ impl State {
     pub(crate) fn take_changed(&mut self) -> BTreeSet<u16> {
         let changed = self.changed.replace(BTreeSet::new());
         changed.unwrap_or_else(|| self.buckets.keys().copied().collect())
+    }
+
+    /// Fails the callbacks of `buckets` whose route no longer leads where it did with the settings
+    /// `before`. Their receiver may have been removed, and would then never reply.
+    pub(super) fn abandon_callbacks(
+        &mut self,
+        buckets: impl IntoIterator<Item = u16>,
+        before: &Settings,
+    ) {
+        let settings = &self.settings;
+        let receivers = |settings: &Settings, route: &str| {
+            let targets = settings.routes.get(route)?;
+            Some(Vec::from_iter(targets.iter().map(|target| target.agent)))
+        };
+        // An agent may outlive its route, so its replies get time to arrive. An entity type can't.
+        let delay = |route: &str| {
+            let mut targets = before.routes.get(route).into_iter().flatten();
+            let is_type = targets.all(|target| target.kind == before.kind);
+            let bounds = self.bounds.filter(|_| !is_type);
+            bounds.map_or(1, |bounds| bounds.request_timeout.as_micros())
+        };
+        let mut timers = Vec::new();
+        for bucket in buckets {
+            let Some(entities) = self.entities(bucket) else {
+                continue;
+            };
+            for route in entities.awaited_routes() {
+                let kept = receivers(settings, route).zip(receivers(before, route));
+                if kept.is_none_or(|(new, old)| old.iter().any(|agent| !new.contains(agent))) {
+                    let cause = format!("{route} was removed from the grid before it replied");
+                    timers.push((
+                        delay(route),
+                        bucket,
+                        entities.abandoning_timer(route, &cause),
+                    ));
+                }
+            }
+        }
+        for (delay, bucket, timer) in timers {
+            self.set_timer(self.now.saturating_add(delay), bucket, timer);
+        }
     }
 
     /// Returns whether this is a shard of entities whose servers check each result against its

@@ -326,6 +326,8 @@ impl State {
             packed.bucket.agent = self.kind(scope).upgrade(&*packed.bucket.agent)?.into();
         }
         self.install(id, packed, self.now);
+        // A route may have been removed while the bucket was on its way.
+        self.abandon_callbacks([id], &Arc::clone(&self.settings));
         self.rehash_arrival(id);
         Some(())
     }
@@ -345,10 +347,7 @@ impl State {
         }
         bucket.offset = now.wrapping_sub(since);
         for (left, message) in timers {
-            self.timers_set += 1;
-            self.backlog.timers += timer_size(&message);
-            self.timers
-                .insert((since.saturating_add(left), self.timers_set), (id, message));
+            self.set_timer(since.saturating_add(left), id, message);
         }
         self.waiting += bucket.waiting();
         for (to, outgoing) in bucket.outbox_entries() {

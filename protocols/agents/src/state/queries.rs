@@ -144,6 +144,7 @@ impl State {
                 port: "",
                 sender,
                 attributes: &self.settings.attributes,
+                routes: &self.settings.routes,
                 outputs: &mut outputs,
                 declared: None,
                 warning: None,

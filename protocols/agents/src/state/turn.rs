@@ -80,6 +80,7 @@ impl State {
             port,
             sender: probed.as_ref().unwrap_or(sender),
             attributes: &self.settings.attributes,
+            routes: &self.settings.routes,
             outputs: &mut effects.outputs,
             declared: None,
             warning: None,
@@ -220,20 +221,25 @@ impl State {
                 }
                 Output::Send(route, body) => self.send(scope, id, &route, &body, effects),
                 Output::Wake(after, message) => {
-                    self.timers_set += 1;
                     // Strictly later than now, or a timer that sets itself again would fire without
                     // end.
                     let at = self.now.saturating_add(after.as_micros().max(1));
                     if let Some(batch) = &mut effects.batch {
                         batch.record(at, &message);
                     }
-                    self.backlog.timers += timer_size(&message);
-                    self.timers.insert((at, self.timers_set), (id, message));
+                    self.set_timer(at, id, message);
                 }
             }
         }
         effects.outputs = outputs;
         answer
+    }
+
+    /// Sets a timer of bucket `id` for the log time `at`.
+    pub(super) fn set_timer(&mut self, at: u64, id: u16, message: Vec<u8>) {
+        self.timers_set += 1;
+        self.backlog.timers += timer_size(&message);
+        self.timers.insert((at, self.timers_set), (id, message));
     }
 
     /// Runs a read-only request without the log. Returns the reply and a description of the state
@@ -425,6 +431,7 @@ pub(crate) fn read(
         port: "",
         sender: &Address::new(Origin::Timer),
         attributes: &settings.attributes,
+        routes: &settings.routes,
         outputs: &mut outputs,
         declared: None,
         warning: None,

@@ -93,33 +93,15 @@ fn dead_letters_leave_half_of_the_quota_and_a_key_evicts_its_own() {
 }
 
 #[test]
-fn the_callbacks_of_a_removed_route_fail_once() {
+fn a_callback_gets_one_result_although_a_restored_receiver_replies_again() {
     let host = &mut Alone::<Entities>::default();
     ask(host, "call|ann|h|{}|c|1|1");
-    report(
-        host,
-        "done",
-        "return|ok|0|send|Fax|f|go|{}|faxed|{}|send|Mail|m|go|{}|mailed|{}",
-    );
-    let routes = |host: &Alone<Entities>| {
-        Vec::from_iter(
-            host.agent
-                .awaited_routes()
-                .map(|(route, _)| String::from(route)),
-        )
-    };
-    assert_eq!(routes(host), ["Fax", "Mail"]);
+    report(host, "done", "return|ok|0|send|Mail|m|go|{}|mailed|{}");
+    assert_eq!(Vec::from_iter(host.agent.awaited_routes()), ["Mail"]);
+    let (port, _) = host.sent.remove(0);
     for _ in 0..2 {
-        ask(host, "abandon|Fax|99");
-    }
-    assert!(
-        host.agent
-            .task("ann")
-            .unwrap()
-            .contains("faxed\t{}\t\tfailed\tFax was removed")
-    );
-    for (port, _) in core::mem::take(&mut host.sent) {
         host.tell(&port, "ok\t1");
     }
-    assert_eq!((host.agent.count_calls(), routes(host).len()), (2, 0));
+    assert_eq!(host.agent.count_calls(), 1);
+    assert_eq!(host.agent.awaited_routes().count(), 0);
 }

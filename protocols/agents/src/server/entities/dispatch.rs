@@ -115,7 +115,7 @@ impl Dispatcher {
 
 impl Agents {
     /// Returns whether this server should hand out the calls of a replica group now.
-    pub(super) fn executes(&self, group: usize) -> bool {
+    fn executes(&self, group: usize) -> bool {
         self.shutdown.is_none()
             && self.replicas[group]
                 .as_ref()

@@ -11,6 +11,7 @@ use crate::format::Format;
 use crate::keys::mix;
 use crate::message::{Endpoint, Position};
 use crate::state::{Bucket, Packed, Scope, State, bucket_address};
+use alloc::format;
 use alloc::vec::Vec;
 
 impl Mode {
@@ -149,7 +150,11 @@ impl State {
             let mut targets = self.settings.routes.get(route).into_iter().flatten();
             !mode.loads_own_streams || !targets.any(|target| target.agent == scope.agent.id)
         };
-        let timers = entities.abandoning_timers(is_cut).map(|timer| (0, timer));
+        let cut = entities.awaited_routes().filter(|route| is_cut(route));
+        let timers = cut.map(|route| {
+            let cause = format!("this type was restored without its messages to and from {route}");
+            (0, entities.abandoning_timer(route, &cause))
+        });
         packed.timers.splice(..0, timers);
     }
 }
