@@ -26,7 +26,7 @@ use crate::connection::ConnectionId;
 use crate::task::{Overrun, Task, first_field};
 pub(crate) use claims::Claim;
 use claims::Claims;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use std::{fmt, mem};
 use tracing::{error, info, warn};
@@ -471,6 +471,7 @@ impl Pool {
     fn abandon_runs(&mut self, io: &mut impl Io) {
         let ends_reclaim = self.abandon_at.take_if(|time| *time <= self.now).is_some();
         let timeout = self.call_timeout;
+        let mut overdue = BTreeSet::new();
         for worker in self.workers.values_mut() {
             let mut has_abandoned =
                 ends_reclaim && worker.abandon_unless(|task| self.claims.is_claimed(task));
@@ -480,12 +481,20 @@ impl Pool {
                 );
                 let [kind, key, handler] = task.names();
                 warn!("{kind} {}: in {handler}, {why}", shell_quoted(key));
+                overdue.insert([kind, handler].map(str::to_owned));
                 self.claims.report(io, task, "again", &why);
                 has_abandoned = true;
             }
             if has_abandoned && worker.role == Role::Main {
                 self.replace_at = Some(self.now);
             }
+        }
+        // Their other calls may hang too, and would then take the room of all others again.
+        for names in overdue {
+            self.fresh.make_contiguous().sort_by_key(|task| {
+                let [kind, _, handler] = task.names();
+                names == [kind, handler]
+            });
         }
     }
 

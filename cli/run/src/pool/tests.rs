@@ -531,6 +531,16 @@ fn the_wait_for_room_does_not_count_against_a_deadline() {
 }
 
 #[test]
+fn a_backlog_of_hanging_calls_delays_other_handlers_by_one_deadline() {
+    let mut world = World::new();
+    world.pool.concurrency = 5;
+    world.call(50, "wait 9999");
+    world.call(1, "wait 0");
+    world.run(CALL_TIMEOUT.as_secs() + 2);
+    world.assert_others_done("wait 9999");
+}
+
+#[test]
 fn an_oversized_answer_fails_its_call() {
     let mut world = World::new();
     world.call(1, "wait 1");
