@@ -1,6 +1,7 @@
 //! What the simulation needs from the application whose entities it runs.
 
 use crate::Checked;
+use crate::directive::Directive;
 use crate::history::History;
 use crate::message::{Address, Answer, Task};
 use chatroom_sim::observer::Violation;
@@ -17,6 +18,14 @@ pub(crate) trait Application {
     /// Returns the application's own account of the exception that a handler has just raised.
     fn explain_exception(&mut self) -> Option<Violation> {
         None
+    }
+
+    /// Learns that the simulation follows a directive now.
+    fn observe(&mut self, _directive: &Directive) {}
+
+    /// Returns whether what the entities store may fill a shard, so that they need a larger quota.
+    fn needs_more_room(&self, _history: &History) -> bool {
+        true
     }
 
     /// Checks a committed state of one entity.

@@ -1,17 +1,20 @@
-//! The simulated callers, subscribers and operator. They repeat each request, at one server after
-//! the other, until it has a definite reply.
+//! The simulated callers and subscribers, and the operator who repairs stuck calls. They repeat
+//! each request, at one server after the other, until it has a definite reply.
 
 use crate::application::Application;
-use crate::history::{History, Request};
-use crate::message::{Address, Answer, Call, Origin, Reply, fields};
+use crate::feed::Subscriber;
+use crate::grid;
+use crate::history::{DeadLetter, Feed, History, Request};
+use crate::message::{Address, Answer, Call, Origin, Reply, fields, untag};
 use crate::network::{CLIENTS, Network};
 use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
-use chatroom_sim::plan::Plan;
+use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use std::collections::BTreeMap;
 
-/// How long a client waits for a reply before it tries the next server as well.
+/// How long a client waits for a reply before it tries the next server as well, unless the plan
+/// sets another time for callers.
 pub(crate) const TIMEOUT: u64 = 2 * SECOND;
 /// The pause before a request is repeated after an error.
 const BACKOFF: u64 = 150 * MS;
@@ -28,6 +31,12 @@ enum Purpose {
     Events {
         entity: Address,
         after: usize,
+    },
+    /// Reads the events of the feed.
+    Feed,
+    DeadLetters {
+        entity: Address,
+        after: u64,
     },
     /// Finds out whether a call has ended.
     Show {
@@ -50,21 +59,33 @@ struct Open {
 pub(crate) struct Clients {
     choice: Choice,
     hosts: u16,
+    call_timeout: u64,
+    pub(crate) subscriber: Option<Subscriber>,
     open: BTreeMap<Purpose, Open>,
     /// The attempts without a reply, by tag.
     attempts: BTreeMap<u64, Purpose>,
     last_tag: u64,
+    /// The tag of the last attempt to read the feed.
+    feed_tag: u64,
 }
 
 impl Clients {
-    pub(crate) fn new(plan: &Plan) -> Self {
-        Self {
+    pub(crate) fn new(plan: &Plan) -> Result<Self, PlanError> {
+        Ok(Self {
             choice: Choice::seed(plan.seed).on("clients"),
             hosts: plan.hosts,
+            call_timeout: u64::from(grid::TIMEOUT.get(plan)?) * MS,
+            subscriber: None,
             open: BTreeMap::new(),
             attempts: BTreeMap::new(),
             last_tag: 0,
-        }
+            feed_tag: 0,
+        })
+    }
+
+    pub(crate) fn subscribe_to_feed(&mut self, host: Host, pause: u64) {
+        self.subscriber.get_or_insert(Subscriber::new(pause));
+        self.begin(Purpose::Feed, host);
     }
 
     pub(crate) fn call(&mut self, history: &mut History, host: Host, call: Call) {
@@ -108,6 +129,23 @@ impl Clients {
         }
     }
 
+    /// Asks for the dead letters of each entity that had a failed call. Returns whether they have
+    /// all been read.
+    pub(crate) fn read_dead_letters(&mut self, history: &History) -> bool {
+        for delivery in history.deliveries.iter().filter(|call| call.has_failed()) {
+            let entity = delivery.task.entity().clone();
+            if history.entities[&entity].dead_letters.is_none() {
+                self.begin(Purpose::DeadLetters { entity, after: 0 }, self.any_host());
+            }
+        }
+        !self.reads_dead_letters()
+    }
+
+    pub(crate) fn reads_dead_letters(&self) -> bool {
+        let mut open = self.open.keys();
+        open.any(|purpose| matches!(purpose, Purpose::DeadLetters { .. }))
+    }
+
     fn any_host(&self) -> Host {
         Host(self.choice.at(self.last_tag).below(self.hosts.into()) as u16)
     }
@@ -127,7 +165,10 @@ impl Clients {
             Purpose::Show { delivery } | Purpose::Repair { delivery } => {
                 history.unsettled().any(|index| index == *delivery)
             }
-            Purpose::Call { .. } | Purpose::Events { .. } => true,
+            Purpose::Call { .. }
+            | Purpose::Events { .. }
+            | Purpose::Feed
+            | Purpose::DeadLetters { .. } => true,
         });
         let client = |host| Client {
             host,
@@ -149,9 +190,15 @@ impl Clients {
             if network.is_running(open.host) {
                 self.last_tag += 1;
                 self.attempts.insert(self.last_tag, purpose.clone());
-                network.send(client(open.host), &attempt(purpose, self.last_tag, history));
+                if *purpose == Purpose::Feed {
+                    // The replies to its earlier attempts are for another position.
+                    self.feed_tag = self.last_tag;
+                }
+                let message = attempt(purpose, self.last_tag, history, self.subscriber.as_ref());
+                network.send(client(open.host), message);
                 open.connection = network.connection(client(open.host));
-                open.retry_at = history.now + TIMEOUT;
+                let is_call = matches!(purpose, Purpose::Call { .. });
+                open.retry_at = history.now + if is_call { self.call_timeout } else { TIMEOUT };
             }
         }
     }
@@ -173,12 +220,29 @@ impl Clients {
         let Some(open) = self.open.get_mut(&purpose) else {
             return Ok(());
         };
+        if purpose == Purpose::Feed
+            && let Some(subscriber) = &mut self.subscriber
+        {
+            if tag.parse() != Ok(self.feed_tag) {
+                return Ok(());
+            }
+            open.connection = None;
+            open.retry_at = history.now + subscriber.pause;
+            return subscriber.receive(history, code, rest);
+        }
         open.retry_at = open.retry_at.min(history.now + BACKOFF);
+        // A repeated call of the feed may reach a server that has not heard of its type.
+        let losses = if history.feed == Feed::None { 150 } else { 500 };
         match (&purpose, code) {
+            (Purpose::Call { .. }, "pending") if self.call_timeout > TIMEOUT => {
+                // The next attempt goes to the same server.
+                open.host = Host((open.host.0 + self.hosts - 1) % self.hosts);
+                open.connection = None;
+            }
             (_, "unavailable" | "uncertain" | "pending")
             | (Purpose::Repair { .. }, "ok" | "rejected") => {}
             (Purpose::Call { .. }, "ok")
-                if application.is_traceable() && self.choice.on(tag).chance(150) =>
+                if application.is_traceable() && self.choice.on(tag).chance(losses) =>
             {
                 history.counts.hit("repeated a call whose reply was lost");
             }
@@ -205,6 +269,13 @@ impl Clients {
                     self.any_host(),
                 );
             }
+            (Purpose::DeadLetters { entity, .. }, "ok") => {
+                self.open.remove(&purpose);
+                if let Some(after) = receive_dead_letters(history, entity, rest) {
+                    let entity = entity.clone();
+                    self.begin(Purpose::DeadLetters { entity, after }, self.any_host());
+                }
+            }
             (Purpose::Show { delivery }, "ok") => {
                 receive_summary(history, application, *delivery, rest)?
             }
@@ -215,7 +286,12 @@ impl Clients {
 }
 
 /// Records an attempt, and returns its message.
-fn attempt(purpose: &Purpose, tag: u64, history: &mut History) -> String {
+fn attempt(
+    purpose: &Purpose,
+    tag: u64,
+    history: &mut History,
+    subscriber: Option<&Subscriber>,
+) -> String {
     let about = |verb, Address { kind, key }: &Address| format!("{verb}\t{tag}\t{kind}\t{key}");
     match purpose {
         Purpose::Call { request } => {
@@ -236,6 +312,8 @@ fn attempt(purpose: &Purpose, tag: u64, history: &mut History) -> String {
             )
         }
         Purpose::Events { entity, after } => format!("{}\t{after}", about("events", entity)),
+        Purpose::DeadLetters { entity, after } => format!("{}\t{after}", about("dead", entity)),
+        Purpose::Feed => subscriber.expect("it has subscribed").request(tag),
         Purpose::Show { delivery } => about("show", history.deliveries[*delivery].task.entity()),
         Purpose::Repair { delivery } => {
             let delivery = &history.deliveries[*delivery];
@@ -290,6 +368,34 @@ fn receive_events(
     Ok(before + events.len())
 }
 
+/// Records the reply to `dead`, and returns the number of its last letter.
+fn receive_dead_letters(history: &mut History, entity: &Address, reply: &str) -> Option<u64> {
+    let letters = history.entity(entity).dead_letters.get_or_insert_default();
+    let mut rest = reply;
+    let mut last = None;
+    while !rest.is_empty() {
+        let [
+            number,
+            _age,
+            origin,
+            handler,
+            arguments,
+            code,
+            _reason,
+            more,
+        ] = fields(rest);
+        let timer = untag(arguments).filter(|_| origin == "timer");
+        let arguments = timer.map_or(arguments, |(_, arguments)| arguments);
+        letters.push(DeadLetter {
+            origin: origin.into(),
+            call: Call::new(&entity.kind, &entity.key, handler, arguments),
+            code: code.into(),
+        });
+        (last, rest) = (number.parse().ok(), more);
+    }
+    last
+}
+
 /// Handles the reply to a `show` that was sent after the first task of `delivery`.
 fn receive_summary(
     history: &mut History,
@@ -303,6 +409,7 @@ fn receive_summary(
         return Ok(());
     }
     application.settle(history, &address, state)?;
+    history.end_held(&address)?;
     let entity = &history.entities[&address];
     // Servers owe no reply to a send without a callback, and a task does not say if it has one.
     let owed = entity

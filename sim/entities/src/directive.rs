@@ -4,6 +4,7 @@
 //! something that client 0 of a host says. That client never connects, so the engine ignores the
 //! line, while plans keep their format and can be shrunk like any other.
 
+use crate::feed::FEED;
 use crate::message::{Call, Target, excerpt, fields};
 use crate::{HOUR, MS};
 use chatroom_agents::BUCKETS;
@@ -25,6 +26,16 @@ pub(crate) enum Directive {
     Reshard { kind: String, shards: u16 },
     /// The host's supervisor disconnects for this time.
     Disconnect(u64),
+    /// The operator adds the type of the [feed](crate::feed).
+    Add,
+    /// The operator removes that type.
+    Remove,
+    /// The operator takes a backup.
+    Backup,
+    /// The operator restores that type from the last backup.
+    Restore,
+    /// A client subscribes to the feed, and pauses for this time after each reply.
+    Subscribe(u64),
 }
 
 impl Directive {
@@ -36,6 +47,11 @@ impl Directive {
             Self::Wait(time) => format!("wait\t{}", time / MS),
             Self::Reshard { kind, shards } => format!("reshard\t{kind}\t{shards}"),
             Self::Disconnect(time) => format!("disconnect\t{}", time / MS),
+            Self::Add => "add".into(),
+            Self::Remove => "remove".into(),
+            Self::Backup => "backup".into(),
+            Self::Restore => "restore".into(),
+            Self::Subscribe(pause) => format!("subscribe\t{}", pause / MS),
         };
         plan.push(
             Instant::from_micros(at),
@@ -73,19 +89,51 @@ impl Directive {
                     .filter(|shards| (1..=BUCKETS).contains(shards))?,
             },
             ["disconnect", millis, "", ..] => Self::Disconnect(time(millis)?),
+            ["add", "", ..] => Self::Add,
+            ["remove", "", ..] => Self::Remove,
+            ["backup", "", ..] => Self::Backup,
+            ["restore", "", ..] => Self::Restore,
+            ["subscribe", millis, "", ..] => Self::Subscribe(time(millis)?),
             _ => return None,
         };
         Some((*host, directive))
     }
 
-    /// Checks that everything that clients do in `plan` is a directive.
-    pub(crate) fn check_all(plan: &Plan) -> Result<(), PlanError> {
+    /// Returns the directives of `plan`, in the order of their times.
+    pub(crate) fn all(plan: &Plan) -> impl Iterator<Item = Self> {
+        let mut events = Vec::from_iter(&plan.events);
+        events.sort_by_key(|event| event.at);
+        events
+            .into_iter()
+            .filter_map(|event| Some(Self::of(&event.change)?.1))
+    }
+
+    /// Returns whether this is about the feed, in a plan that has it.
+    pub(crate) fn concerns_feed(&self) -> bool {
+        match self {
+            Self::Call(call) => call.target.entity.kind == FEED,
+            Self::Add | Self::Remove | Self::Backup | Self::Restore | Self::Subscribe(_) => true,
+            Self::Repeat(_)
+            | Self::Slow(_)
+            | Self::Wait(_)
+            | Self::Reshard { .. }
+            | Self::Disconnect(_) => false,
+        }
+    }
+
+    /// Checks that everything that clients do in `plan` is a directive that its grid can follow.
+    pub(crate) fn check_all(plan: &Plan, has_feed: bool) -> Result<(), PlanError> {
+        let is_valid = |(_, directive): (Host, Self)| {
+            has_feed || matches!(directive, Self::Call(_)) || !directive.concerns_feed()
+        };
         let mut changes = plan.events.iter().map(|event| &event.change);
-        match changes.find(|change| change.client().is_some() && Self::of(change).is_none()) {
+        match changes
+            .find(|change| change.client().is_some() && !Self::of(change).is_some_and(is_valid))
+        {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, repeat, slow, wait, reshard or disconnect, with the fields in docs/PLANS.md",
+                    "{}: expected client 0 to say call, repeat, slow, wait, reshard or disconnect, or a directive for the note `feed`, with the fields in docs/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

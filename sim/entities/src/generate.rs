@@ -147,12 +147,12 @@ fn some(choice: Choice, most: u64) -> impl Iterator<Item = Choice> {
     (0..choice.on("count").between(0, most)).map(move |index| choice.at(index))
 }
 
-fn add(plan: &mut Plan, choice: Choice, directive: &Directive) {
+pub(crate) fn add(plan: &mut Plan, choice: Choice, directive: &Directive) {
     let (at, host) = (moment(plan, choice), any_host(plan, choice));
     directive.add_to(plan, at, host);
 }
 
-fn any_host(plan: &Plan, choice: Choice) -> Host {
+pub(crate) fn any_host(plan: &Plan, choice: Choice) -> Host {
     Host(choice.on("host").below(plan.hosts.into()) as u16)
 }
 

@@ -1,5 +1,7 @@
 //! The simulated cluster, or *grid*, and the settings that a plan's notes give it.
 
+use crate::feed::FEED;
+use chatroom_agents::flaws::{Defect, Flawed, Options};
 use chatroom_agents::{AgentSpec, AgentType, Agents, Composition};
 use chatroom_core::{Config, Node};
 use chatroom_sim::engine::{Spawn, World};
@@ -25,6 +27,10 @@ pub(crate) const QUOTA: Note = Note::new("quota", 1..=u32::MAX, 2 << 30);
 pub(crate) const HISTORY: Note = Note::new("history", 1..=u32::MAX, 1 << 20);
 /// The servers' backpressure threshold. A small one makes them compact their logs often.
 pub(crate) const HIGH_WATER: Note = Note::new("high-water", 100..=1 << 20, 1 << 20);
+/// How many milliseconds a caller waits for a reply before it tries the next server as well.
+pub(crate) const TIMEOUT: Note = Note::new("timeout", 100..=3_600_000, 2_000);
+/// Whether the servers' check has the [feed](crate::feed).
+pub(crate) const HAS_FEED: Note = Note::new("feed", 0..=1, 0);
 
 impl Note {
     const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
@@ -67,6 +73,10 @@ pub(crate) struct Grid {
     pub(crate) composition: Composition,
     /// The names of the application's entity types.
     pub(crate) kinds: Vec<String>,
+    /// The agent of the feed, if the grid has it at any time.
+    pub(crate) feed: Option<AgentSpec>,
+    /// An injected bug of the servers, below the entities.
+    pub(crate) defect: Option<Defect>,
     high_water: usize,
 }
 
@@ -124,13 +134,44 @@ impl Grid {
         Ok(Self {
             composition,
             kinds: kinds.into(),
+            feed: None,
+            defect: None,
             high_water: HIGH_WATER.get(plan)? as usize,
         })
+    }
+
+    /// Makes the feed one of the types, with one shard on all servers but the last.
+    pub(crate) fn add_feed(&mut self, hosts: u16, is_present: bool) {
+        let servers = (u32::from(hosts) - 1).max(1);
+        let mut feed = AgentSpec {
+            name: FEED.into(),
+            shards: Some(1),
+            servers: (0..servers).collect(),
+            voters: servers.min(3),
+            ..self.composition.agents[0].clone()
+        };
+        feed.attributes.remove(QUOTA.name);
+        self.composition
+            .agents
+            .extend(is_present.then(|| feed.clone()));
+        self.kinds.push(FEED.into());
+        self.feed = Some(feed);
     }
 
     pub(crate) fn has_route(&self, kind: &str, route: &str) -> bool {
         let mut agents = self.composition.agents.iter();
         agents.any(|agent| agent.name == kind && agent.routes.contains_key(route))
+    }
+
+    fn config<O: Default>(&self, args: &Spawn, protocol: O) -> Config<O> {
+        let mut config = Config::new(args.host.0.into(), args.hosts.into());
+        // No two processes start at the same moment.
+        config.incarnation =
+            (u64::from(args.incarnation + 1) << 32) + (u64::from(args.host.0) << 16);
+        config.seed = args.seed;
+        config.limits.high_water = self.high_water;
+        config.protocol = protocol;
+        config
     }
 }
 
@@ -138,13 +179,25 @@ impl World for Grid {
     type Machine = Node<Agents>;
 
     fn spawn(&self, args: &Spawn) -> Node<Agents> {
-        let mut config = Config::new(args.host.0.into(), args.hosts.into());
-        // No two processes start at the same moment.
-        config.incarnation =
-            (u64::from(args.incarnation + 1) << 32) + (u64::from(args.host.0) << 16);
-        config.seed = args.seed;
-        config.limits.high_water = self.high_water;
-        config.protocol = self.composition.clone();
-        Node::new(config).expect("the configuration has been checked")
+        Node::new(self.config(args, self.composition.clone()))
+            .expect("the configuration has been checked")
+    }
+}
+
+/// Creates the servers of a grid with an injected bug.
+pub(crate) struct FlawedGrid<'a>(pub(crate) &'a Grid, pub(crate) Defect);
+
+impl World for FlawedGrid<'_> {
+    type Machine = Node<Flawed>;
+
+    fn spawn(&self, args: &Spawn) -> Node<Flawed> {
+        let Self(grid, defect) = self;
+        let options = Options {
+            composition: grid.composition.clone(),
+            flaw: None,
+        };
+        Node::<Flawed>::new(grid.config(args, options))
+            .expect("the configuration has been checked")
+            .with_injected_bug(|server| server.inject(*defect))
     }
 }

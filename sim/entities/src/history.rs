@@ -4,7 +4,11 @@
 //! tasks reveal the order of its calls. The state in the next task, or in the reply to `show`, reveals
 //! which run of the handler was committed. That *settles* the call: the model applies that run's
 //! effects.
+//!
+//! A full shard may not commit a run. It then refuses a client's call, and *holds* any other, which
+//! clients' calls may overtake.
 
+use crate::feed::FEED;
 use crate::message::{Address, Answer, Call, Effect, Origin, Reply, Task, excerpt, timer_tag};
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
@@ -29,6 +33,20 @@ pub(crate) struct History {
     /// What happened, with the time of [`clock`](Self::clock).
     pub(crate) timeline: Vec<(u64, Entry)>,
     pub(crate) counts: Sometimes,
+    pub(crate) feed: Feed,
+    /// Whether the plan sets a quota, and whether the operator has begun to lift it.
+    pub(crate) has_quota: bool,
+    pub(crate) is_quota_lifted: bool,
+}
+
+/// What a run does to the [feed](crate::feed).
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Feed {
+    #[default]
+    None,
+    Kept,
+    /// Its type is removed at some time, with all that it holds.
+    Removed,
 }
 
 /// A call of the workload.
@@ -55,6 +73,8 @@ pub(crate) struct Delivery {
 /// One run of a handler.
 pub(crate) struct Run {
     pub(crate) at: u64,
+    /// The state in its task.
+    pub(crate) state: String,
     pub(crate) answer: Answer,
     /// Whether the answer was withheld from the servers.
     pub(crate) is_discarded: bool,
@@ -65,6 +85,8 @@ pub(crate) struct Entity {
     pub(crate) state: String,
     /// The delivery that is not settled yet.
     pub(crate) current: Option<usize>,
+    /// The delivery that the current one may have overtaken.
+    held: Option<usize>,
     pub(crate) timers: BTreeMap<String, Timer>,
     /// The deliveries to which the entity owes a reply.
     pub(crate) deferred: BTreeSet<usize>,
@@ -75,6 +97,15 @@ pub(crate) struct Entity {
     pub(crate) expired: BTreeSet<usize>,
     /// Whether the operator has asked to skip a call. A late request may hit a later stuck call.
     pub(crate) may_skip: bool,
+    /// What the servers list at the end of the run, once they have been asked.
+    pub(crate) dead_letters: Option<Vec<DeadLetter>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct DeadLetter {
+    pub(crate) origin: String,
+    pub(crate) call: Call,
+    pub(crate) code: String,
 }
 
 pub(crate) struct Timer {
@@ -110,6 +141,20 @@ impl Delivery {
             .count()
     }
 
+    pub(crate) fn has_code(&self, code: &str) -> bool {
+        self.reply.as_ref().is_some_and(|reply| reply.code == code)
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| !reply.is_ok())
+    }
+
+    /// Returns the index of the first run that would leave `state`.
+    fn run_that_leaves(&self, state: &str) -> Option<usize> {
+        let mut runs = self.runs.iter();
+        runs.position(|run| run.may_commit() && run.answer.state_after(&run.state) == state)
+    }
+
     pub(crate) fn effects(&self) -> &[Effect] {
         self.committed
             .map_or(&[], |run| self.runs[run].answer.effects())
@@ -130,6 +175,15 @@ impl History {
         self.entities.entry(address.clone()).or_default()
     }
 
+    pub(crate) fn is_feed(&self, address: &Address) -> bool {
+        self.feed != Feed::None && address.kind == FEED
+    }
+
+    /// Returns whether calls to this entity may never run, or run again after a restore.
+    pub(crate) fn may_lose(&self, address: &Address) -> bool {
+        self.feed == Feed::Removed && address.kind == FEED
+    }
+
     pub(crate) fn timers(&self) -> impl Iterator<Item = &Timer> {
         self.entities
             .values()
@@ -146,8 +200,9 @@ impl History {
             return Ok(None);
         };
         let first = &self.deliveries[index].task;
-        if (&first.call, &first.state, &first.origin, first.time)
-            != (&task.call, &task.state, &task.origin, task.time)
+        let may_be_overtaken = self.has_quota && task.origin != Origin::Client;
+        if (&first.call, &first.origin, first.time) != (&task.call, &task.origin, task.time)
+            || (first.state != task.state && !may_be_overtaken && !self.may_lose(task.entity()))
         {
             return violated(
                 "stable-task",
@@ -163,13 +218,19 @@ impl History {
     /// Records the first task of a call, whose entity must be settled. Returns its index.
     pub(crate) fn deliver(&mut self, task: &Task) -> Checked<usize> {
         let index = self.deliveries.len();
-        let entity = self.entity(task.entity());
-        entity.current = Some(index);
+        if !self.is_feed(task.entity()) {
+            if task.origin != Origin::Client {
+                self.end_held(task.entity())?;
+            }
+            self.entity(task.entity()).current = Some(index);
+        }
         let mut timer = None;
         match task.origin {
             Origin::Client => {}
+            Origin::Entity if self.may_lose(task.entity()) => {}
             Origin::Entity | Origin::Callback(_) => self.in_flight -= 1,
             Origin::Timer { tag } => {
+                let entity = self.entity(task.entity());
                 let mut timers = entity.timers.iter();
                 let Some((name, _)) =
                     timers.find(|(name, timer)| timer_tag(name) == tag && timer.call == task.call)
@@ -201,6 +262,24 @@ impl History {
     /// Records that the entity's current call has ended and left `state`. Returns whether the state
     /// has changed.
     pub(crate) fn settle(&mut self, address: &Address, state: &str) -> Checked<bool> {
+        if self.is_feed(address) {
+            return Ok(false);
+        }
+        let entity = self.entities.entry(address.clone()).or_default();
+        let has_changed = entity.state != state;
+        let held = entity.held.map(|held| &self.deliveries[held]);
+        let resumed = held.and_then(|held| Some(&held.runs[held.run_that_leaves(state)?]));
+        if let Some(before) = resumed.map(|run| run.state.clone()) {
+            self.end_current(address, &before)?;
+            let entity = self.entity(address);
+            entity.current = entity.held.take();
+            self.counts.hit("overtook a call that waited for room");
+        }
+        self.end_current(address, state)?;
+        Ok(has_changed)
+    }
+
+    fn end_current(&mut self, address: &Address, state: &str) -> Checked {
         let entity = self.entities.entry(address.clone()).or_default();
         let before = std::mem::replace(&mut entity.state, state.into());
         let has_changed = before != state;
@@ -211,38 +290,75 @@ impl History {
                     format!("{address} went from `{before}` to `{state}` without a call"),
                 );
             }
-            return Ok(false);
+            return Ok(());
         };
         let delivery = &mut self.deliveries[index];
-        delivery.committed = delivery
-            .runs
-            .iter()
-            .position(|run| run.may_commit() && run.answer.state_after(&before) == state);
+        delivery.committed = delivery.run_that_leaves(state);
         if let Some(run) = delivery.committed {
             let ran_at = delivery.runs[run].at;
             self.apply(address, index, ran_at);
-        } else if entity.may_skip && delivery.failures() > 0 && !has_changed {
-            delivery.reply = Some(Reply::new("failed", "skipped"));
-            self.counts.hit("skipped a call");
-        } else {
-            return violated(
-                "committed-state",
-                format!(
-                    "{} left the state `{}`, which no run of it returned (servers refuse a result that exceeds a limit)",
-                    delivery.task.call,
-                    excerpt(state)
-                ),
-            );
+            return Ok(());
         }
-        Ok(has_changed)
+        if has_changed {
+            return self.unexplained_state(index, state);
+        }
+        if !self.has_quota || !delivery.runs.iter().any(Run::may_commit) {
+            return self.end_without_run(index);
+        }
+        if delivery.task.origin == Origin::Client {
+            delivery.reply = Some(Reply::new("full", ""));
+        } else {
+            entity.held = Some(index);
+        }
+        Ok(())
+    }
+
+    /// Records that the entity holds no call any more, since it is idle or has begun another call
+    /// that is no client's.
+    pub(crate) fn end_held(&mut self, address: &Address) -> Checked {
+        let held = self.entity(address).held.take();
+        held.map_or(Ok(()), |index| self.end_without_run(index))
+    }
+
+    /// Records the end of a call that has changed nothing, which only a `skip` can explain.
+    fn end_without_run(&mut self, index: usize) -> Checked {
+        let delivery = &mut self.deliveries[index];
+        let entity = &self.entities[delivery.task.entity()];
+        // A result may also have waited for room or for a route.
+        let may_be_stuck = delivery.failures() > 0 || self.has_quota || self.feed != Feed::None;
+        if !entity.may_skip || !may_be_stuck {
+            return self.unexplained_state(index, &entity.state);
+        }
+        delivery.reply = Some(Reply::new("failed", "skipped"));
+        self.counts.hit("skipped a call");
+        Ok(())
+    }
+
+    fn unexplained_state(&self, index: usize, state: &str) -> Checked {
+        violated(
+            "committed-state",
+            format!(
+                "{} left the state `{}`, which no run of it returned (servers refuse a result that exceeds a limit)",
+                self.deliveries[index].task.call,
+                excerpt(state)
+            ),
+        )
     }
 
     fn apply(&mut self, address: &Address, index: usize, ran_at: u64) {
-        let entity = self.entities.entry(address.clone()).or_default();
         let mut effects = self.deliveries[index].effects().to_vec();
+        for effect in &effects {
+            if let Effect::Send { call, .. } = effect {
+                self.in_flight += i64::from(!self.may_lose(&call.target.entity));
+            }
+        }
+        let entity = self.entities.entry(address.clone()).or_default();
         // A handler may reply to the call that it defers, and a deletion comes last.
         effects.sort_by_key(|effect| (*effect != Effect::Defer, *effect == Effect::Delete));
         for effect in effects {
+            entity
+                .held
+                .take_if(|held| effect.cancels(&self.deliveries[*held].task.origin));
             match effect {
                 Effect::Return(reply) => self.deliveries[index].reply = Some(reply),
                 Effect::Defer => match self.deliveries[index].task.origin {
@@ -267,10 +383,9 @@ impl History {
                         self.counts.hit("deleted an entity that owed a reply");
                     }
                 }
-                Effect::Send { callback, .. } => {
-                    self.in_flight += 1 + i64::from(!callback.is_empty())
+                Effect::Send { callback, .. } | Effect::Ask { callback, .. } => {
+                    self.in_flight += i64::from(!callback.is_empty());
                 }
-                Effect::Ask { callback, .. } => self.in_flight += i64::from(!callback.is_empty()),
                 Effect::Timer {
                     name,
                     delay,

@@ -13,11 +13,13 @@
 mod application;
 mod clients;
 mod directive;
+mod feed;
 mod generate;
 mod grid;
 mod history;
 mod message;
 mod network;
+mod operator;
 #[cfg(test)]
 mod scenarios;
 mod servers;

@@ -136,7 +136,7 @@ pub(crate) fn timer_tag(name: &str) -> u64 {
     Choice::seed(0).on(name).bits()
 }
 
-fn untag(wrapped: &str) -> Option<(u64, &str)> {
+pub(crate) fn untag(wrapped: &str) -> Option<(u64, &str)> {
     let (tag, arguments) = wrapped.strip_prefix("{\"")?.split_once("\":")?;
     Some((tag.parse().ok()?, arguments.strip_suffix('}')?))
 }
@@ -281,6 +281,18 @@ impl Effect {
             "event" => Self::Event(next().into()),
             _ => return None,
         })
+    }
+
+    /// Returns whether this removes a waiting call with that origin from its mailbox.
+    pub(crate) fn cancels(&self, origin: &Origin) -> bool {
+        if let Self::Timer { name, .. } | Self::Cancel(name) = self {
+            *origin
+                == Origin::Timer {
+                    tag: timer_tag(name),
+                }
+        } else {
+            *self == Self::Delete && matches!(origin, Origin::Timer { .. })
+        }
     }
 
     fn encode(&self) -> String {

@@ -2,13 +2,15 @@
 //! events into whole messages, and messages into changes for the engine.
 
 use crate::{Checked, violated};
-use chatroom_agents::{Agents, AgentsEvent, Composition};
-use chatroom_core::{MASTERS, Node, NodeEvent};
+use chatroom_agents::{AgentsEvent, Composition, Table};
+use chatroom_core::{MASTERS, NodeEvent};
+use chatroom_machine::Machine;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Observer};
 use chatroom_sim::plan::{Change, MAX_SAY};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The number, on each host, of the connection that all clients share.
 pub(crate) const CLIENTS: u8 = 1;
@@ -16,12 +18,17 @@ pub(crate) const CLIENTS: u8 = 1;
 pub(crate) const SUPERVISOR: u8 = 2;
 /// The number of the connection on which the operator reconfigures the servers.
 const OPERATOR: u8 = 3;
+/// The number of the connection on which the operator takes and restores backups.
+pub(crate) const BACKUPS: u8 = 4;
 
-/// The engine's observer. The simulation empties both queues after every simulated millisecond.
+/// The engine's observer. The simulation empties its queues after every simulated millisecond.
 #[derive(Default)]
 pub(crate) struct Network {
     pub(crate) received: Vec<(Client, String)>,
+    pub(crate) backup_replies: Vec<Vec<u8>>,
     pub(crate) changes: Vec<Change>,
+    /// The latest configuration that any server has installed.
+    pub(crate) table: Option<Arc<Table>>,
     pub(crate) counts: Sometimes,
     running: BTreeSet<Host>,
     connections: BTreeMap<Client, Connection>,
@@ -47,18 +54,23 @@ impl Network {
     }
 
     /// Sends a message, on a new connection if there is none.
-    pub(crate) fn send(&mut self, client: Client, message: &str) {
-        let mut frames = format!("{}-{message}", message.len());
+    pub(crate) fn send(&mut self, client: Client, message: impl AsRef<[u8]>) {
+        let message = message.as_ref();
+        let mut greeting = "";
         self.connections.entry(client).or_insert_with(|| {
             self.opened += 1;
             self.changes.push(Change::Open(client, MASTERS));
-            frames.insert_str(0, "5-codes14-@grid entities");
+            greeting = match client.number {
+                BACKUPS => "5-codes",
+                _ => "5-codes14-@grid entities",
+            };
             Connection {
                 serial: self.opened,
                 input: Vec::new(),
             }
         });
-        let chunks = frames.as_bytes().chunks(MAX_SAY);
+        let frames = [format!("{greeting}{}-", message.len()).as_bytes(), message].concat();
+        let chunks = frames.chunks(MAX_SAY);
         self.changes
             .extend(chunks.map(|chunk| Change::Say(client, chunk.into())));
     }
@@ -68,9 +80,11 @@ impl Network {
         self.changes.push(Change::Leave(client));
     }
 
-    /// Asks a server once for another configuration, and ignores the reply.
-    pub(crate) fn reconfigure(&mut self, host: Host, wanted: &Composition) {
-        let orders = wanted.to_orders() + "@grid apply\n";
+    /// Asks a server once for another configuration, and ignores the reply. With a `version`, the
+    /// request is void once the configuration has changed.
+    pub(crate) fn reconfigure(&mut self, host: Host, wanted: &Composition, version: Option<u64>) {
+        let version = version.map_or_else(String::new, |version| format!(" {version}"));
+        let orders = format!("{}@grid apply{version}\n", wanted.to_orders());
         let client = Client {
             host,
             number: OPERATOR,
@@ -102,9 +116,12 @@ impl Network {
             let Some(frame) = input[dash + 1..].get(..length) else {
                 break;
             };
-            if !matches!(frame, b"codes" | b"entities") {
-                self.received
-                    .push((client, String::from_utf8_lossy(frame).into()));
+            match (frame, client.number) {
+                (b"codes" | b"entities", _) => {}
+                (_, BACKUPS) => self.backup_replies.push(frame.into()),
+                _ => self
+                    .received
+                    .push((client, String::from_utf8_lossy(frame).into())),
             }
             input.drain(..=dash + length);
         }
@@ -120,17 +137,22 @@ impl Network {
             return violated("healthy", event.to_string());
         } else if matches!(event, Restored { .. }) {
             self.counts.hit("installed a peer's snapshot");
-        } else if matches!(event, Table(table) if table.version() > 2 && table.is_settled()) {
-            self.counts.hit("resharded");
+        } else if let Table(table) = event {
+            if table.version() > 2 && table.is_settled() {
+                self.counts.hit("resharded");
+            }
+            if self.table.as_ref().map(|known| known.version()) < Some(table.version()) {
+                self.table = Some(Arc::clone(table));
+            }
         }
         Ok(())
     }
 }
 
-impl Observer<Node<Agents>> for Network {
+impl<M: Machine<Event = NodeEvent<AgentsEvent>>> Observer<M> for Network {
     fn observe(
         &mut self,
-        _: &Context<'_, Node<Agents>>,
+        _: &Context<'_, M>,
         event: &Event<'_, NodeEvent<AgentsEvent>>,
     ) -> Checked {
         if let Event::ClientReceived { client, bytes, .. } = event {

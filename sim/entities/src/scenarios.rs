@@ -102,7 +102,7 @@ impl Scenario<'_> {
     fn send(&mut self, client: Client, message: &str) {
         self.engine
             .observer()
-            .send(client, &message.replace('|', "\t"));
+            .send(client, message.replace('|', "\t"));
     }
 
     fn request(&mut self, host: u16, message: &str) {
@@ -166,7 +166,7 @@ impl Scenario<'_> {
         adjust(&mut self.composition.agents[0]);
         self.engine
             .observer()
-            .reconfigure(Host(0), &self.composition);
+            .reconfigure(Host(0), &self.composition, None);
     }
 }
 

@@ -2,55 +2,71 @@
 
 mod exerciser;
 mod oracle;
+mod plans;
+mod quota;
 
-use crate::generate::{add_workload, dense_faults};
-use crate::grid::{Grid, HIGH_WATER, HISTORY, QUOTA};
+use crate::directive::Directive;
+use crate::grid::{Grid, HAS_FEED};
 use crate::simulation::{Detail, Outcome, simulate};
-use chatroom_agents::flaws::ENTITY_BUGS;
-use chatroom_agents::{AgentSpec, AgentType, Composition, entity_type, types};
+use chatroom_agents::flaws::{Defect, ENTITY_BUGS};
+use chatroom_agents::{AgentSpec, Composition, entity_type, types};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
-use chatroom_sim::plan::{Plan, PlanError};
-use chatroom_sim::random::Choice;
+use chatroom_sim::plan::{Change, Plan, PlanError, fault};
 use chatroom_sim::subject::{AnySubject, Judged};
 use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::{Record, Recorder};
 use exerciser::{Exerciser, KINDS, STORE};
-use oracle::Oracle;
 
 /// The situations that a large sweep must reach, with any profile.
-const EXPECTED: [&str; 7] = [
+const EXPECTED: [&str; 11] = [
     "cancelled a timer that was due",
     "deleted an entity that owed a reply",
+    "kept a dead letter",
     "refused a call at the quota",
     "repeated a call whose reply was lost",
     "replied later",
     "resharded",
+    "restored a type",
     "skipped a call",
+    "subscribed before the first event",
+    "told a subscriber of a gap",
+];
+
+/// Injected bugs below the entities. Those of `--protocol agents` have other names.
+const DEFECTS: [(&str, Defect); 2] = [
+    ("cut-link-stops-calls", Defect::NoTunnels),
+    ("denies-new-type", Defect::StaleDenial),
 ];
 
 /// Servers with entities, as a system under test. They run a built-in application whose handlers
 /// have other effects in each run, and are judged only by what their clients and workers see.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntityServers {
-    bug: Option<&'static (&'static str, AgentType)>,
+    bug: Option<&'static str>,
 }
 
 impl EntityServers {
     /// Returns the names of the bugs that can be injected.
     pub fn injected_bugs() -> impl Iterator<Item = &'static str> {
-        ENTITY_BUGS.iter().map(|(name, _)| *name)
+        let of_entities = ENTITY_BUGS.iter().map(|(name, _)| *name);
+        of_entities.chain(DEFECTS.map(|(name, _)| name))
     }
 
     /// Returns servers with the injected bug of this name, if there is one.
     #[must_use]
     pub fn with_injected_bug(name: &str) -> Option<Self> {
-        let bug = ENTITY_BUGS.iter().find(|(known, _)| *known == name)?;
+        let bug = Self::injected_bugs().find(|known| *known == name)?;
         Some(Self { bug: Some(bug) })
     }
 
+    fn bug_among<T: Copy>(self, bugs: &[(&str, T)]) -> Option<T> {
+        let (_, bug) = bugs.iter().find(|(name, _)| Some(*name) == self.bug)?;
+        Some(*bug)
+    }
+
     fn run(self, plan: &Plan, detail: Detail) -> Result<Outcome, PlanError> {
-        let entity_type = self.bug.map_or_else(entity_type, |(_, buggy)| *buggy);
+        let entity_type = self.bug_among(ENTITY_BUGS).unwrap_or_else(entity_type);
         let entity = |kind| AgentSpec {
             routes: [(STORE.into(), vec![STORE.into()])].into(),
             ..AgentSpec::new(kind, entity_type.name)
@@ -62,10 +78,15 @@ impl EntityServers {
             agents,
             ..Composition::default()
         };
-        let grid = Grid::new(plan, &base, entity_type, &KINDS.map(String::from))?;
-        let mut exerciser = Exerciser {
-            oracle: Oracle::new(plan)?,
-        };
+        let mut grid = Grid::new(plan, &base, entity_type, &KINDS.map(String::from))?;
+        grid.defect = self.bug_among(&DEFECTS);
+        if HAS_FEED.get(plan)? == 1 {
+            let mut steps = Directive::all(plan);
+            let first = steps.find(|step| matches!(step, Directive::Add | Directive::Remove));
+            grid.add_feed(plan.hosts, first != Some(Directive::Add));
+        }
+        check_majority(plan)?;
+        let mut exerciser = Exerciser::new(plan)?;
         let mut outcome = simulate(plan, &grid, &mut exerciser, detail)?;
         outcome.verdict.sometimes.merge(&exerciser.oracle.counts);
         for case in EXPECTED {
@@ -75,28 +96,32 @@ impl EntityServers {
     }
 }
 
+/// Checks that the cuts which never end leave a majority, since progress is judged while they last.
+fn check_majority(plan: &Plan) -> Result<(), PlanError> {
+    let mut events = Vec::from_iter(&plan.events);
+    events.retain(|event| event.at >= plan.phases.heal);
+    events.sort_by_key(|event| event.at);
+    let mut cuts = Vec::new();
+    for event in events {
+        if let Change::Cut(link) = event.change {
+            cuts.push([link.from, link.to]);
+        } else if let Change::Mend(link) = event.change {
+            cuts.retain(|cut| *cut != [link.from, link.to]);
+        }
+    }
+    let has_all = |host| cuts.iter().all(|cut| cut.contains(host));
+    match cuts.first() {
+        Some(first) if plan.hosts < 3 || !first.iter().any(has_all) => fault(
+            0,
+            "cuts after `heal` are never mended: expected three servers or more, and all such cuts at one of them",
+        ),
+        Some(_) | None => Ok(()),
+    }
+}
+
 impl AnySubject for EntityServers {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
-        let choice = Choice::seed(seed).on("entities");
-        let mut plan = dense_faults(seed, profile);
-        plan.notes.insert("protocol".into(), "entities".into());
-        plan.notes.insert("profile".into(), profile.to_string());
-        for (note, chance, low, high) in [
-            (HIGH_WATER, 600, 1_000, 4_000),
-            (QUOTA, 100, 300, 2_000),
-            (HISTORY, 200, 100, 400),
-        ] {
-            let choice = choice.on(note.name);
-            if choice.chance(chance) {
-                note.set(&mut plan, choice.on("bytes").between(low, high));
-            }
-        }
-        add_workload(
-            &mut plan,
-            &KINDS.map(String::from),
-            exerciser::workload(choice),
-        );
-        plan
+        plans::generate(seed, profile)
     }
 
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
@@ -118,7 +143,7 @@ impl AnySubject for EntityServers {
 
     fn options(&self) -> String {
         match self.bug {
-            Some((name, _)) => format!(" --protocol entities --broken {name}"),
+            Some(name) => format!(" --protocol entities --broken {name}"),
             None => " --protocol entities".into(),
         }
     }

@@ -4,13 +4,13 @@
 use crate::application::Application;
 use crate::clients::{self, Clients};
 use crate::directive::Directive;
-use crate::grid::{Grid, QUOTA};
-use crate::history::{Entry, History};
+use crate::grid::{FlawedGrid, Grid, QUOTA};
+use crate::history::{Entry, Feed, History};
 use crate::message::{Address, Call};
 use crate::network::{Network, SUPERVISOR};
+use crate::operator::Operator;
 use crate::supervisors::Supervisors;
 use crate::{Checked, HOUR, MS, SECOND, violated};
-use chatroom_agents::Composition;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::Engine;
 use chatroom_sim::names::Host;
@@ -53,7 +53,15 @@ pub(crate) fn simulate(
     application: &mut dyn Application,
     detail: Detail,
 ) -> Result<Outcome, PlanError> {
-    Directive::check_all(plan)?;
+    Directive::check_all(plan, grid.feed.is_some())?;
+    let feed = match &grid.feed {
+        None => Feed::None,
+        Some(_) if Directive::all(plan).any(|step| step == Directive::Remove) => Feed::Removed,
+        Some(_) => Feed::Kept,
+    };
+    let mut history = History::default();
+    history.feed = feed;
+    history.has_quota = plan.notes.contains_key(QUOTA.name);
     let mut schedule = Vec::from_iter(&plan.events);
     schedule.sort_by_key(|event| event.at);
     let last_change = schedule.last().map_or(Instant::ZERO, |event| event.at);
@@ -62,14 +70,20 @@ pub(crate) fn simulate(
         schedule: schedule.into(),
         calm_at: last_change.max(plan.phases.heal).as_micros(),
         skipped_at: 0,
-        composition: grid.composition.clone(),
+        feed_script: VecDeque::new(),
+        operator: Operator::new(grid, plan.hosts),
         application,
-        clients: Clients::new(plan),
+        clients: Clients::new(plan)?,
         supervisors: Supervisors::new(plan, grid)?,
-        history: History::default(),
+        history,
     };
     let recorder = (detail == Detail::Trace).then(Recorder::default);
-    let mut engine = Engine::new(grid, plan, (recorder, Network::default()));
+    let observer = (recorder, Network::default());
+    let flawed = grid.defect.map(|defect| FlawedGrid(grid, defect));
+    let mut engine = match &flawed {
+        Some(flawed) => Engine::new(flawed, plan, observer),
+        None => Engine::new(grid, plan, observer),
+    };
     if detail != Detail::Hash {
         engine = engine.without_hash();
     }
@@ -111,8 +125,9 @@ struct Simulation<'a> {
     calm_at: u64,
     /// When the clocks were last advanced.
     skipped_at: u64,
-    /// The configuration that the operator last asked for.
-    composition: Composition,
+    /// The directives about the feed that are due, but wait for the operator's current job.
+    feed_script: VecDeque<(Host, Directive)>,
+    operator: Operator<'a>,
     application: &'a mut dyn Application,
     clients: Clients,
     supervisors: Supervisors<'a>,
@@ -125,7 +140,10 @@ impl Simulation<'_> {
             self.react(&mut engine.observer().1)?;
             if self.history.now.is_multiple_of(TICK) {
                 self.tick(&mut engine.observer().1)?;
-                if self.schedule.is_empty() && self.pending().is_none() {
+                if self.schedule.is_empty()
+                    && self.pending().is_none()
+                    && self.has_read_dead_letters()
+                {
                     return self.application.check_at_rest(&self.history);
                 }
             }
@@ -136,6 +154,10 @@ impl Simulation<'_> {
             self.history.now += MS;
         }
         Ok(())
+    }
+
+    fn has_read_dead_letters(&mut self) -> bool {
+        !self.application.is_traceable() || self.clients.read_dead_letters(&self.history)
     }
 
     fn react(&mut self, network: &mut Network) -> Checked {
@@ -158,15 +180,32 @@ impl Simulation<'_> {
         {
             self.schedule.pop_front();
             match Directive::of(&event.change) {
+                Some((host, directive))
+                    if self.history.feed != Feed::None && directive.concerns_feed() =>
+                {
+                    self.feed_script.push_back((host, directive));
+                }
                 Some((host, directive)) => self.follow(network, host, directive),
                 None => self.history.record(Entry::Fault(describe(&event.change))),
             }
+        }
+        if self.operator.is_busy() {
+            self.operator.work(network, self.history.now);
+            if !self.operator.is_busy() {
+                self.calm_at = self.calm_at.max(self.history.now);
+            }
+        }
+        while !self.operator.is_busy()
+            && let Some((host, directive)) = self.feed_script.pop_front()
+        {
+            self.follow(network, host, directive);
         }
         self.supervisors
             .run_due(network, &mut self.history, self.application)
     }
 
     fn follow(&mut self, network: &mut Network, host: Host, directive: Directive) {
+        self.application.observe(&directive);
         match directive {
             Directive::Call(call) => {
                 self.clients.call(&mut self.history, host, call);
@@ -177,15 +216,7 @@ impl Simulation<'_> {
             }
             Directive::Wait(time) => self.skip(network, time),
             Directive::Reshard { kind, shards } => {
-                for agent in self
-                    .composition
-                    .agents
-                    .iter_mut()
-                    .filter(|agent| agent.name == kind)
-                {
-                    agent.shards = Some(shards.into());
-                }
-                network.reconfigure(host, &self.composition);
+                self.operator.reshard(network, host, &kind, shards);
                 self.history
                     .record(Entry::Fault(format!("{kind} is resharded to {shards}")));
             }
@@ -197,6 +228,11 @@ impl Simulation<'_> {
                     "the worker of server {host} disconnects"
                 )));
             }
+            Directive::Add => self.operator.set_feed(true),
+            Directive::Remove => self.operator.set_feed(false),
+            Directive::Backup => self.operator.back_up(),
+            Directive::Restore => self.operator.restore_feed(),
+            Directive::Subscribe(pause) => self.clients.subscribe_to_feed(host, pause),
         }
     }
 
@@ -236,17 +272,19 @@ impl Simulation<'_> {
         self.check_progress()
     }
 
-    /// Messages to a shard at twice its quota wait for the operator.
-    fn lift_quota_if_stalled(&mut self, network: &mut Network) {
+    /// Only an operator can help an application that needs more than its quota.
+    fn lift_quota_if_stalled(&mut self, network: &Network) {
         let History {
             now, progress_at, ..
         } = self.history;
         let is_stalled = now > self.calm_at.max(progress_at) + DEADLINE / 3;
-        if is_stalled && now.is_multiple_of(SECOND) && self.plan.notes.contains_key(QUOTA.name) {
-            for agent in &mut self.composition.agents {
-                agent.attributes.remove(QUOTA.name);
-            }
-            network.reconfigure(Host(0), &self.composition);
+        if is_stalled
+            && now.is_multiple_of(SECOND)
+            && self.history.has_quota
+            && self.application.needs_more_room(&self.history)
+            && self.operator.lift_quota(network)
+        {
+            self.history.is_quota_lifted = true;
             self.history.counts.hit("lifted the quota");
         }
     }
@@ -333,6 +371,9 @@ impl Simulation<'_> {
     /// Returns something that keeps the entities from being at rest.
     fn pending(&self) -> Option<Pending<'_>> {
         let history = &self.history;
+        if self.operator.is_busy() {
+            return Some(Pending::Operator);
+        }
         if let Some(delivery) = history.unsettled().next() {
             return Some(Pending::Result(&history.deliveries[delivery].task.call));
         }
@@ -347,6 +388,14 @@ impl Simulation<'_> {
             return Some(Pending::Reply(&request.call));
         }
         if history.in_flight > 0 {
+            return Some(Pending::Messages);
+        }
+        if self.clients.reads_dead_letters() {
+            return Some(Pending::DeadLetters);
+        }
+        if let Some(subscriber) = &self.clients.subscriber
+            && history.now < history.progress_at + subscriber.pause.min(DEADLINE / 2) + 10 * TICK
+        {
             return Some(Pending::Messages);
         }
         let mut subscribed = history
@@ -367,6 +416,8 @@ impl Simulation<'_> {
             .flat_map(|entity| &entity.deferred)
             .max();
         match (pending, deferred) {
+            (Pending::Operator, _) => "a change, backup or restore never ends".into(),
+            (Pending::DeadLetters, _) => "the dead letters are never listed".into(),
             (Pending::Result(call), _) => format!("{call} never ends"),
             (Pending::Timer(call), _) => format!("the timer {call} never fires"),
             (Pending::Reply(_) | Pending::Messages, Some(delivery)) => {
@@ -387,6 +438,8 @@ impl Simulation<'_> {
 }
 
 enum Pending<'a> {
+    Operator,
+    DeadLetters,
     Result(&'a Call),
     Timer(&'a Call),
     Reply(&'a Call),

@@ -104,7 +104,7 @@ impl<'a> Supervisors<'a> {
                 };
                 network.send(
                     client,
-                    &format!("work\twork\t{window}\t{}", self.grid.kinds.join("\t")),
+                    format!("work\twork\t{window}\t{}", self.grid.kinds.join("\t")),
                 );
             }
         }
@@ -222,7 +222,7 @@ impl<'a> Supervisors<'a> {
                 }
                 _ => &run.answer,
             };
-            network.send(queued.client, &answer.encode(queued.task.number));
+            network.send(queued.client, answer.encode(queued.task.number));
             if repeats && races {
                 self.disconnect(network, queued.client.host, history.now);
             }
@@ -266,6 +266,7 @@ impl<'a> Supervisors<'a> {
         };
         delivery.runs.push(Run {
             at,
+            state: task.state.clone(),
             answer,
             is_discarded: false,
         });

@@ -5,10 +5,10 @@
 //! All are kept while the shard is less than half full. From then on, a bucket that has more than
 //! its share evicts as many bytes as it adds.
 
-use super::Entities;
 use super::mailbox::{Call, Caller, MAX_REASON};
 use super::records::{Counter, Kind, number_of, text};
 use super::syntax::{Body, Outgoing};
+use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
 use crate::format::Format;
@@ -104,6 +104,9 @@ impl Entities {
         }
         let error = String::from_iter(error.chars().take(MAX_REASON));
         let [origin, handler, _] = work.describe();
+        if origin == "timer" && self.injected_bug == Some(Bug::DropsDeadLetter) {
+            return;
+        }
         let mut warning = format!(
             "the key {key:?} has a dead letter, {handler} ({origin}), {}. `chatroom entity dead-letters` lists it",
             error.replacen('\t', ": ", 1)

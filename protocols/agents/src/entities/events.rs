@@ -278,7 +278,7 @@ impl Entities {
         after: u64,
         history: &str,
     ) -> Result<(), Failure> {
-        if history.is_empty() {
+        if history.is_empty() || self.injected_bug == Some(Bug::SkipsFirstEvent) {
             return Ok(());
         }
         let (epoch, since) = history.split_once('.').unwrap_or((history, ""));

@@ -17,6 +17,14 @@ pub(super) enum Bug {
     SkipsEvent,
     /// Restoring a snapshot drops the pending calls.
     SnapshotLosesMailboxes,
+    /// A timer that fails leaves no dead letter.
+    DropsDeadLetter,
+    /// A timer may grow a full shard.
+    TimersIgnoreQuota,
+    /// A full shard admits no call of a client.
+    FullRefusesReads,
+    /// A subscriber that began before the first event continues at the oldest retained one.
+    SkipsFirstEvent,
 }
 
 /// The name of each injected bug, with a replacement for [`entity_type`] that has it.
@@ -31,6 +39,22 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
     (
         "snapshot-loses-mailboxes",
         created_by(|| with(Bug::SnapshotLosesMailboxes)),
+    ),
+    (
+        "drops-dead-letter",
+        created_by(|| with(Bug::DropsDeadLetter)),
+    ),
+    (
+        "timers-ignore-quota",
+        created_by(|| with(Bug::TimersIgnoreQuota)),
+    ),
+    (
+        "full-refuses-reads",
+        created_by(|| with(Bug::FullRefusesReads)),
+    ),
+    (
+        "skips-first-event",
+        created_by(|| with(Bug::SkipsFirstEvent)),
     ),
 ];
 

@@ -5,10 +5,10 @@
 //! the server that runs a handler judges the result before it logs it. The calls themselves, and
 //! the results that are kept for their retries, come out of a bounded *reserve*.
 
-use super::Entities;
 use super::mailbox::{Call, Caller, MAX_MAILBOX};
 use super::records::{Counter, Kind, number_of};
 use super::syntax::{Body, Effect, Failure, Invocation};
+use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::format::Format;
 use crate::keys::ENTITY_BUCKETS;
@@ -77,6 +77,9 @@ impl Entities {
         if Kind::Idempotent.is_kind_of(record) {
             reserve /= 2;
         }
+        if self.injected_bug == Some(Bug::FullRefusesReads) {
+            reserve = 0;
+        }
         let has_reserve =
             || turn.format >= Format::V3 && self.records.counter(Counter::Reserve) < reserve;
         let calls = self.records.count(Kind::Call.key(key));
@@ -103,6 +106,9 @@ impl Entities {
         let (mut freed, limit) = match caller {
             Caller::Client { uses_reserve, .. } if uses_reserve && !deletes => (0, NEW_WORK_LIMIT),
             Caller::Client { .. } => (0, ACCEPTED_LIMIT),
+            Caller::Timer { .. } if self.injected_bug == Some(Bug::TimersIgnoreQuota) => {
+                return None;
+            }
             Caller::Timer { .. } => (size_of_call(invocation), ACCEPTED_LIMIT),
             Caller::Entity(_) => (size_of_call(invocation), CALL_LIMIT),
             Caller::Callback { result } => (size_of_call(invocation) + result.len(), CALL_LIMIT),

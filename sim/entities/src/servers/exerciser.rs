@@ -2,10 +2,15 @@
 //! and marks them with random ids. So whatever a client or worker sees can be traced to one run.
 
 use super::oracle::Oracle;
+use super::quota::Quota;
 use crate::application::Application;
+use crate::directive::Directive;
+use crate::feed;
+use crate::grid::QUOTA;
 use crate::history::History;
-use crate::message::{Answer, Call, Effect, Reply, Task};
+use crate::message::{Address, Answer, Call, Effect, Origin, Reply, Task};
 use crate::{Checked, MS, SECOND};
+use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use serde_json::{Value, json};
 
@@ -14,13 +19,22 @@ pub(super) const KINDS: [&str; 2] = ["Left", "Right"];
 pub(super) const STORE: &str = "store";
 const KEYS: [&str; 3] = ["ann", "bob b", "zoë"];
 const TIMERS: [&str; 2] = ["first", "second"];
+/// The bytes of padding in the events of `sense` and the sends of `flood`.
+const PADDING: usize = 2_000;
 
 pub(super) struct Exerciser {
     pub(super) oracle: Oracle,
+    quota: Quota,
+    has_quota: bool,
+    /// The plan's future additions and removals of the feed, in order.
+    feed_changes: Vec<Directive>,
+    /// Whether the feed is being removed for good, so that the code no longer sends to it.
+    lacks_feed: bool,
 }
 
-pub(super) fn workload(choice: Choice) -> Vec<Call> {
-    let count = choice.on("calls").between(2, 9);
+/// Draws at least `least` calls.
+pub(super) fn workload(choice: Choice, least: u64) -> Vec<Call> {
+    let count = choice.on("calls").between(least, least + 7);
     (0..count)
         .map(|index| any_call(choice.at(index), choice.at(index), 2))
         .collect()
@@ -36,9 +50,21 @@ fn any_call(receiver: Choice, choice: Choice, depth: u64) -> Call {
         8..=10 => "delete",
         _ => "step",
     };
-    let kind = KINDS[usize::from(receiver.on("kind").chance(300))];
-    let key = KEYS[receiver.on("key").below(4) as usize % KEYS.len()];
-    Call::new(kind, key, handler, &arguments(choice, depth))
+    let Address { kind, key } = any_entity(receiver);
+    Call::new(&kind, &key, handler, &arguments(choice, depth))
+}
+
+fn any_entity(choice: Choice) -> Address {
+    Address {
+        kind: KINDS[usize::from(choice.on("kind").chance(300))].into(),
+        key: KEYS[choice.on("key").below(4) as usize % KEYS.len()].into(),
+    }
+}
+
+/// Draws a call of `handler`. A periodic handler runs `depth` more times.
+pub(super) fn call(handler: &str, depth: u64, choice: Choice) -> Call {
+    let Address { kind, key } = any_entity(choice);
+    Call::new(&kind, &key, handler, &arguments(choice, depth))
 }
 
 fn id(choice: Choice) -> u64 {
@@ -46,7 +72,7 @@ fn id(choice: Choice) -> u64 {
 }
 
 /// `depth` is the number of generations of further calls that the call may cause.
-fn arguments(choice: Choice, depth: u64) -> String {
+pub(super) fn arguments(choice: Choice, depth: u64) -> String {
     format!(r#"{{"depth":{depth},"id":{}}}"#, id(choice))
 }
 
@@ -54,13 +80,27 @@ fn ok(choice: Choice) -> Reply {
     Reply::new("ok", &id(choice).to_string())
 }
 
+fn state(choice: Choice) -> Effect {
+    Effect::State(format!(r#"{{"run":{}}}"#, id(choice)))
+}
+
+/// Returns the arguments of a task, and the depth of the calls that it may cause.
+fn parse_arguments(task: &Task) -> (Value, Option<u64>) {
+    let given: Value = serde_json::from_str(&task.call.arguments).unwrap_or_default();
+    let depth = given["depth"].as_u64();
+    (given, depth.and_then(|depth| depth.checked_sub(1)))
+}
+
+/// Draws the handler of a timer or callback, whose error would reach nobody.
+fn unheard_handler(choice: Choice) -> String {
+    let refuses = choice.on("refuses").chance(80);
+    if refuses { "refuse" } else { "step" }.into()
+}
+
 /// Draws the effects of an ordinary run.
 fn step(task: &Task, choice: Choice) -> Vec<Effect> {
-    let given: Value = serde_json::from_str(&task.call.arguments).unwrap_or_default();
-    let depth = given["depth"]
-        .as_u64()
-        .and_then(|depth| depth.checked_sub(1));
-    let mut effects = vec![Effect::State(format!(r#"{{"run":{}}}"#, id(choice)))];
+    let (given, depth) = parse_arguments(task);
+    let mut effects = vec![state(choice)];
     if let Some(owed) = given["owed"].as_str() {
         // The second reply must be ignored.
         effects.extend(["first", "second"].map(|which| Effect::Reply {
@@ -88,7 +128,7 @@ fn step(task: &Task, choice: Choice) -> Vec<Effect> {
 
 fn any_effect(receiver: Choice, choice: Choice, depth: Option<u64>) -> Option<Effect> {
     let name = choice.on("name").pick(&TIMERS)?.to_string();
-    let (callback, context) = ("step".into(), arguments(choice.on("context"), 0));
+    let (callback, context) = (unheard_handler(choice), arguments(choice.on("context"), 0));
     Some(match choice.on("effect").below(12) {
         0..=1 => Effect::Send {
             call: any_call(receiver, choice, depth?),
@@ -116,13 +156,70 @@ fn any_effect(receiver: Choice, choice: Choice, depth: Option<u64>) -> Option<Ef
             Effect::Timer {
                 name,
                 delay,
-                handler: "step".into(),
+                handler: unheard_handler(choice),
                 arguments: arguments(choice, depth?),
             }
         }
         7..=8 => Effect::Cancel(name),
         _ => Effect::Event(id(choice).to_string()),
     })
+}
+
+/// Adds `effects` to a run of a periodic handler, which runs again after `delay`.
+fn tick(task: &Task, choice: Choice, delay: u64, mut effects: Vec<Effect>) -> Answer {
+    let handler = &task.call.target.handler;
+    effects.extend([state(choice), Effect::Return(ok(choice))]);
+    effects.extend(parse_arguments(task).1.map(|depth| Effect::Timer {
+        name: handler.clone(),
+        delay,
+        handler: handler.clone(),
+        arguments: arguments(choice, depth),
+    }));
+    Answer::Done(effects)
+}
+
+/// Draws large sends to the task's own type. The first ones meet an outage, so the rest pile up.
+fn letters(task: &Task, choice: Choice) -> Vec<Effect> {
+    let letter = |index| {
+        let choice = choice.at(index);
+        let handler = match task.origin {
+            Origin::Client => "late-letter",
+            Origin::Entity | Origin::Timer { .. } | Origin::Callback(_) => "letter",
+        };
+        let arguments = json!({"id": id(choice), "text": "x".repeat(PADDING)}).to_string();
+        let key = KEYS[index as usize % KEYS.len()];
+        Effect::Send {
+            call: Call::new(&task.entity().kind, key, handler, &arguments),
+            callback: String::new(),
+            context: "{}".into(),
+        }
+    };
+    (0..4).map(letter).collect()
+}
+
+fn send_to_feed(choice: Choice) -> Effect {
+    let handler = ["note", "hold"][usize::from(choice.on("holds").chance(300))];
+    let has_callback = choice.on("callback").chance(700);
+    Effect::Send {
+        call: feed::call(handler, &arguments(choice.on("send"), 0)),
+        callback: if has_callback { "step" } else { "" }.into(),
+        context: arguments(choice.on("context"), 0),
+    }
+}
+
+impl Exerciser {
+    pub(super) fn new(plan: &Plan) -> Result<Self, PlanError> {
+        let steps = Directive::all(plan);
+        Ok(Self {
+            oracle: Oracle::new(plan)?,
+            quota: Quota::new(plan)?,
+            has_quota: plan.notes.contains_key(QUOTA.name),
+            feed_changes: steps
+                .filter(|step| matches!(step, Directive::Add | Directive::Remove))
+                .collect(),
+            lacks_feed: false,
+        })
+    }
 }
 
 impl Application for Exerciser {
@@ -132,17 +229,57 @@ impl Application for Exerciser {
 
     fn run(&mut self, task: &Task, attempt: usize) -> Checked<Answer> {
         let choice = Choice::seed(0).on(&task.call.arguments);
+        let own = choice.on("attempt").at(attempt as u64);
+        let awaits_removal = self.feed_changes.contains(&Directive::Remove);
         Ok(match (&*task.call.target.handler, attempt) {
             ("poison", _) | ("crash", 0..3) => Answer::Crashed,
-            ("again", 0..2) => Answer::Again("not yet".into()),
-            // These two leave no state that could identify a run, so all their runs are alike.
+            ("again", 0..2) | ("late-letter", 0..5) => Answer::Again("not yet".into()),
+            // These leave no state that could identify a run, so all their runs are alike.
             ("refuse", _) => Answer::Done(vec![Effect::Return(Reply::new(
                 "refused",
                 &id(choice).to_string(),
             ))]),
+            ("read", _) => Answer::Done(vec![Effect::Return(ok(choice))]),
+            // Nothing would tell whether a full shard has held back such a run, so it must not grow.
+            ("delete", _) if self.has_quota => {
+                Answer::Done(vec![Effect::Delete, Effect::Return(ok(choice))])
+            }
             ("delete", _) => Answer::Done([vec![Effect::Delete], step(task, choice)].concat()),
-            _ => Answer::Done(step(task, choice.on("attempt").at(attempt as u64))),
+            ("letter" | "late-letter", _) => {
+                Answer::Done(vec![state(own), Effect::Return(ok(own))])
+            }
+            ("flood", _) => tick(task, own, 0, letters(task, own)),
+            ("sense", _) => {
+                let event = json!([id(own), "x".repeat(PADDING)]).to_string();
+                tick(task, own, 20 * MS, vec![Effect::Event(event)])
+            }
+            ("poll", _) => {
+                let send = (!self.lacks_feed).then(|| send_to_feed(own));
+                tick(task, own, 300 * MS, Vec::from_iter(send))
+            }
+            // The feed is to have calls in its mailbox, and to owe replies, when it is removed.
+            ("hold", _) if awaits_removal && choice.chance(300) => Answer::Again("busy".into()),
+            ("hold", _) if awaits_removal => Answer::Done(vec![Effect::Defer]),
+            ("hold" | "note", _) => feed::publish(task, own),
+            _ => Answer::Done(step(task, own)),
         })
+    }
+
+    fn observe(&mut self, directive: &Directive) {
+        if self.feed_changes.first() == Some(directive) {
+            self.feed_changes.remove(0);
+            self.lacks_feed =
+                *directive == Directive::Remove && !self.feed_changes.contains(&Directive::Add);
+        }
+    }
+
+    fn needs_more_room(&self, history: &History) -> bool {
+        self.quota.may_be_full(history)
+    }
+
+    fn settle(&mut self, history: &mut History, entity: &Address, state: &str) -> Checked {
+        history.settle(entity, state)?;
+        self.quota.check_size(history, &entity.kind)
     }
 
     fn check_at_rest(&mut self, history: &History) -> Checked {

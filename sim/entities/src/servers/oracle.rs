@@ -1,22 +1,20 @@
 //! Checks the servers' guarantees that span entities and clients, at the end of a run in which
 //! every call has arguments of its own.
 
-use crate::grid::{HISTORY, QUOTA};
-use crate::history::{Delivery, History};
+use super::quota::EVENT_OVERHEAD;
+use crate::feed;
+use crate::grid::HISTORY;
+use crate::history::{DeadLetter, Delivery, History};
 use crate::message::{Call, Effect, Origin, Reply};
 use crate::{Checked, MS, violated};
 use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
-use std::collections::BTreeMap;
-
-/// The most that servers may count for a retained event, beyond its bytes.
-const EVENT_OVERHEAD: usize = 64;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The index of each delivery whose cause has not been found yet.
 type Unexplained<'a> = BTreeMap<&'a Call, usize>;
 
 pub(super) struct Oracle {
-    has_quota: bool,
     retained_bytes: usize,
     /// The sum of the plan's clock jumps.
     jumps: u64,
@@ -36,7 +34,6 @@ impl Oracle {
             }
         }
         Ok(Self {
-            has_quota: plan.notes.contains_key(QUOTA.name),
             retained_bytes: HISTORY.get(plan)? as usize,
             jumps,
             drift,
@@ -48,6 +45,9 @@ impl Oracle {
         let mut unexplained = Unexplained::new();
         for (index, delivery) in history.deliveries.iter().enumerate() {
             let call = &delivery.task.call;
+            if history.may_lose(&call.target.entity) || delivery.has_code("full") {
+                continue;
+            }
             if delivery.timer.is_none() && unexplained.insert(call, index).is_some() {
                 return violated("exactly-once", format!("{call} took effect twice"));
             }
@@ -64,7 +64,8 @@ impl Oracle {
                 format!("{call} ran, but no accepted request or committed run made that call"),
             );
         }
-        self.check_events(history)
+        self.check_events(history)?;
+        self.check_dead_letters(history)
     }
 
     fn check_timer(&self, history: &History, delivery: &Delivery) -> Checked {
@@ -89,15 +90,88 @@ impl Oracle {
     fn check_requests(&mut self, history: &History, unexplained: &mut Unexplained<'_>) -> Checked {
         for request in &history.requests {
             let reply = request.reply.as_ref();
-            if self.has_quota && reply.is_some_and(|reply| reply.code == "full") {
+            let (call, entity) = (&request.call, &request.call.target.entity);
+            let code = reply.map_or("", |reply| &reply.code);
+            if history.is_feed(entity) && code == "not-found" {
+                if unexplained.contains_key(call) {
+                    return violated("true-reply", format!("{call} ran, but got `not-found`"));
+                }
+            } else if history.is_feed(entity) {
+                check_feed_call(history, unexplained, call, reply)?;
+            } else if code == "full" && matches!(&*call.target.handler, "read" | "delete") {
+                return violated("quota", format!("{call} got `full`, but stores nothing"));
+            } else if history.has_quota && code == "full" {
                 self.counts.hit("refused a call at the quota");
                 if request.attempts > 1 && unexplained.remove(&request.call).is_some() {
                     self.counts
                         .hit("exempt: one attempt got `full`, and another took effect");
                 }
+            } else if code == "failed"
+                && !unexplained.contains_key(call)
+                && may_have_skipped(history, call)
+            {
+                self.counts.hit("skipped a call");
             } else {
                 let delivery = &history.deliveries[explain(unexplained, &request.call)?];
                 check_reply(&request.call, reply, delivery.reply.as_ref())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each call whose error reached nobody is listed once, and no other.
+    fn check_dead_letters(&mut self, history: &History) -> Checked {
+        let effects = history.deliveries.iter().flat_map(Delivery::effects);
+        let mut one_way = BTreeSet::new();
+        for effect in effects {
+            if let Effect::Send { call, callback, .. } = effect
+                && callback.is_empty()
+            {
+                one_way.insert(call);
+            }
+        }
+        let mut expected = Vec::new();
+        for delivery in &history.deliveries {
+            let call = &delivery.task.call;
+            let origin = match delivery.task.origin {
+                Origin::Entity if one_way.contains(call) => "entity",
+                Origin::Timer { .. } => "timer",
+                Origin::Callback(_) => "callback",
+                Origin::Client | Origin::Entity => continue,
+            };
+            // A deferred call has had its effects, whatever its reply says.
+            if let Some(reply) = &delivery.reply
+                && !reply.is_ok()
+                && !delivery.effects().contains(&Effect::Defer)
+            {
+                expected.push(DeadLetter {
+                    origin: origin.into(),
+                    call: call.clone(),
+                    code: reply.code.clone(),
+                });
+            }
+        }
+        let entities = history.entities.values();
+        for letter in entities.flat_map(|entity| entity.dead_letters.iter().flatten()) {
+            let Some(index) = expected.iter().position(|known| known == letter) else {
+                return violated(
+                    "dead-letters",
+                    format!("{letter:?} is listed twice, or did not fail so with nobody listening"),
+                );
+            };
+            expected.remove(index);
+            self.counts.hit("kept a dead letter");
+        }
+        match expected.first() {
+            None => {}
+            Some(_) if history.has_quota => self
+                .counts
+                .hit("exempt: a full shard evicted a dead letter"),
+            Some(DeadLetter { call, code, .. }) => {
+                return violated(
+                    "dead-letters",
+                    format!("{call} got `{code}` with nobody listening, and is no dead letter"),
+                );
             }
         }
         Ok(())
@@ -141,6 +215,13 @@ impl Oracle {
     }
 }
 
+/// Returns whether a client's call that the model takes for refused may have been skipped instead.
+fn may_have_skipped(history: &History, call: &Call) -> bool {
+    let mut deliveries = history.deliveries.iter();
+    deliveries.any(|delivery| delivery.task.call == *call)
+        && history.entities[&call.target.entity].may_skip
+}
+
 /// Checks that each committed send arrived in order, and that its callback got its result.
 fn check_messages(history: &History, unexplained: &mut Unexplained<'_>) -> Checked {
     let stored = Reply::new("ok", "\"ok\"");
@@ -148,12 +229,22 @@ fn check_messages(history: &History, unexplained: &mut Unexplained<'_>) -> Check
     for delivery in &history.deliveries {
         let sender = delivery.task.entity();
         for effect in delivery.effects() {
-            let (callback, context, expected) = if let Effect::Send {
-                call,
-                callback,
-                context,
-            } = effect
-            {
+            let (Effect::Send {
+                callback, context, ..
+            }
+            | Effect::Ask {
+                callback, context, ..
+            }) = effect
+            else {
+                continue;
+            };
+            let callback = Call::new(&sender.kind, &sender.key, callback, context);
+            let result = callback_result(history, unexplained, &callback)?;
+            let expected = if let Effect::Send { call, .. } = effect {
+                if history.is_feed(&call.target.entity) {
+                    check_feed_call(history, unexplained, call, result)?;
+                    continue;
+                }
                 let index = explain(unexplained, call)?;
                 if latest.insert((sender, &call.target.entity), index) > Some(index) {
                     return violated(
@@ -161,27 +252,54 @@ fn check_messages(history: &History, unexplained: &mut Unexplained<'_>) -> Check
                         format!("{call} overtook an earlier send of {sender}"),
                     );
                 }
-                (callback, context, history.deliveries[index].reply.as_ref())
-            } else if let Effect::Ask {
-                callback, context, ..
-            } = effect
-            {
-                (callback, context, Some(&stored))
+                history.deliveries[index].reply.as_ref()
             } else {
-                continue;
+                Some(&stored)
             };
-            if !callback.is_empty() {
-                let call = Call::new(&sender.kind, &sender.key, callback, context);
-                let Origin::Callback(reply) =
-                    &history.deliveries[explain(unexplained, &call)?].task.origin
-                else {
-                    return violated("true-reply", format!("the callback {call} got no result"));
-                };
-                check_reply(&call, Some(reply), expected)?;
+            if result.is_some() {
+                check_reply(&callback, result, expected)?;
             }
         }
     }
     Ok(())
+}
+
+/// Returns what a callback got, or `None` if the send had no callback.
+fn callback_result<'a>(
+    history: &'a History,
+    unexplained: &mut Unexplained<'_>,
+    callback: &Call,
+) -> Checked<Option<&'a Reply>> {
+    if callback.target.handler.is_empty() {
+        return Ok(None);
+    }
+    match &history.deliveries[explain(unexplained, callback)?]
+        .task
+        .origin
+    {
+        Origin::Callback(reply) => Ok(Some(reply)),
+        Origin::Client | Origin::Entity | Origin::Timer { .. } => violated(
+            "true-reply",
+            format!("the callback {callback} got no result"),
+        ),
+    }
+}
+
+/// Checks a call of the feed, and the reply if anybody waited for one.
+fn check_feed_call(
+    history: &History,
+    unexplained: &mut Unexplained<'_>,
+    call: &Call,
+    reply: Option<&Reply>,
+) -> Checked {
+    let may_fail = history.may_lose(&call.target.entity);
+    if !may_fail {
+        explain(unexplained, call)?;
+    }
+    if reply.is_none_or(|reply| may_fail && !reply.is_ok()) {
+        return Ok(());
+    }
+    check_reply(call, reply, Some(&feed::result(call)))
 }
 
 /// Returns the delivery of a call that must have run.

@@ -1,0 +1,160 @@
+//! Generates the plans with which the servers are checked. All have faults and random calls. Each
+//! of three costly themes is added to a few: a partial partition, a small quota, and the feed.
+
+use super::exerciser::{self, KINDS};
+use crate::directive::Directive;
+use crate::feed;
+use crate::generate::{add, add_workload, any_host, dense_faults};
+use crate::grid::{HAS_FEED, HIGH_WATER, HISTORY, QUOTA, TIMEOUT};
+use crate::{MS, SECOND};
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::generate::Profile;
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, Direction, DiskFault, Plan};
+use chatroom_sim::random::Choice;
+
+pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
+    let choice = Choice::seed(seed).on("entities");
+    let mut plan = dense_faults(seed, profile);
+    plan.notes.insert("protocol".into(), "entities".into());
+    plan.notes.insert("profile".into(), profile.to_string());
+    for (note, chance, low, high) in [(HIGH_WATER, 600, 1_000, 4_000), (HISTORY, 200, 100, 400)] {
+        let choice = choice.on(note.name);
+        if choice.chance(chance) {
+            note.set(&mut plan, choice.on("bytes").between(low, high));
+        }
+    }
+    let has_cuts = matches!(profile, Profile::Chaos | Profile::Swarm);
+    let has_partition = has_cuts && choice.on("partition").chance(70);
+    let has_feed = choice.on("feed").chance(100);
+    if has_partition || has_feed {
+        // Either leaves some shard without a replica to spare.
+        plan.events
+            .retain(|event| !matches!(event.change, Change::Disk(_, DiskFault::Lose)));
+    }
+    // The feed needs all servers but the last.
+    let victim = if has_feed {
+        Host(plan.hosts - 1)
+    } else {
+        any_host(&plan, choice)
+    };
+    let heal = plan.phases.heal;
+    if has_partition {
+        let end = add_partition(&mut plan, victim, choice.on("partition"));
+        // What follows is spread over the time until `heal`, so this makes it meet the partition.
+        plan.phases.heal = end;
+    }
+    if has_feed {
+        add_feed(&mut plan, choice.on("feed"));
+        if has_cuts && choice.on("stale").chance(400) {
+            for link in links(&plan, victim) {
+                plan.push(plan.phases.warm_up, Change::Cut(link));
+            }
+        }
+    }
+    if choice.on(QUOTA.name).chance(120) {
+        add_quota(&mut plan, choice.on(QUOTA.name));
+    }
+    let calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
+    add_workload(&mut plan, &KINDS.map(String::from), calls);
+    plan.phases.heal = heal;
+    plan
+}
+
+fn links(plan: &Plan, from: Host) -> Vec<Direction> {
+    let others = (0..plan.hosts).map(Host).filter(|to| *to != from);
+    let both = true;
+    others.map(|to| Direction { from, to, both }).collect()
+}
+
+/// Cuts some links of `victim` after all other faults, and mostly for good. Returns until when
+/// clients should begin calls.
+fn add_partition(plan: &mut Plan, victim: Host, choice: Choice) -> Instant {
+    // Like the libraries, these clients stay with a server that answers them.
+    TIMEOUT.set(plan, 3_600_000);
+    let begin = plan.phases.heal + Duration::from_millis(choice.on("begin").between(500, 1_500));
+    let length = |choice: Choice| Duration::from_millis(choice.between(2_000, 9_000));
+    let mut links = links(plan, victim);
+    choice.shuffle(&mut links);
+    if choice.on("one").chance(600) {
+        links.truncate(1);
+    } else if choice.on("all").chance(500) {
+        links.pop();
+    }
+    for mut link in links {
+        link.both = choice.on("both").chance(800);
+        plan.push(begin, Change::Cut(link));
+        if choice.on("mends").chance(200) {
+            plan.push(begin + length(choice.on("mend")), Change::Mend(link));
+        }
+    }
+    if choice.on("late").chance(150) {
+        // A run ends when it is at rest, so only such a call makes it outlast every timeout.
+        let call = Directive::Call(exerciser::call("step", 2, choice.on("late")));
+        call.add_to(plan, begin.as_micros() + 40 * SECOND, victim);
+    }
+    begin + length(choice.on("calls"))
+}
+
+/// Sets a quota that ordinary calls, a periodic publisher, or a backlog of sends will reach.
+fn add_quota(plan: &mut Plan, choice: Choice) {
+    let (quota, filler) = match choice.on("filler").below(4) {
+        0 => (3_000..6_000, Some(("sense", 12))),
+        1 => (14_000..16_000, Some(("flood", 8))),
+        _ => (300..2_000, None),
+    };
+    QUOTA.set(plan, choice.on("bytes").between(quota.start, quota.end));
+    if let Some((handler, rounds)) = filler {
+        let call = exerciser::call(handler, rounds, choice);
+        add(plan, choice, &Directive::Call(call));
+        if handler == "flood" {
+            // The backlog also fills the outboxes, whose limit is a multiple of this.
+            HIGH_WATER.set(plan, choice.on("high-water").between(200, 300));
+        }
+    }
+    for (index, handler) in (0..).zip(["read", "read", "delete"]) {
+        let call = exerciser::call(handler, 0, choice.at(index));
+        add(plan, choice.at(index), &Directive::Call(call));
+    }
+}
+
+/// Adds a part of the feed's life, during which another entity may send to it.
+fn add_feed(plan: &mut Plan, choice: Choice) {
+    HAS_FEED.set(plan, 1);
+    let flip = |name| choice.on(name).chance(500);
+    let notes = |name| {
+        let choice = choice.on(name);
+        (0..choice.between(1, 3)).map(move |index| {
+            let arguments = exerciser::arguments(choice.at(index), 0);
+            Directive::Call(feed::call("note", &arguments))
+        })
+    };
+    let mut script = Vec::new();
+    script.extend(flip("adds").then_some(Directive::Add));
+    if choice.on("subscribes").chance(700) {
+        script.push(Directive::Subscribe(choice.on("pause").below(2_000) * MS));
+    }
+    script.extend(notes("first"));
+    if flip("removes") {
+        script.extend(flip("restores").then_some(Directive::Backup));
+        script.extend(notes("lost"));
+        script.push(Directive::Remove);
+        if flip("restores") || flip("returns") {
+            script.push(Directive::Add);
+            script.extend(flip("restores").then_some(Directive::Restore));
+            script.extend(notes("new").chain(notes("newer")));
+        }
+    }
+    let mut at = choice.on("begin").between(1_000, 2_000) * MS;
+    if flip("polls") {
+        let call = Directive::Call(exerciser::call("poll", 6, choice));
+        call.add_to(plan, at - SECOND / 2, any_host(plan, choice));
+    }
+    for (index, directive) in (0..).zip(script) {
+        directive.add_to(plan, at, any_host(plan, choice.at(index)));
+        at += choice.at(index).below(400) * MS;
+    }
+    if flip("forgets") {
+        HISTORY.set(plan, choice.on("history").between(100, 400));
+    }
+}
