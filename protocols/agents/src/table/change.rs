@@ -280,7 +280,7 @@ impl Table {
         }
     }
 
-    fn by_name(&self) -> BTreeMap<String, usize> {
+    pub(super) fn by_name(&self) -> BTreeMap<String, usize> {
         let names = self.agents.iter().map(|agent| agent.spec.name.clone());
         names.zip(0..).collect()
     }

@@ -62,7 +62,9 @@ impl Table {
         let mut replicas = groups.flat_map(|group| &group.replicas);
         let has_servers = replicas.all(|host| (host.server as usize) < table.zones.len());
         drop(replicas);
-        (has_servers && from.is_empty()).then_some(table)
+        let names = table.by_name();
+        let has_agents = table.goal.iter().all(|spec| names.contains_key(&spec.name));
+        (has_servers && has_agents && from.is_empty()).then_some(table)
     }
 }
 
