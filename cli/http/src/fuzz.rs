@@ -29,6 +29,7 @@ static OPTIONS: LazyLock<Options> = LazyLock::new(|| {
 
 /// Serves `input`, and returns the responses. Panics if they reveal a private file, or if the server
 /// gets a malformed request.
+#[must_use]
 pub fn http_requests(input: &[u8]) -> String {
     let mut output = Vec::new();
     let served = block_on(async {

@@ -135,17 +135,19 @@ class Dialogues(unittest.TestCase):
             with self.client.events("T", "k", after=None) as events:
                 found = [next(events) for _ in range(3)]
                 self.assertRaises(chatroom.ExpiredError, next, events)
-                return [(event.number, event.value) for event in found], events.last
+                return [(event.number, event.value) for event in found], events.last, events.position
 
         result = self.threads.submit(follow)
-        for dialogue in ({"now": "ok\t4", "4": "ok\t6\t50\t60"}, {"6": "ok\t7\t70", "7": "expired\tgone"}):
+        # The second server has a release that knows only numbers.
+        for dialogue in ({"now@": "ok\t4@h", "4@h": "ok\t6\t50\t60"},
+                         {"6@h": "invalid\tno number", "6": "ok\t7\t70", "7@h": "expired\tgone"}):
             peer = Peer(self)
             for after, reply in dialogue.items():
                 request = peer.read()
                 self.assertEqual(request[4], after)
                 peer.send(request[1], reply)
             peer.close()
-        self.assertEqual(result.result(), ([(5, 50), (6, 60), (7, 70)], 7))
+        self.assertEqual(result.result(), ([(5, 50), (6, 60), (7, 70)], 7, "7@h"))
 
     def test_a_cancelled_task_leaves_the_connection_to_the_others(self):
         async def calls():

@@ -2,5 +2,5 @@
 //! See `cli/http/src/fuzz.rs`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    chatroom_http::fuzz::http_requests(data);
+    let _responses = chatroom_http::fuzz::http_requests(data);
 });
