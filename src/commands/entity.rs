@@ -264,6 +264,9 @@ impl Action {
                 "the call may still take effect: see `chatroom entity show`. Only a call with \
                  --idempotency-key is safe to repeat"
             }
+            (Code::Uncertain, Self::Redrive(_) | Self::Drop(_)) => {
+                "`chatroom entity dead-letters` lists the ones that are left"
+            }
             (Code::Uncertain, _) => "check with `chatroom entity show` before you repeat this",
             (
                 Code::Rejected,

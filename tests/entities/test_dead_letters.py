@@ -35,6 +35,9 @@ POST = """
         def read(self, ctx) -> list[str]:
             return self.letters
 
+        def remind(self, ctx, seconds: float) -> None:
+            ctx.after(seconds).deliver("reminder")
+
         def burn(self, ctx) -> None:
             ctx.delete()
 
@@ -109,6 +112,17 @@ class Post(unittest.TestCase):
             until(lambda: "Telegraph" in self.entity("keys", "--stuck"), "the call has arrived")
             self.change_grid(r"\[agent\.Telegraph\][^\[]*", "", "--delete")
             self.assertIn("Telegraph was removed", reason.result(TIMEOUT))
+
+    def test_a_shorter_retention_applies_to_kept_results(self):
+        def deliver():
+            self.client.get("Box", "ann", idempotency_key="once").deliver(text="hello")
+            return len(self.box("ann").read())
+
+        self.assertEqual([deliver(), deliver()], [1, 1])
+        self.change_grid(r"\[agent\.Box\]\n", '\\g<0>attrs.retention = "1s"\n')
+        self.box("bob").remind(seconds=1.5)
+        until(self.box("bob").read, "the retention has passed")
+        self.assertEqual(deliver(), 2)
 
     def test_a_full_shard_serves_reads_and_deletions_and_clients_leave_nothing(self):
         self.change_grid(r"\[agent\.Box\]\n", '\\g<0>attrs.quota = "512KiB"\n')

@@ -228,17 +228,22 @@ impl Entities {
         key: &str,
         number: Option<u64>,
     ) -> Result<u64, Error> {
-        let mut last = number;
+        let first = number.unwrap_or(0);
+        // With a fixed range, a request can be repeated at another server.
+        let last = match number {
+            Some(number) => number,
+            None => reply::parse_batch(&self.ask(Request::newest(verb, entity_type, key)?)?)?.1,
+        };
         let mut total = 0;
         loop {
-            let request = Request::bulk(verb, entity_type, key, number.unwrap_or(0), last)?;
+            let request = Request::bulk(verb, entity_type, key, first, last)?;
             let reply = self.ask(request).map_err(|mut error| {
                 if total > 0 {
                     error.code = Code::Uncertain;
                 }
                 error
             })?;
-            let (count, end) = reply::parse_batch(&reply)?;
+            let (count, _) = reply::parse_batch(&reply)?;
             if let (0, Some(number)) = (count, number) {
                 let message =
                     format!("the key {key:?} has no dead letter with the number {number}");
@@ -248,7 +253,6 @@ impl Entities {
             if count == 0 || number.is_some() {
                 return Ok(total);
             }
-            last = Some(end);
         }
     }
 

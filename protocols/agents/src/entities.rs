@@ -146,6 +146,10 @@ impl Agent for Entities {
             Origin::Timer if message.starts_with(sends::ABANDON.as_bytes()) => {
                 self.abandon_route(turn, message)
             }
+            Origin::Timer if message == RETENTION.as_bytes() => {
+                self.follow_retention(turn);
+                Ok(())
+            }
             Origin::Timer => {
                 self.handle_alarm(turn);
                 Ok(())

@@ -500,10 +500,7 @@ impl State {
                     if assignment.version >= self.assignment.version {
                         let before = Arc::clone(&self.settings);
                         self.set(scope, settings)?;
-                        self.abandon_callbacks(
-                            Vec::from_iter(self.buckets.keys().copied()),
-                            &before,
-                        );
+                        self.notify_entities(&before);
                         self.open_batch(scope, effects);
                         (self.assignment, self.assigned_at) = (assignment, slot);
                         self.begin_rehash(scope, had_begun);

@@ -90,6 +90,9 @@ pub(crate) struct Entity {
     pub(crate) timers: BTreeMap<String, Timer>,
     /// The deliveries to which the entity owes a reply.
     pub(crate) deferred: BTreeSet<usize>,
+    /// The timers and callbacks that have deferred their reply, each with that reply once it is
+    /// sent. Nobody waits for it.
+    pub(crate) unheard: BTreeMap<usize, Option<Reply>>,
     pub(crate) events: Vec<String>,
     /// The events that the entity's subscriber received, by number.
     pub(crate) received: BTreeMap<usize, String>,
@@ -363,9 +366,18 @@ impl History {
                 Effect::Return(reply) => self.deliveries[index].reply = Some(reply),
                 Effect::Defer => match self.deliveries[index].task.origin {
                     Origin::Client | Origin::Entity => entity.deferred.extend([index]),
-                    Origin::Timer { .. } | Origin::Callback(_) => {}
+                    Origin::Timer { .. } | Origin::Callback(_) => {
+                        entity.unheard.extend([(index, None)])
+                    }
                 },
                 Effect::Reply { id, reply } => {
+                    if let Some(late) = self
+                        .ids
+                        .get(&id)
+                        .and_then(|index| entity.unheard.get_mut(index))
+                    {
+                        late.get_or_insert(reply.clone());
+                    }
                     if let Some(deferred) = self
                         .ids
                         .get(&id)
@@ -378,6 +390,9 @@ impl History {
                 Effect::State(_) => {}
                 Effect::Delete => {
                     entity.timers.clear();
+                    for late in entity.unheard.values_mut() {
+                        late.get_or_insert(Reply::new("failed", "deleted"));
+                    }
                     for deferred in std::mem::take(&mut entity.deferred) {
                         self.deliveries[deferred].reply = Some(Reply::new("failed", "deleted"));
                         self.counts.hit("deleted an entity that owed a reply");

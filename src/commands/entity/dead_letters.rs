@@ -4,6 +4,8 @@ use super::{Stop, for_each_key, print};
 use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::{DeadLetter, Entities, Error, Filter};
 use clap::Args;
+use std::panic::resume_unwind;
+use std::thread;
 
 /// The dead letters to list.
 #[derive(Debug, Args)]
@@ -36,17 +38,36 @@ pub(super) struct Selection {
     pub(super) client: ClientOptions,
 }
 
-/// Calls `visit` for `key` or, without one, for each key of a type that has dead letters.
-fn for_each_chosen(
+/// How many keys are asked at a time. Each request waits for the log, so one at a time is slow.
+const KEYS_AT_ONCE: usize = 64;
+
+/// Calls `ask` for `key` or, without one, for each key of a type that has dead letters. Passes the
+/// answers to `visit` in the order of the keys.
+fn ask_each<T: Send>(
     client: &Entities,
     entity_type: &str,
     key: Option<&str>,
-    mut visit: impl FnMut(&str) -> Result<(), Stop>,
+    ask: impl Fn(&str) -> Result<T, Error> + Sync,
+    mut visit: impl FnMut(&str, T) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    match key {
-        Some(key) => visit(key),
-        None => for_each_key(client, entity_type, Filter::Dead, |key, _| visit(key)),
+    let mut keys = Vec::from_iter(key.map(String::from));
+    if key.is_none() {
+        for_each_key(client, entity_type, Filter::Dead, |key, _| {
+            keys.push(key.into());
+            Ok(())
+        })?;
     }
+    keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| {
+        thread::scope(|scope| {
+            let askers = Vec::from_iter(keys.iter().map(|key| scope.spawn(|| ask(key))));
+            keys.iter().zip(askers).try_for_each(|(key, asker)| {
+                visit(
+                    key,
+                    asker.join().unwrap_or_else(|panic| resume_unwind(panic))?,
+                )
+            })
+        })
+    })
 }
 
 impl Listing {
@@ -56,35 +77,49 @@ impl Listing {
             None => client.types()?,
         };
         types.iter().try_for_each(|name| {
-            for_each_chosen(client, name, self.key.as_deref(), |key| {
-                print_letters(client, name, key)
-            })
+            ask_each(
+                client,
+                name,
+                self.key.as_deref(),
+                |key| fetch_letters(client, name, key),
+                |key, letters| {
+                    letters
+                        .iter()
+                        .try_for_each(|letter| print_letter(name, key, letter))
+                },
+            )
         })
     }
 }
 
-fn print_letters(client: &Entities, entity_type: &str, key: &str) -> Result<(), Stop> {
-    let mut after = 0;
+fn fetch_letters(
+    client: &Entities,
+    entity_type: &str,
+    key: &str,
+) -> Result<Vec<DeadLetter>, Error> {
+    let mut letters: Vec<DeadLetter> = Vec::new();
     loop {
+        let after = letters.last().map_or(0, |letter| letter.number);
         let page = client.dead_letters(entity_type, key, after)?;
         if page.is_empty() {
-            return Ok(());
+            return Ok(letters);
         }
-        for letter in page {
-            print(&[
-                entity_type,
-                key,
-                &letter.number.to_string(),
-                &format!("{}s", letter.age.as_secs()),
-                &letter.origin,
-                &letter.handler,
-                &letter.arguments,
-                &letter.code,
-                &letter.reason,
-            ])?;
-            after = letter.number;
-        }
+        letters.extend(page);
     }
+}
+
+fn print_letter(entity_type: &str, key: &str, letter: &DeadLetter) -> Result<(), Stop> {
+    print(&[
+        entity_type,
+        key,
+        &letter.number.to_string(),
+        &format!("{}s", letter.age.as_secs()),
+        &letter.origin,
+        &letter.handler,
+        &letter.arguments,
+        &letter.code,
+        &letter.reason,
+    ])
 }
 
 /// Describes a dead letter for people.
@@ -107,10 +142,16 @@ impl Selection {
         action: fn(&Entities, &str, &str, Option<u64>) -> Result<u64, Error>,
     ) -> Result<(), Stop> {
         let mut count = 0;
-        for_each_chosen(client, &self.entity_type, self.key.as_deref(), |key| {
-            count += action(client, &self.entity_type, key, self.number)?;
-            Ok(())
-        })?;
+        ask_each(
+            client,
+            &self.entity_type,
+            self.key.as_deref(),
+            |key| action(client, &self.entity_type, key, self.number),
+            |_, taken| {
+                count += taken;
+                Ok(())
+            },
+        )?;
         print(&[&count.to_string()])
     }
 }

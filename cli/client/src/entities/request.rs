@@ -32,6 +32,8 @@ pub(super) enum Kind {
     NumberedCall,
     /// Servers deduplicate it by the application's idempotency key.
     KeyedCall,
+    /// A repetition has no further effect.
+    Idempotent,
     /// Not safe to repeat, because it could then apply to the entity's next call.
     Repair,
 }
@@ -124,17 +126,28 @@ impl Request {
         Ok(request.field(&after.to_string()))
     }
 
-    /// Creates a repair of the records with numbers from `first` to `last`, or to the newest.
+    /// Creates a repair of an empty range of records, whose reply has the newest number.
+    pub(super) fn newest(verb: &'static str, entity_type: &str, key: &str) -> Result<Self, Error> {
+        let request = Self::new(verb, Kind::Read).entity(entity_type, key)?;
+        Ok(request.field(&u64::MAX.to_string()))
+    }
+
+    /// Creates a repair of the records with numbers from `first` to `last`.
     pub(super) fn bulk(
         verb: &'static str,
         entity_type: &str,
         key: &str,
         first: u64,
-        last: Option<u64>,
+        last: u64,
     ) -> Result<Self, Error> {
-        let last = last.map(|last| last.to_string()).unwrap_or_default();
-        let request = Self::repair(verb, entity_type, key)?;
-        Ok(request.field(&first.to_string()).field(&last))
+        // A repetition can't tell whether a single record was taken by the first attempt.
+        let kind = if first == last {
+            Kind::Repair
+        } else {
+            Kind::Idempotent
+        };
+        let request = Self::new(verb, kind).entity(entity_type, key)?;
+        Ok(request.field(&first.to_string()).field(&last.to_string()))
     }
 
     fn new(verb: &'static str, kind: Kind) -> Self {

@@ -3,7 +3,7 @@
 //!
 //! An application may refuse sends as a matter of course, so dead letters must not fill its shard.
 //! All are kept while the shard is less than half full. From then on, a bucket that has more than
-//! its share evicts as many bytes as it adds.
+//! its share evicts about as many bytes as it adds.
 
 use super::mailbox::{Call, Caller, MAX_REASON};
 use super::records::{Counter, Kind, number_of, text};
@@ -111,13 +111,14 @@ impl Entities {
             "the key {key:?} has a dead letter, {handler} ({origin}), {}. `chatroom entity dead-letters` lists it",
             error.replacen('\t', ": ", 1)
         );
+        let is_repaired = matches!(&work, Work::Call(call) if call.is_repaired);
         let letter = DeadLetter {
             time: turn.now().as_micros(),
             error: &error,
             work,
         }
         .encode();
-        if self.evict_dead_letters(turn, key, letter.len()) {
+        if !is_repaired && self.evict_dead_letters(turn, key, letter.len()) {
             warning += ". Older ones were evicted, because the shard is half full";
         }
         turn.warning = Some(warning);
@@ -136,7 +137,8 @@ impl Entities {
         if turn.used_by_others + self.used() < quota / 2 || before <= share {
             return false;
         }
-        while self.records.counter(Counter::DeadBytes) + size > before
+        // The slack lets one letter make way for another that is a little longer.
+        while before - self.records.counter(Counter::DeadBytes) < size - size / 8
             && let Some((owner, number)) = self.next_to_evict(key)
         {
             self.take_dead_letter(&owner, number);
@@ -174,6 +176,7 @@ impl Entities {
                 if let Caller::Timer { record } = &mut call.caller {
                     *record = &[];
                 }
+                call.is_repaired = true;
                 let number = self.next_number();
                 self.append(key, number, &call);
             }

@@ -7,6 +7,7 @@ use super::records::Kind;
 use super::syntax::{Effect, Failure, Fields};
 use super::timers::due_time;
 use crate::agent::Turn;
+use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
@@ -86,11 +87,8 @@ impl Entities {
 
     fn apply(&mut self, turn: &mut Turn<'_>, key: &str, call: &Call<'_>, effects: &[Effect<'_>]) {
         // This comes first, because the handler may also have replied to the call that it deferred.
-        if effects.iter().any(|effect| matches!(effect, Effect::Defer)) && call.caller.listens() {
-            let mut caller = Vec::new();
-            call.caller.write(&mut caller);
-            self.records
-                .put(&Kind::Deferred.with(key, call.id), &caller);
+        if effects.iter().any(|effect| matches!(effect, Effect::Defer)) {
+            self.defer(turn, key, call);
         }
         let (mut events, mut is_deleted) = (Vec::new(), false);
         let mut earlier_timers = 0;
@@ -99,7 +97,8 @@ impl Entities {
                 Effect::Return(result) => self.answer(turn, &call.caller, result),
                 Effect::Defer => {}
                 Effect::Reply { id, result } => {
-                    self.answer_deferred(turn, &Kind::Deferred.with(key, id), result)
+                    self.answer_deferred(turn, &Kind::Deferred.with(key, id), result);
+                    self.finish_unheard(turn, key, &Kind::Unheard.with(key, id), result);
                 }
                 Effect::State("") => self.records.remove(&Kind::State.key(key)),
                 Effect::State(state) => self.records.put(&Kind::State.key(key), state.as_bytes()),
@@ -134,6 +133,30 @@ impl Entities {
         }
     }
 
+    fn defer(&mut self, turn: &Turn<'_>, key: &str, call: &Call<'_>) {
+        if call.caller.listens() {
+            let mut caller = Vec::new();
+            call.caller.write(&mut caller);
+            self.records
+                .put(&Kind::Deferred.with(key, call.id), &caller);
+        } else if turn.format >= Format::V3 {
+            // Nobody misses a reply to these, so a handler may never send one, and must not fail.
+            if self.records.count(Kind::Unheard.key(key)) >= MAX_PENDING {
+                self.records.pop_first(&Kind::Unheard.key(key));
+            }
+            self.records
+                .put(&Kind::Unheard.with(key, call.id), &call.encode());
+        }
+    }
+
+    /// Ends a deferred call whose result nobody receives, if there is one under the key `record`.
+    fn finish_unheard(&mut self, turn: &mut Turn<'_>, key: &str, record: &[u8], result: &str) {
+        if let Some(call) = self.records.get(record).map(Vec::from) {
+            self.records.remove(record);
+            self.finish(turn, key, Call::decode(&call), result);
+        }
+    }
+
     fn answer_deferred(&mut self, turn: &mut Turn<'_>, record: &[u8], result: &str) {
         if let Some(caller) = self.records.get(record).map(Vec::from) {
             self.records.remove(record);
@@ -147,9 +170,12 @@ impl Entities {
         while let Some(timer) = self.records.first(&Kind::Timer.key(key)) {
             self.cancel_timer(&Vec::from(timer.key));
         }
+        let result = "failed\tthe entity deleted itself before it replied";
         while let Some(deferred) = self.records.first(&Kind::Deferred.key(key)) {
-            let result = "failed\tthe entity deleted itself before it replied";
             self.answer_deferred(turn, &Vec::from(deferred.key), result);
+        }
+        while let Some(unheard) = self.records.first(&Kind::Unheard.key(key)) {
+            self.finish_unheard(turn, key, &Vec::from(unheard.key), result);
         }
         self.close_stream(turn, key);
     }

@@ -2,16 +2,19 @@
 //!
 //! A deadline for each would double its size. So the records are grouped into *generations* that
 //! expire together. A record's key begins with its generation's expiry, and one record without a
-//! name has the deadline. A call without a result is in the generation 0, which never expires.
+//! name has the deadline, and the time of the latest attempt.
+//! A call without a result is in the generation 0, which never expires.
 
 use super::Entities;
 use super::records::Kind;
 use super::timers::coarse_deadline;
 use crate::agent::Turn;
+use crate::codec::{Read, Write};
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// The attribute that says how long a result is kept after the last attempt of its call.
+/// The attribute that says how long a result is kept after the last attempt of its call. It is also
+/// the payload of the timer that follows its change.
 pub(crate) const RETENTION: &str = "retention";
 pub(crate) const EXPECTED_RETENTION: &str =
     "expected a time from 1s to 3650d, such as 90s, 10m, 24h or 7d";
@@ -49,15 +52,16 @@ fn record_in(generation: u32, name: &[u8]) -> Vec<u8> {
 impl Entities {
     /// Returns the key of the record with this name or, if there is none, that for a new call.
     pub(super) fn idempotent_record(&self, name: &str) -> Vec<u8> {
-        let mut next = Some(0);
-        while let Some(generation) = next.and_then(|from| self.first_generation(from)) {
-            let record = record_in(generation, name.as_bytes());
-            if self.records.get(&record).is_some() {
-                return record;
-            }
-            next = generation.checked_add(1);
-        }
-        record_in(0, name.as_bytes())
+        self.generations()
+            .map(|generation| record_in(generation, name.as_bytes()))
+            .find(|record| self.records.get(record).is_some())
+            .unwrap_or_else(|| record_in(0, name.as_bytes()))
+    }
+
+    fn generations(&self) -> impl Iterator<Item = u32> {
+        core::iter::successors(self.first_generation(0), |generation| {
+            self.first_generation(generation.checked_add(1)?)
+        })
     }
 
     fn first_generation(&self, from: u32) -> Option<u32> {
@@ -76,8 +80,21 @@ impl Entities {
         self.records.remove(record);
         self.records
             .put(&record_in(generation, &record[PREFIX..]), &value);
+        let mut latest = Vec::new();
+        latest.number(turn.now().as_micros());
         self.records
-            .put_until(&record_in(generation, &[]), &[], expiry);
+            .put_until(&record_in(generation, &[]), &latest, expiry);
+    }
+
+    /// Applies a changed retention to the results that are already kept.
+    pub(super) fn follow_retention(&mut self, turn: &Turn<'_>) {
+        for generation in Vec::from_iter(self.generations().filter(|generation| *generation > 0)) {
+            let record = record_in(generation, &[]);
+            let latest = Vec::from(self.records.get(&record).expect("it has a deadline"));
+            let attempt = (&*latest).number().expect("the time was encoded here");
+            self.records
+                .put_until(&record, &latest, attempt + retention(turn).as_micros());
+        }
     }
 
     /// Removes some records of the expired generation `prefix`, and at last its deadline.

@@ -106,6 +106,8 @@ pub(super) struct Call<'a> {
     time: u64,
     pub(super) invocation: Invocation<'a>,
     pub(super) caller: Caller<'a>,
+    /// Whether an operator has moved it. Its dead letter is then no new load, and evicts no other.
+    pub(super) is_repaired: bool,
 }
 
 impl<'a> Call<'a> {
@@ -116,6 +118,7 @@ impl<'a> Call<'a> {
         out.bytes(self.invocation.handler.as_bytes());
         out.bytes(self.invocation.arguments.as_bytes());
         self.caller.write(&mut out);
+        out.extend(self.is_repaired.then_some(1));
         out
     }
 
@@ -129,6 +132,7 @@ impl<'a> Call<'a> {
                     arguments: from.text()?,
                 },
                 caller: Caller::read(&mut from)?,
+                is_repaired: from.byte().is_some(),
             })
         };
         read().expect("the call was encoded here")
@@ -212,6 +216,7 @@ impl Entities {
             time: turn.now().as_micros() / 1_000,
             invocation,
             caller,
+            is_repaired: false,
         };
         self.append(key, number, &call);
         number
@@ -298,6 +303,7 @@ impl Entities {
             time,
             invocation,
             caller,
+            ..
         } = self.oldest_call(key)?;
         let Invocation { handler, arguments } = invocation;
         let origin = caller.origin();

@@ -29,6 +29,7 @@ const CALL_LIMIT: usize = 3;
 pub(crate) const MESSAGE_LIMIT: usize = 2;
 /// The smallest reserve of a bucket in bytes, which holds a few of the largest results.
 const MIN_RESERVE: usize = 1 << 20;
+const MIN_KEYED_RESERVE: usize = 64 << 10;
 /// About how many bytes a call, message, timer, event or result takes beside its text. All count
 /// alike, so that a call which only sets a timer or passes a message on does not grow the shard.
 const OVERHEAD: usize = 64;
@@ -46,7 +47,7 @@ pub(crate) struct Growth {
 /// Returns the error or the reason to wait for a shard without room.
 pub(crate) fn no_room(used: usize, quota: usize) -> String {
     format!(
-        "the shard holds {used} bytes, and its quota is {quota}: delete entities, or raise the agent's `attrs.quota` with `chatroom grid apply`"
+        "the shard holds {used} bytes, and its quota is {quota}: raise the agent's `attrs.quota` with `chatroom grid apply`, or make room. States, calls, dead letters, events and results with idempotency keys count"
     )
 }
 
@@ -63,20 +64,17 @@ impl Entities {
         turn.used_by_others + self.used() >= Store::quota(turn.attributes)
     }
 
-    /// Checks that a client's new call may join the mailbox of `key`. Its result will be kept under
-    /// the key `record`.
-    pub(super) fn check_room(
-        &self,
-        turn: &Turn<'_>,
-        key: &str,
-        record: &[u8],
-    ) -> Result<(), Failure> {
+    /// Returns whether the reserve takes a result that is to be kept under the key `record`. Those
+    /// with idempotency keys pile up for a day, so they get only a part, and lock no call out.
+    pub(super) fn has_reserve_for(&self, record: &[u8], quota: usize) -> bool {
+        let part = MIN_KEYED_RESERVE.max(quota / usize::from(ENTITY_BUCKETS) / 2);
+        !Kind::Idempotent.is_kind_of(record) || self.records.counter(Counter::Reserve) < part
+    }
+
+    /// Checks that a client's new call may join the mailbox of `key`.
+    pub(super) fn check_room(&self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
         let quota = Store::quota(turn.attributes);
         let mut reserve = MIN_RESERVE.max(quota / usize::from(ENTITY_BUCKETS));
-        // Results with idempotency keys pile up for a day, and must not lock other calls out.
-        if Kind::Idempotent.is_kind_of(record) {
-            reserve /= 2;
-        }
         if self.injected_bug == Some(Bug::FullRefusesReads) {
             reserve = 0;
         }
@@ -96,7 +94,7 @@ impl Entities {
     }
 
     /// Returns the growth that `effects` of the oldest call of `key` would cause, if any.
-    pub(crate) fn growth(&self, key: &str, effects: &[Effect<'_>]) -> Option<Growth> {
+    pub(crate) fn growth(&self, key: &str, effects: &[Effect<'_>], quota: usize) -> Option<Growth> {
         let Call {
             invocation, caller, ..
         } = self.oldest_call(key)?;
@@ -113,17 +111,20 @@ impl Entities {
             Caller::Entity(_) => (size_of_call(invocation), CALL_LIMIT),
             Caller::Callback { result } => (size_of_call(invocation) + result.len(), CALL_LIMIT),
         };
+        let keeps_result = match caller {
+            Caller::Client { record, .. } => !self.has_reserve_for(record, quota),
+            Caller::Entity(_) | Caller::Timer { .. } | Caller::Callback { .. } => caller.listens(),
+        };
         let old_state = self.state(key);
         let mut new_state = old_state;
         let mut added = 0;
         for effect in effects {
             match effect {
                 Effect::State(state) => new_state = state,
-                Effect::Return(result) if matches!(caller, Caller::Entity(Some(_))) => {
-                    added += result.len();
-                }
+                Effect::Return(result) if keeps_result => added += result.len(),
                 Effect::Return(_) | Effect::Delete => {}
-                Effect::Defer => added += OVERHEAD,
+                Effect::Defer if caller.listens() => added += OVERHEAD,
+                Effect::Defer => added += size_of_call(invocation),
                 Effect::Reply { result, .. } => added += result.len(),
                 Effect::Send(outgoing) => {
                     added += outgoing.callback.map_or(0, size_of_call);

@@ -30,6 +30,8 @@ pub(super) enum Kind {
     Timer = b't',
     /// A caller who waits for a later reply, by the id of the call.
     Deferred = b'l',
+    /// A deferred call that has no such caller, by its id. An error makes it a dead letter.
+    Unheard = b'u',
     /// The oldest call that a client, the owner, may still repeat. It expires at its deadline.
     Client = b'c',
     /// The result of a call, by its client, the owner, and the client's number for it.

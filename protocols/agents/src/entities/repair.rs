@@ -83,7 +83,9 @@ impl Entities {
         let is_oldest = oldest.is_some_and(|oldest| oldest.key == record);
         let call = self.take_call(&record);
         let error = "failed\tan operator purged the mailbox";
-        self.finish(turn, key, Call::decode(&call), error);
+        let mut call = Call::decode(&call);
+        call.is_repaired = true;
+        self.finish(turn, key, call, error);
         if is_oldest {
             self.start_oldest(key);
         }

@@ -16,6 +16,7 @@ use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::keys::{hash, mix};
+use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -133,7 +134,7 @@ impl Entities {
                 return Err(Failure::new(ErrorCode::Rejected, reason));
             }
             None => {
-                self.check_room(turn, key, record)?;
+                self.check_room(turn, key)?;
                 let caller = Caller::Client {
                     record,
                     uses_reserve: self.is_full(turn),
@@ -222,7 +223,9 @@ impl Entities {
             turn.answer(&waiter, result);
         }
         outcome.result = result.into();
-        outcome.uses_reserve = turn.format >= Format::V3 && self.is_full(turn);
+        outcome.uses_reserve = turn.format >= Format::V3
+            && self.is_full(turn)
+            && self.has_reserve_for(record, Store::quota(turn.attributes));
         if outcome.uses_reserve {
             self.records.add(Counter::Reserve, size_of_text(result));
         }

@@ -3,8 +3,8 @@
 //! A *bucket* holds the entities whose keys hash to it.
 
 use super::{Scope, State};
-use crate::entities::Entities;
 use crate::entities::quota::MESSAGE_LIMIT;
+use crate::entities::{Entities, RETENTION};
 use crate::format::Format;
 use crate::settings::Settings;
 use crate::types::Store;
@@ -21,6 +21,20 @@ impl State {
     pub(crate) fn take_changed(&mut self) -> BTreeSet<u16> {
         let changed = self.changed.replace(BTreeSet::new());
         changed.unwrap_or_else(|| self.buckets.keys().copied().collect())
+    }
+
+    /// Lets entities act on what has changed since the settings `before`.
+    pub(super) fn notify_entities(&mut self, before: &Settings) {
+        let buckets = self.buckets.keys().copied();
+        let buckets = Vec::from_iter(buckets.filter(|bucket| self.entities(*bucket).is_some()));
+        if self.format >= Format::V3
+            && self.settings.attributes.get(RETENTION) != before.attributes.get(RETENTION)
+        {
+            for &bucket in &buckets {
+                self.set_timer(self.now.saturating_add(1), bucket, RETENTION.into());
+            }
+        }
+        self.abandon_callbacks(buckets, before);
     }
 
     /// Fails the callbacks of `buckets` whose route no longer leads where it did with the settings

@@ -131,7 +131,7 @@ impl Oracle {
             }
         }
         let mut expected = Vec::new();
-        for delivery in &history.deliveries {
+        for (index, delivery) in history.deliveries.iter().enumerate() {
             let call = &delivery.task.call;
             let origin = match delivery.task.origin {
                 Origin::Entity if one_way.contains(call) => "entity",
@@ -139,10 +139,10 @@ impl Oracle {
                 Origin::Callback(_) => "callback",
                 Origin::Client | Origin::Entity => continue,
             };
-            // A deferred call has had its effects, whatever its reply says.
-            if let Some(reply) = &delivery.reply
+            let entity = history.entities.get(&call.target.entity);
+            let late = entity.and_then(|entity| entity.unheard.get(&index));
+            if let Some(reply) = late.unwrap_or(&delivery.reply)
                 && !reply.is_ok()
-                && !delivery.effects().contains(&Effect::Defer)
             {
                 expected.push(DeadLetter {
                     origin: origin.into(),

@@ -105,3 +105,33 @@ fn a_callback_gets_one_result_although_a_restored_receiver_replies_again() {
     assert_eq!(host.agent.count_calls(), 1);
     assert_eq!(host.agent.awaited_routes().count(), 0);
 }
+
+#[test]
+fn a_deferred_timer_that_is_refused_later_or_deleted_is_kept() {
+    let host = &mut Alone::default();
+    ring(host, "ann", 4);
+    let ids = [(); 3].map(|()| {
+        let id = next_call_id(host);
+        report(host, "done", "defer");
+        id
+    });
+    let [answered, refused, _] = ids;
+    let effects = format!("return|ok|0|reply|{answered}|ok|1|reply|{refused}|refused|late|delete");
+    report(host, "done", &effects);
+    let letters = ask(host, "dead|ann|0");
+    assert_eq!(host.agent.count_dead_letters(), 2);
+    assert!(letters.contains("|[1]|refused|late|") && letters.contains("|[2]|failed|"));
+}
+
+#[test]
+fn a_purge_or_a_redrive_that_fails_again_evicts_nothing() {
+    let host = &mut Alone::default();
+    ring(host, "ann", 100);
+    host.attributes.insert("quota".into(), "1KiB".into());
+    ask(host, "purge|ann|0");
+    ask(host, "redrive|ann|0");
+    for _ in 0..100 {
+        report(host, "done", "return|failed|still broken");
+    }
+    assert_eq!(host.agent.count_dead_letters(), 100);
+}

@@ -20,7 +20,7 @@ fn full_shard() -> Alone<Entities> {
 fn limit(host: &Alone<Entities>, effects: &str) -> Option<usize> {
     let effects = format!("return|ok|0|{effects}").replace('|', "\t");
     let effects = Effect::parse_all(Fields(&effects)).unwrap();
-    Some(host.agent.growth("ann", &effects)?.limit)
+    Some(host.agent.growth("ann", &effects, 100)?.limit)
 }
 
 #[test]
@@ -85,9 +85,6 @@ fn the_reserve_bounds_what_a_full_shard_keeps_for_clients() {
     let host = &mut full_shard();
     let large = format!("return|ok|{:60000}{:60000}", 0, 0);
     for client in 0..9 {
-        if client == 5 {
-            assert!(ask(host, "call|bob|get|{}|key|0|0").contains("attrs.quota"));
-        }
         assert_eq!(ask(host, &format!("call|bob|get|{{}}|r{client}|1|1")), "");
         report(host, "done", &large);
     }
@@ -97,4 +94,14 @@ fn the_reserve_bounds_what_a_full_shard_keeps_for_clients() {
     report(host, "done", &large);
     ask(host, "forget|r1");
     assert_eq!(ask(host, "call|bob|get|{}|late|1|1"), "");
+}
+
+#[test]
+fn results_with_idempotency_keys_count_as_growth_once_their_reserve_is_used() {
+    let host = &mut full_shard();
+    ask(host, "call|ann|get|{}|first|0|0");
+    assert_eq!(limit(host, ""), None);
+    report(host, "done", &format!("return|ok|{:60000}{:60000}", 0, 0));
+    ask(host, "call|ann|get|{}|second|0|0");
+    assert_eq!([limit(host, ""), limit(host, "delete")], [Some(1), None]);
 }

@@ -165,11 +165,11 @@ impl Agents {
                 Objection::Invalid(failure)
             });
         }
-        let growth = entities.growth(&task.key, &effects);
+        let quota = Store::quota(&state.settings.attributes);
+        let growth = entities.growth(&task.key, &effects, quota);
         let Some(growth) = growth.filter(|_| state.limits_each_result()) else {
             return Ok((fields.0, 0));
         };
-        let quota = Store::quota(&state.settings.attributes);
         let coming = self.entities.dispatcher.growth_of(shard.group);
         let used = state.used() + state.backlog.outboxes + coming;
         if used / growth.limit >= quota {
