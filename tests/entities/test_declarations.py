@@ -88,6 +88,16 @@ class Command(Project):
         said = self.simulate({"counter.py": source}, status=0)
         self.assertIn(", 1 invariant evaluated (2 times)\nwarning: the invariant idle was never evaluated", said)
 
+    def test_an_invariant_that_returns_something_unevaluated_fails(self):
+        for lazy in ("(False for _ in 'a')", "map(bool, [0])", "__import__('asyncio').sleep(0)", "world.states"):
+            said = self.simulate({"counter.py": COUNTER + FALSE.replace("False", lazy)}, status=1)
+            self.assertIn("it returned an unevaluated", said)
+
+    def test_an_exit_in_a_child_task_is_the_exception_of_its_handler(self):
+        source = COUNTER.replace("def add", "async def add").replace("self.count += 1", "await asyncio.gather(leave())")
+        source += "import asyncio, sys\nasync def leave(): sys.exit(7)"
+        self.assertIn("add: SystemExit: 7", self.simulate({"counter.py": source}, status=1))
+
     def test_a_worker_need_not_report_its_invariants(self):
         worker = f"""\
             #!{sys.executable}

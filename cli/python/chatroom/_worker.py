@@ -44,7 +44,7 @@ class _Log:
             if len(self._logged) > _MAX_LOGGED:
                 del self._logged[next(iter(self._logged))]
         heading = f"error in {task.type}.{task.handler}, key {task.key!r}, call {task.id}:\n"
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, ValueError):
             sys.stderr.write(heading + format_exception(error))
 
 

@@ -198,6 +198,21 @@ class ClassAttributes(unittest.TestCase):
                         call(lambda entity, ctx, change=change, reach=reach: change(reach(entity).shared))
                     self.assertEqual(call(lambda entity, ctx: repr(entity.shared), "b"), repr(make()))
 
+    def test_so_does_a_change_in_a_dataclass_of_the_state(self):
+        @dataclass
+        class Cart:
+            items = ["gift"]
+            cache: ClassVar[list[int]] = []
+
+            def __post_init__(self): ...
+
+        cls, call = define({"carts": list[Cart]}, carts=field(default_factory=lambda: [Cart()]))
+        with self.assertRaisesRegex(ValueError, "Cart.items: expected no change of a class attribute"):
+            call(lambda entity, ctx: entity.carts[0].items.append("a"))
+        call(lambda entity, ctx: entity.carts[0].cache.append(1))
+        self.assertEqual(call(lambda entity, ctx: [entity.carts[0].items, Cart.cache], "b"), [["gift"], [1]])
+        self.assertIsNone(call.harness.state(cls, "b"))
+
     def test_objects_that_are_not_copied_are_inspected_too(self):
         _, call = define(tally=Tally(), ids=itertools.count())
         with self.assertRaisesRegex(ValueError, "Thing.tally"):

@@ -2,6 +2,7 @@
 
 import os
 import py_compile
+import shutil
 import socket
 import subprocess
 import sys
@@ -81,6 +82,36 @@ class T:
 
     def back(self, ctx, result: chatroom.Result[int]): ...
 """
+UNRULY = """
+import asyncio, dataclasses, sys, chatroom
+
+def broken(base):
+    return type("Broken", (base,), {"__str__": lambda self: 404})()
+
+def throw(error):
+    raise error
+
+class Fields(Exception):
+    def __getattr__(self, name):
+        raise KeyError(name)
+
+@dataclasses.dataclass
+class Leaves:
+    def __post_init__(self):
+        sys.exit(4)
+
+@chatroom.entity
+class T:
+    def run(self, ctx, how: str):
+        eval(how)
+
+    async def child(self, ctx, how: str):
+        async def run():
+            eval(how)
+        await asyncio.gather(run())
+
+    def take(self, ctx, value: Leaves): ...
+"""
 
 
 def task(handler, arguments="{}", state="", origin="client", number=1, result=""):
@@ -145,6 +176,42 @@ class Worker(unittest.TestCase):
             (task("cancelled"), "done 1 return failed CancelledError"),
         ]:
             self.assertEqual(self.ask(line)[: len(answer)], answer)
+
+    def test_a_broken_exception_or_an_exit_ends_only_its_call(self):
+        self.start(UNRULY)
+        for handler, how, answer in [
+            ("run", "throw(broken(Exception))", "done 1 return failed Broken: <its __str__ failed>"),
+            ("run", "throw(broken(chatroom.Refused))", "done 1 return refused <its __str__ failed>"),
+            ("run", "throw(broken(chatroom.Retry))", "again 1 <its __str__ failed>"),
+            ("run", "throw(Fields())", "done 1 return failed Fields"),
+            ("child", "sys.exit(2)", "done 1 return failed SystemExit: 2"),
+            ("child", "throw(KeyboardInterrupt())", "done 1 return failed KeyboardInterrupt"),
+            ("child", "asyncio.get_running_loop().stop()", "done 1 return ok null"),
+            ("run", "(sys.stderr.close(), 1 / 0)", "done 1 return failed ZeroDivisionError: division by zero"),
+            ("run", "(setattr(sys, 'stderr', None), [][0])", "done 1 return failed AttributeError"),
+        ]:
+            for name in {handler, "child"}:
+                # An exception is logged once for each call.
+                line = task(name, f'{{"how":"{how}"}}').replace("id1", name)
+                self.assertEqual(self.ask(line)[: len(answer)], answer)
+        self.assertEqual(self.ask(task("take", '{"value":{}}')), "done 1 return failed SystemExit: 4")
+        self.assertIn("Fields", self.log.read_text())
+
+    def test_saved_packages_outlast_any_change_of_their_files(self):
+        def write(name, text):
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(text)
+
+        for name in ("gone/deep/a.py", "hidden/b.py", "emptied/__init__.py"):
+            write(name, "N = 1")
+        imports = "from gone.deep.a import N; from hidden.b import N; from emptied import N"
+        self.start(imports + APPLICATION, None, ["-Xchatroom_code=send"])
+        code = self.lines.readline().rstrip("\n")
+        shutil.rmtree(self.folder / "gone")
+        write("hidden/__init__.py", "def (")
+        (self.folder / "emptied/__init__.py").unlink()
+        self.start("def (", None, ["-Xchatroom_code=receive"])
+        self.assertEqual(self.ask(code), "hello 1 T")
 
     def test_an_exception_is_logged_once(self):
         self.start()

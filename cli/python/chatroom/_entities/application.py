@@ -9,7 +9,7 @@ import sys
 import traceback
 
 from .definition import EntityType, is_entity, type_of
-from .wire import Mismatch
+from .wire import Mismatch, describe
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
@@ -40,6 +40,9 @@ def load(path: str) -> dict[str, EntityType]:
 
 def format_exception(error: BaseException) -> str:
     """Returns a traceback without the frames of this package."""
-    summary = traceback.TracebackException.from_exception(error)
+    try:
+        summary = traceback.TracebackException.from_exception(error)
+    except Exception:  # noqa: BLE001 (an exception's `__getattr__` may raise anything)
+        summary = traceback.TracebackException(Exception, Exception(describe(error)), error.__traceback__)
     summary.stack[:] = [frame for frame in summary.stack if not frame.filename.startswith(_PACKAGE)]
     return "".join(summary.format()).replace(f"{Mismatch.__module__}.{Mismatch.__name__}:", "ValueError:")

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Annotated, Any, Literal, NamedTuple, Optional, TypeVar, Union
 
-from .wire import Mismatch, expected
+from .wire import Mismatch, expected, message
 
 # The fields that `decode` found in no annotation, by the `id` of the object that they belong to, for
 # `encode` to write back. An entry holds the object so that its id is not reused. With `None` in place
@@ -447,7 +447,7 @@ class _Dataclass(Codec):
         try:
             value.__init__(**fields)
         except Exception as error:
-            raise Mismatch(f"expected a valid {self._kind.__name__}: {error}") from error
+            raise Mismatch(f"expected a valid {self._kind.__name__}: {message(error)}") from error
         for name, item in later.items():
             object.__setattr__(value, name, item)
         return value

@@ -16,6 +16,8 @@ import functools
 from collections.abc import Iterator
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
+from .shared import unguarded
+
 _PURE_MODULES = ("builtins", "collections", "copy", "dataclasses", "math", "string")
 _IMPURE_BUILTINS = (__import__, eval, exec, globals, hash, id, input, next, open)
 _UNKNOWN = object()
@@ -98,7 +100,7 @@ def _construction(cls: type) -> Iterator[object]:
     if hooks:
         # They can reach every other member through `self`.
         yield from hooks
-        yield from (member for name, member in members if not name.startswith("__"))
+        yield from (unguarded(member) for name, member in members if not name.startswith("__"))
 
 
 def _is_synthetic(method: object) -> bool:

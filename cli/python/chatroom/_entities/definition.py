@@ -186,6 +186,15 @@ def _as_stored(codec: Codec, default: Callable[[], Any]) -> Any:
     return codec.decode(codec.encode(default(), None), None)
 
 
+def _guard_record(record: Any) -> None:
+    """Guards the attributes of a dataclass that are neither fields nor shared on purpose."""
+    hints = typing.get_type_hints(record)
+    for name in dir(record):
+        is_class_variable = (typing.get_origin(hints.get(name)) or hints.get(name)) is ClassVar
+        if not (name in record.__dataclass_fields__ or is_class_variable or name.isupper() or name.startswith("__")):
+            shared.guard(record, name)
+
+
 class EntityType:
     """The state and the handlers of an entity class."""
 
@@ -207,6 +216,8 @@ class EntityType:
         self._source = (os.path.realpath(file), cls.__qualname__) if file else object()
         self._import = getattr(module, "__spec__", None) or module
         self._factories: list[Callable[[], Any]] = []
+        # The dataclasses within the state. `fields` finds them.
+        self.records: dict[type, Codec] = {}
         constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
         for name in (constructor, "__slots__"):
             if self._members.get(name):
@@ -236,7 +247,9 @@ class EntityType:
         for name, hint in hints.items():
             if (typing.get_origin(hint) or hint) is ClassVar:
                 continue
-            fields.add(name, hint, f"{self.name}.{name}")
+            known: dict[type, Codec] = {}
+            fields.add(name, hint, f"{self.name}.{name}", known)
+            self.records.update(known)
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
@@ -248,6 +261,8 @@ class EntityType:
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
             if name in fields.codecs or not is_exempt:
                 shared.guard(self.cls, name)
+        for record in self.records:
+            _guard_record(record)
         return fields
 
     @cached_property

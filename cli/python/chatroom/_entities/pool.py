@@ -234,12 +234,12 @@ class Pool:
                 # These imports would double the start-up time of an application that does not need them.
                 import asyncio
 
-                from .executor import Executor
+                from .executor import Executor, run_until
 
                 self._loop = asyncio.new_event_loop()
                 # With the default of a few threads, slow calls of `asyncio.to_thread` would delay other keys.
                 self._loop.set_default_executor(Executor(thread_limit()))
-                self._threads.run(self._loop.run_forever)
+                self._threads.run(functools.partial(run_until, self._loop, lambda: self._is_closed))
             return self._loop
 
     def _spawn(self) -> None:

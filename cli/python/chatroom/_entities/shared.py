@@ -1,5 +1,6 @@
-"""Fails a call that keeps data in its class, where all keys would share it and no server would store it.
+"""Fails a call that keeps data in its class or in a dataclass of its state.
 
+All keys would share that data, and no server would store it.
 Reading such an attribute is harmless, so it can't be refused when the class is defined. Instead, a
 `Guard` takes its place. It gives each call that reads the attribute a copy, which is inspected when
 the call ends. A copy keeps a mistake from reaching other keys, and from being blamed on them.
@@ -48,7 +49,7 @@ class Guard:
         reads = _READS.get()
         if reads is None or owner not in reads.classes:
             return self.value
-        return reads.read(self, owner if instance is None else None)
+        return reads.read(self, owner, is_through_class=instance is None)
 
 
 def guard(cls: type, name: str) -> None:
@@ -73,21 +74,21 @@ def unguarded(member: object) -> Any:
 class Reads:
     """The guarded attributes that one call has read. It applies to the context in which it is created."""
 
-    def __init__(self, cls: type) -> None:
-        self.classes = cls.__mro__
-        self._copies: dict[Guard, tuple[object, _Survey]] = {}
+    def __init__(self, classes: tuple[type, ...]) -> None:
+        self.classes = classes
+        self._copies: dict[Guard, tuple[object, _Survey, type]] = {}
         # What `Class.name` stood for when it was read, as it is before `Class.name += 1`.
         self._bindings: dict[tuple[type, str], tuple[type, object]] = {}
         _READS.set(self)
 
-    def read(self, guarded: Guard, through: type | None) -> object:
+    def read(self, guarded: Guard, owner: type, *, is_through_class: bool) -> object:
         """Returns the call's own copy of an attribute, which it reads through a class or else through `self`."""
-        if through is not None and not guarded.name.startswith("_") and (home := _home(through, guarded.name)):
-            self._bindings.setdefault((through, guarded.name), (home, vars(home)[guarded.name]))
+        if is_through_class and not guarded.name.startswith("_") and (home := _home(owner, guarded.name)):
+            self._bindings.setdefault((owner, guarded.name), (home, vars(home)[guarded.name]))
         if not guarded.is_mutable:
             return guarded.value
         if guarded not in self._copies:
-            self._copies.setdefault(guarded, _copy(guarded.value))
+            self._copies.setdefault(guarded, (*_copy(guarded.value), owner))
         return self._copies[guarded][0]
 
     def end(self) -> Mismatch | None:
@@ -102,19 +103,19 @@ class Reads:
         return Mismatch(
             "expected no change of a class attribute, which all keys share and no server stores: "
             "use an annotated field of `self` for state, or annotate it as a ClassVar to share it",
-            f"{classes[0].__name__}.{changed[0]}",
+            changed[0],
         )
 
     def _changed_copies(self) -> list[str]:
         names = []
-        for guarded, (value, survey) in list(self._copies.items()):
+        for guarded, (value, survey, owner) in list(self._copies.items()):
             if all(_still_holds(container, parts) for container, parts in survey):
                 continue
             if _survey(value) is None:
                 # It has turned out to hold resources, as a pool does after its first connection.
                 guarded.value = value
             else:
-                names.append(guarded.name)
+                names.append(f"{owner.__name__}.{guarded.name}")
         return names
 
     def _undo_assignments(self) -> list[str]:
@@ -123,7 +124,7 @@ class Reads:
             now = vars(cls).get(name, before)
             if now is before or _survey(now) is None:
                 continue
-            names.append(name)
+            names.append(f"{cls.__name__}.{name}")
             if cls is home:
                 setattr(cls, name, before)
             else:

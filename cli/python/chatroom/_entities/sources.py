@@ -11,7 +11,8 @@ import importlib.util
 import json
 import os
 import sys
-from importlib.machinery import ModuleSpec, SourceFileLoader
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 
 # A path with one of these is in the standard library or an installed package. Compiling them would take seconds.
 _INSTALLED = (os.path.dirname(os.__file__) + os.sep, "/site-packages/", "/dist-packages/")
@@ -24,6 +25,7 @@ class Sources:
 
     def __init__(self, saved: str = "[{},{}]") -> None:
         # The path of each module, and the content of each path, with one character for each byte.
+        # A package without `__init__.py` has an empty path.
         self._paths: dict[str, str]
         self._texts: dict[str, str]
         self._paths, self._texts = json.loads(saved)
@@ -46,14 +48,30 @@ class Sources:
             return text.encode("latin-1")
 
         SourceFileLoader.get_data = get_data  # type: ignore[method-assign,assignment]
-        sys.meta_path.append(self)
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
 
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        """Finds a saved module whose file is gone."""
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        """Finds a saved module whose file is gone, or hidden by a new one."""
         source = self._paths.get(name)
-        return importlib.util.spec_from_file_location(name, source) if source in self._saved else None
+        if source != "" and source not in self._saved:
+            return None
+        found = PathFinder.find_spec(name, path)
+        if found and (found.origin or "") == source:
+            return found
+        if source:
+            return importlib.util.spec_from_file_location(name, source)
+        package = ModuleSpec(name, None, is_package=True)
+        package.submodule_search_locations = (found and found.submodule_search_locations) or []
+        return package
 
     def dump(self) -> str | None:
         """Returns the modules that were loaded, as one line, unless they are too large."""
-        texts = dict(self._texts)
-        return json.dumps([dict(self._paths), texts]) if sum(map(len, texts.values())) <= _MAX_SIZE else None
+        texts, paths = dict(self._texts), {}
+        for name, source in dict(self._paths).items():
+            # A file that is run by its path may have been given the name of another module.
+            if name in sys.modules and getattr(sys.modules[name], "__file__", source) == source:
+                paths[name] = source
+            while name := name.rpartition(".")[0]:
+                if getattr(sys.modules.get(name), "__file__", "") is None:
+                    paths[name] = ""
+        return json.dumps([paths, texts]) if sum(map(len, texts.values())) <= _MAX_SIZE else None

@@ -56,12 +56,25 @@ def start(types: Types, task: Task, report: Report, *, is_test: bool = False) ->
     """
     # No context variable, such as that of `decimal`, passes from one call to another.
     variables = contextvars.Context()
-    answer = variables.run(_start, types, task, report, is_test)
-    return answer if isinstance(answer, str) else _finish(variables, answer)
+    try:
+        answer = variables.run(_start, types, task, report, is_test)
+    except BaseException as error:  # noqa: BLE001 (every task must be answered)
+        return _abort(task, error, report)
+    return answer if isinstance(answer, str) else _finish(variables, answer, task, report)
 
 
-async def _finish(variables: contextvars.Context, answer: Coroutine[Any, Any, str]) -> str:
-    return await _drive(variables, answer)
+async def _finish(variables: contextvars.Context, answer: Coroutine[Any, Any, str], task: Task, report: Report) -> str:
+    try:
+        return await _drive(variables, answer)
+    except BaseException as error:  # noqa: BLE001 (every task must be answered)
+        return _abort(task, error, report)
+
+
+def _abort(task: Task, error: BaseException, report: Report) -> str:
+    """Fails a call for an exception before or after its handler, which may have come from `report` itself."""
+    with contextlib.suppress(BaseException):
+        report(task, error)
+    return _error(task, "failed", wire.describe(error))
 
 
 @coroutine
@@ -99,9 +112,9 @@ def _start(types: Types, task: Task, report: Report, is_test: bool) -> str | Cor
         return _reject(task, "invalid", error if error.path else error.within("arguments"), report)
     try:
         attempt = _Attempt(types, kind, handler, task, report)
-    except Exception as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
+    except BaseException as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
         report(task, error)
-        return _again(task, f"the state is unreadable: {_describe(error)}")
+        return _again(task, f"the state is unreadable: {wire.describe(error)}")
     return attempt.start(results, arguments, is_test)
 
 
@@ -136,10 +149,6 @@ def _error(task: Task, code: str, cause: object) -> str:
 
 def _again(task: Task, cause: object) -> str:
     return f"again\t{task.number}\t{wire.reason(cause) or 'the handler asked for a retry'}"
-
-
-def _describe(error: BaseException) -> str:
-    return str(error) if isinstance(error, Mismatch) else f"{type(error).__name__}: {error}".removesuffix(": ")
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
@@ -198,7 +207,7 @@ class _Attempt:
         # The known fields of the state that the handler left, unless it deleted the entity.
         self._after = ""
         self._context = Context(types, kind, self._instance, task.key, task.id, int(task.time) / 1000)
-        self._reads = shared.Reads(kind.cls)
+        self._reads = shared.Reads((*kind.cls.__mro__, *kind.records))
 
     def start(
         self, results: tuple[Result[Any], ...], arguments: dict[str, Any], is_test: bool
@@ -272,7 +281,7 @@ class _Attempt:
         if shared_change := self._reads.end():
             self._report(self._task, shared_change)
         if bugs:
-            return _error(self._task, "failed", _describe(bugs[0]))
+            return _error(self._task, "failed", wire.describe(bugs[0]))
         # A retry loses nothing: if the refusal stands, the next run repeats it.
         if retries := [cause for cause in causes if isinstance(cause, Retry)]:
             return _again(self._task, retries[0])

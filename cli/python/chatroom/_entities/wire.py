@@ -50,9 +50,23 @@ def name(text: object, place: str) -> str:
     return bounded(text, MAX_NAME, place)
 
 
+def message(cause: object) -> str:
+    """Returns `str(cause)`, even for an exception whose `__str__` has a bug."""
+    try:
+        return str(cause)
+    except BaseException:  # noqa: BLE001 (`__str__` is the application's code)
+        return "<its __str__ failed>"
+
+
+def describe(error: BaseException) -> str:
+    """Returns the type and message of an exception."""
+    name = "" if isinstance(error, Mismatch) else f"{type(error).__name__}: "
+    return (name + message(error)).removesuffix(": ")
+
+
 def reason(cause: object) -> str:
     """Turns any message into a field."""
-    return _UNPRINTABLE.sub(" ", str(cause)[:MAX_REASON])
+    return _UNPRINTABLE.sub(" ", message(cause)[:MAX_REASON])
 
 
 def bounded(text: str, limit: int, place: str) -> str:

@@ -8,7 +8,7 @@ import re
 import traceback
 from types import FrameType
 
-from .._entities.wire import Mismatch
+from .._entities.wire import Mismatch, describe, message
 from ._isolation import NetworkUse
 from ._modules import LIBRARIES
 
@@ -20,14 +20,14 @@ _MAX_VALUE = 200
 def explain(error: BaseException) -> str:
     """Returns the message and place of an exception. An `assert` without a message is shown with its variables."""
     speaks_for_itself = isinstance(error, (AssertionError, Mismatch, NetworkUse)) and error.args
-    message = str(error) if speaks_for_itself else f"{type(error).__name__}: {error}".removesuffix(": ")
+    text = message(error) if speaks_for_itself else describe(error)
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         path = frame.f_code.co_filename
         if not path.startswith(LIBRARIES):
             if isinstance(error, AssertionError) and not error.args:
-                message = _with_values(linecache.getline(path, line).strip(), frame)
-            return f"{message} ({os.path.basename(path)}:{line})"
-    return message
+                text = _with_values(linecache.getline(path, line).strip(), frame)
+            return f"{text} ({os.path.basename(path)}:{line})"
+    return text
 
 
 def _with_values(source: str, frame: FrameType) -> str:

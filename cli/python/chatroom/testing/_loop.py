@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, TypeVar
 
+from .._entities.executor import run_until
 from ._isolation import CLOCK
+
+T = TypeVar("T")
 
 
 class _Selector(selectors.SelectSelector):
@@ -37,11 +40,18 @@ class _Loop(asyncio.SelectorEventLoop):
 _LOOP = _Loop()
 
 
+def _run(coroutine: Coroutine[Any, Any, T]) -> T:
+    task = _LOOP.create_task(coroutine)
+    task.add_done_callback(lambda _: _LOOP.stop())
+    run_until(_LOOP, task.done)
+    return task.result()
+
+
 def complete(handler: Coroutine[Any, Any, str]) -> str:
     """Runs a coroutine to its end. Cancels the tasks that it leaves, which would otherwise affect a later run."""
-    answer = _LOOP.run_until_complete(handler)
+    answer = _run(handler)
     if left := asyncio.all_tasks(_LOOP):
         for task in left:
             task.cancel()
-        _LOOP.run_until_complete(asyncio.wait(left))
+        _run(asyncio.wait(left))
     return answer

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import collections
+import inspect
 import itertools
 import json
 import os
 import random
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from importlib.machinery import PathFinder
 from pathlib import Path
 
@@ -157,9 +158,15 @@ class _Run:
         self._evaluations[invariant] += 1
         try:
             returned = invariant(*arguments)
+            # Such a value is true, whatever it would compute.
+            if isinstance(returned, (Iterator, AsyncIterator, Awaitable)) or inspect.isroutine(returned):
+                problem = f"it returned an unevaluated {type(returned).__name__}: expected a bool, as from all(...)"
+                return _violated(invariant.__name__, problem)
+            if returned is None or returned:
+                return None
         except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
             return _violated(invariant.__name__, explain(error))
-        return None if returned is None or returned else _violated(invariant.__name__, f"it returned {returned!r}")
+        return _violated(invariant.__name__, f"it returned {returned!r}")
 
 
 def _violated(name: str, reason: str) -> str:
