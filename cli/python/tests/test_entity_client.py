@@ -149,6 +149,17 @@ class Dialogues(unittest.TestCase):
             peer.close()
         self.assertEqual(result.result(), ([(5, 50), (6, 60), (7, 70)], 7, "7@h"))
 
+    def test_a_subscriber_does_not_take_a_cut_off_server_for_a_quiet_entity(self):
+        with self.client.events("T", "k", after=4) as events:
+            result, peer = self.threads.submit(next, events), Peer(self)
+            peer.send(peer.read()[1], "unavailable", "no majority")
+            peer = Peer(self)
+            for after, reply in {"now": "ok\t9", "4@": "ok\t5\t50"}.items():
+                request = peer.read()
+                self.assertEqual(request[4], after)
+                peer.send(request[1], reply)
+            self.assertEqual(result.result().number, 5)
+
     def test_a_cancelled_task_leaves_the_connection_to_the_others(self):
         async def calls():
             async with chatroom.aio.Entities(self.servers, timeout=TIMEOUT) as client:

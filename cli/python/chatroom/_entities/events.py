@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Any
 
 from .._connection import Connection
-from .._errors import InvalidError, unexpected
+from .._errors import TRANSIENT, InvalidError, UnavailableError, unexpected
 from .._link import Link, Repeat
 from .._steps import Steps
 from .._stream import StreamCore
@@ -48,6 +48,9 @@ class SubscriptionCore(StreamCore[EntityEvent]):
         self._after: int | None = after
         # Whether the open or next request leaves the history out, for servers before version 0.1.1.
         self._is_plain = False
+        # Whether a server has said that it can't serve. From then on silence does not mean that there are no events,
+        # so the open or next request is a probe, which a working server answers at once.
+        self._is_probing = False
         self._exchange: Exchange | None = None
 
     def cancel(self) -> None:
@@ -85,11 +88,18 @@ class SubscriptionCore(StreamCore[EntityEvent]):
             if not exchange.unanswered:
                 yield from exchange.send([self._request()], call)
             while not exchange.replies:
-                if monotonic() >= ends:
+                if self._is_probing and not call.left():
+                    raise UnavailableError("it can't reach the entity")
+                if not self._is_probing and monotonic() >= ends:
                     return
-                yield from exchange.receive(ends, call)
+                yield from exchange.receive(call.deadline if self._is_probing else ends, call)
             reply = exchange.replies.popleft()
-            if reply.code == "invalid" and not self._is_plain:
+            if reply.code != "ok" and isinstance(error := reply.error(), TRANSIENT):
+                self._is_probing = True
+                raise error
+            if self._is_probing:
+                self._is_probing = False
+            elif reply.code == "invalid" and not self._is_plain:
                 self._is_plain = True
             elif reply.code != "ok":
                 raise reply.error()
@@ -97,6 +107,8 @@ class SubscriptionCore(StreamCore[EntityEvent]):
                 return
 
     def _request(self) -> bytes:
+        if self._is_probing:
+            return f"{self._head}\tnow".encode()
         history = "" if self._is_plain else f"@{self._history}"
         return f"{self._head}\t{'now' if self._after is None else self._after}{history}".encode()
 
