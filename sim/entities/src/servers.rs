@@ -107,6 +107,8 @@ fn check_majority(plan: &Plan) -> Result<(), PlanError> {
             cuts.push([link.from, link.to]);
         } else if let Change::Mend(link) = event.change {
             cuts.retain(|cut| *cut != [link.from, link.to]);
+        } else if let Change::Heal = event.change {
+            cuts.clear();
         }
     }
     let has_all = |host| cuts.iter().all(|cut| cut.contains(host));
