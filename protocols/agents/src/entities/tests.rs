@@ -69,7 +69,7 @@ fn an_idempotency_key_is_small_and_lasts_for_the_retention_after_each_attempt() 
         host.wait(minute.times(7));
         assert_eq!(call(host, 5, r#"{"b": 2.0, "a": 1}"#), "ok|12345");
     }
-    assert!(host.agent.used() < 200);
+    assert!(host.agent.used() < 3 * 87, "one result and two deadlines");
     host.wait(minute.times(9));
     assert_eq!(host.agent.used(), 0);
 }
