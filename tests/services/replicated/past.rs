@@ -44,11 +44,14 @@ fn past_texts_survive_restarts_and_transfers_of_snapshots() {
     (0..3).for_each(|id| group.start(id));
     (0..3).for_each(|id| check_past(&group[id], &texts));
 
-    // An earlier release reads these files, and takes a snapshot from this one.
+    // An earlier release reads these files, and takes a snapshot from this one. The files come first,
+    // because they count as an older copy once the server has run on another disk.
     group.kill(1);
-    for release in releases().iter().rev() {
-        let empty = group.folder.join(release.commit);
-        for state in [&*group.folder, &empty] {
+    for is_empty in [false, true] {
+        for release in releases().iter().rev() {
+            let state = group
+                .folder
+                .join(if is_empty { release.commit } else { "" });
             let options = format!("--order total --state {}", state.display());
             let command = program(&release.binary, &serve(group.host, 1, 3, &options));
             let mut old = Server::spawn(command, group.host, master_port(1));
