@@ -132,9 +132,11 @@ impl Clients {
     /// Asks for the dead letters of each entity that had a failed call. Returns whether they have
     /// all been read.
     pub(crate) fn read_dead_letters(&mut self, history: &History) -> bool {
-        for delivery in history.deliveries.iter().filter(|call| call.has_failed()) {
-            let entity = delivery.task.entity().clone();
-            if history.entities[&entity].dead_letters.is_none() {
+        for (index, delivery) in history.deliveries.iter().enumerate() {
+            let entity = delivery.task.entity();
+            if history.error_of(index).is_some() && history.entities[entity].dead_letters.is_none()
+            {
+                let entity = entity.clone();
                 self.begin(Purpose::DeadLetters { entity, after: 0 }, self.any_host());
             }
         }

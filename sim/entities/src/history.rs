@@ -148,10 +148,6 @@ impl Delivery {
         self.reply.as_ref().is_some_and(|reply| reply.code == code)
     }
 
-    pub(crate) fn has_failed(&self) -> bool {
-        self.reply.as_ref().is_some_and(|reply| !reply.is_ok())
-    }
-
     /// Returns the index of the first run that would leave `state`.
     fn run_that_leaves(&self, state: &str) -> Option<usize> {
         let mut runs = self.runs.iter();
@@ -195,6 +191,15 @@ impl History {
 
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = usize> {
         self.entities.values().filter_map(|entity| entity.current)
+    }
+
+    /// Returns the error with which a delivery has ended, at once or by a later reply.
+    pub(crate) fn error_of(&self, index: usize) -> Option<&Reply> {
+        let delivery = &self.deliveries[index];
+        let entity = self.entities.get(delivery.task.entity());
+        let late = entity.and_then(|entity| entity.unheard.get(&index));
+        let reply = late.unwrap_or(&delivery.reply).as_ref();
+        reply.filter(|reply| !reply.is_ok())
     }
 
     /// Returns the delivery of which `task` is a further attempt, if there is one.

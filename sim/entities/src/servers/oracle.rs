@@ -139,11 +139,7 @@ impl Oracle {
                 Origin::Callback(_) => "callback",
                 Origin::Client | Origin::Entity => continue,
             };
-            let entity = history.entities.get(&call.target.entity);
-            let late = entity.and_then(|entity| entity.unheard.get(&index));
-            if let Some(reply) = late.unwrap_or(&delivery.reply)
-                && !reply.is_ok()
-            {
+            if let Some(reply) = history.error_of(index) {
                 expected.push(DeadLetter {
                     origin: origin.into(),
                     call: call.clone(),
