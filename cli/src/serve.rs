@@ -1,7 +1,5 @@
 //! A minimal `serve` command for a custom protocol. Use [`run`](crate::run) instead to get all
 //! options of `chatroom serve`.
-//!
-//! A *grid* is a cluster of servers.
 
 pub use chatroom_serve::process::{
     CRASHED, LIMITS, Runtime, UNFINISHED, abort_on_panic, check_exposure, failure, incarnation,

@@ -1,8 +1,8 @@
 //! A server's configuration: its identity, timeouts and limits, with their defaults and valid
 //! ranges.
 //!
-//! A *grid* is a cluster of servers, a *link* is the connection between two of them, and a
-//! *session* lasts from the moment a link identifies its peer until the link closes.
+//! A *link* is the connection between two servers, and a *session* lasts from the moment a link
+//! identifies its peer until the link closes.
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;

@@ -47,9 +47,8 @@ pub enum NodeEvent<E> {
         /// The number of such lines in this session.
         count: u64,
     },
-    /// A peer runs another protocol, or belongs to a grid (cluster) of another name or size. Not
-    /// emitted again until the peer has been compatible, a dial to it has failed, or the grid was
-    /// resized.
+    /// A peer runs another protocol, or belongs to a grid of another name or size. Not emitted
+    /// again until the peer has been compatible, a dial to it has failed, or the grid was resized.
     Incompatible {
         /// The peer's id.
         peer: u32,

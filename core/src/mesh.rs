@@ -106,7 +106,7 @@ struct Peer {
     /// The largest message that the peer accepts, in bytes, if known.
     max_message: Option<usize>,
     suspicion: Option<Duration>,
-    /// Whether the peer's last `hello` named another protocol or another grid (cluster).
+    /// Whether the peer's last `hello` named another protocol or another grid.
     incompatible: bool,
     /// When to dial next; `None` while linked or dialling, and for ids above this server's.
     redial: Option<Instant>,

@@ -1,6 +1,6 @@
-//! A server of a grid (a cluster), without I/O. It runs a protocol on top of the *mesh*, which is
-//! the server's links to all peers, and of its client connections. A *driver* owns the sockets, the
-//! clock and the files, and calls the node with their events.
+//! A server of a grid, without I/O. It runs a protocol on top of the *mesh*, which is the server's
+//! links to all peers, and of its client connections. A *driver* owns the sockets, the clock and
+//! the files, and calls the node with their events.
 
 mod calls;
 mod erased;

@@ -1,10 +1,10 @@
 //! The interface between a protocol and its [`Node`](crate::Node): the protocol contains the rules
 //! of one service, and the node does everything else.
 //!
-//! A *grid* is a cluster of servers, and a *link* is the connection between two of them. A
-//! *session* with a peer lasts from the moment a link identifies that peer until the link closes.
-//! The *driver* does the node's I/O: it owns the sockets, the clock and the files. A *volume* is a
-//! log or a snapshot on disk, to which the protocol writes numbered records.
+//! A *link* is the connection between two servers. A *session* with a peer lasts from the moment a
+//! link identifies that peer until the link closes. The *driver* does the node's I/O: it owns the
+//! sockets, the clock and the files. A *volume* is a log or a snapshot on disk, to which the
+//! protocol writes numbered records.
 
 use crate::clients::Clients;
 use crate::config::{Config, ConfigError, Limits};

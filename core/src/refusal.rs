@@ -13,7 +13,7 @@ use alloc::string::String;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Refusal {
     reason: Option<String>,
-    /// The smallest grid (cluster) in which all records can be read, if that is the reason.
+    /// The smallest grid in which all records can be read, if that is the reason.
     servers: u32,
 }
 

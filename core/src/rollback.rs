@@ -127,7 +127,7 @@ impl Gap {
 pub(crate) struct RollbackDetector {
     /// The version recovered at this start, or `None` if the disk held no epoch.
     recovered: Option<DiskVersion>,
-    /// The number of servers in the grid (cluster) of the last start; 0 if it is not known.
+    /// The number of servers in the grid of the last start; 0 if it is not known.
     pub(crate) servers: u32,
     /// The epoch of this start.
     epoch: u64,

@@ -63,8 +63,8 @@ pub(crate) struct Volumes {
     /// Since when writes have been outstanding without any completing.
     since: Option<Instant>,
     /// How long the disk may make no progress before it counts as stalled. Starts at the suspicion
-    /// timeout and doubles after each stall, so that a grid (cluster) whose disks are all slow
-    /// still makes progress. Fast writes lower it again.
+    /// timeout and doubles after each stall, so that a grid whose disks are all slow still makes
+    /// progress. Fast writes lower it again.
     stall_timeout: Duration,
     suspicion: Duration,
     /// Whether the disk has exceeded the stall timeout and completed no write since.

@@ -52,7 +52,7 @@ pub trait Commands {
         false
     }
 
-    /// Returns whether servers may leave and join the grid (cluster) while it runs.
+    /// Returns whether servers may leave and join the grid while it runs.
     fn can_resize(&self) -> bool {
         false
     }

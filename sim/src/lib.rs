@@ -1,7 +1,7 @@
 //! A deterministic simulator of networks, hosts and disks for sans-IO protocols.
 //!
-//! A [`Plan`](plan::Plan) lists what happens to a *grid*, or cluster, of hosts (starts, crashes,
-//! pauses, clock errors, cuts, delays, resets, slow readers) and what external clients send. The
+//! A [`Plan`](plan::Plan) lists what happens to a grid of hosts (starts, crashes, pauses, clock
+//! errors, cuts, delays, resets, slow readers) and what external clients send. The
 //! [`Engine`](engine::Engine) executes it with the machines of a [`World`](engine::World), and an
 //! [`Observer`](observer::Observer) checks every [`Event`](observer::Event). A run depends on
 //! nothing but its plan: it uses no clock, no threads and no entropy, only integers, and every

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// A host of the simulated grid (cluster), numbered from 0.
+/// A host of the simulated grid, numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Host(pub u16);
 

@@ -19,7 +19,7 @@ use chatroom_storage::testing::{self, Counter, Flaw};
 use checker::Checker;
 use faulty_disk::{FaultyDisk, StoreBug};
 
-/// A grid (cluster) of independent counters.
+/// A grid of independent counters.
 struct Counters {
     every: u64,
     flaw: Flaw,

@@ -1,6 +1,4 @@
 //! `chatroom ask`: messages to an agent from a shell.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;

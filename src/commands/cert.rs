@@ -1,4 +1,4 @@
-//! `chatroom cert`: a private authority for a grid (cluster), and the certificates that it signs.
+//! `chatroom cert`: a private authority for a grid, and the certificates that it signs.
 
 use chatroom_chat::MAX_SERVERS;
 use chatroom_serve::failure::Failure;

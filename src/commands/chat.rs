@@ -1,6 +1,4 @@
 //! `chatroom chat`: a chat on a terminal, or in plain lines for a pipe.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::servers::Servers;
 use crate::people::app::{App, Entry, now};

@@ -1,6 +1,4 @@
 //! What the subcommands on `chatroom_client` share: their options, and the hints for its errors.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::connection::Tls;
 use crate::people::escape::escape_untrusted;

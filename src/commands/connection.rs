@@ -1,6 +1,4 @@
 //! The options and credentials with which a subcommand connects to servers that require TLS.
-//!
-//! A *grid* is a cluster of servers.
 
 pub(crate) use chatroom_client::Stream;
 use chatroom_serve::failure::Failure;

@@ -1,8 +1,8 @@
 //! `chatroom grid`: adds `plan` and `apply`, which change the agents of a running grid, to the
 //! commands that work on a grid's file.
 //!
-//! A *grid* is a cluster of servers, and *agents* are the named state machines that it replicates.
-//! The grid's TOML file lists both.
+//! *Agents* are the named state machines that a grid replicates. Its TOML file lists them, and the
+//! servers.
 
 use super::connection::{Dialler, Stream, Tls};
 use super::servers::{address, connect_by};

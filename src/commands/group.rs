@@ -92,7 +92,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Leaves out the servers that were removed from the grid (cluster) and do not answer.
+    /// Leaves out the servers that were removed from the grid and do not answer.
     pub(crate) fn new(mut members: Vec<Member>) -> Self {
         let removed = members.iter().flat_map(|member| member.list("removed"));
         let removed: Vec<u32> = removed.filter_map(|id| id.parse().ok()).collect();

@@ -1,6 +1,4 @@
 //! `chatroom irc`: a gateway for IRC clients.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::servers::Servers;
 use crate::people::app::now;

@@ -1,7 +1,5 @@
 //! `chatroom lab`, `master` and `grade`: the lab without a checkout.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! The executable embeds the lab's files (src/build.rs), and unpacks them into a folder that looks
 //! like a built checkout. The folder gets its own copy of the executable, so that its `stopall`
 //! kills only servers started from there, and the grader's sandbox needs nothing outside it.

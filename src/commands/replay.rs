@@ -1,6 +1,4 @@
 //! `chatroom replay`.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::recorded::{self, MAX_BYTES, MAX_RECORDINGS, Merged, Recording};
 use chatroom_chat::Chat;

@@ -1,6 +1,4 @@
 //! `chatroom status`: the status of all servers of a group.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::group::Group;
 use super::status_query::Targets;

@@ -1,6 +1,4 @@
 //! Collects the status of all servers through their client ports, for `status` and `top`.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::connection::Dialler;
 use super::group::{Group, Member};

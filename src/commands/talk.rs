@@ -1,4 +1,4 @@
-//! `chatroom say`, `chatroom watch` and `chatroom get`: a grid (cluster) from a shell.
+//! `chatroom say`, `chatroom watch` and `chatroom get`: a grid from a shell.
 
 use super::connection::{Stream, Tls};
 use super::servers::{Servers, address, connect};

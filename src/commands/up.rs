@@ -1,5 +1,5 @@
-//! `chatroom up`: a web UI for a grid (cluster) that this command starts, that runs elsewhere, or
-//! that was recorded.
+//! `chatroom up`: a web UI for a grid that this command starts, that runs elsewhere, or that was
+//! recorded.
 
 use super::cert::{ROLES, known_role};
 use super::connection;

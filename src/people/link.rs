@@ -1,5 +1,4 @@
-//! The connection of a chat to its grid (cluster): a thread that connects to one server after
-//! another.
+//! The connection of a chat to its grid: a thread that connects to one server after another.
 
 use crate::commands::connection::{Dialler, Stream};
 use std::io::{BufRead, BufReader, Read};

@@ -71,7 +71,7 @@ impl MachineEvent for RecordedText<'_> {
     }
 }
 
-/// Merges recordings of different servers of one grid (cluster).
+/// Merges recordings of different servers of one grid.
 pub(crate) fn merge(recordings: &[Recording]) -> Merged {
     let links = links(recordings);
     let clocks = align(recordings.len(), &links.bounds);

@@ -1,8 +1,6 @@
 //! Merges recordings of one grid's servers into a single run that can be drawn: reads each
 //! recording ([`reading`]), finds the two ends of each link ([`matching`]), aligns the clocks
 //! ([`clocks`]), and puts all events in one order ([`mod@merge`]).
-//!
-//! A *grid* is a cluster of servers.
 
 mod clocks;
 mod matching;

@@ -1,4 +1,4 @@
-//! Tests merging with recordings of simulated grids (clusters), whose clocks are unrelated. The
+//! Tests merging with recordings of simulated grids, whose clocks are unrelated. The
 //! simulator knows which ends belong together, and the true difference of the clocks.
 
 use super::clocks::{Bounds, align};

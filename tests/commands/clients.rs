@@ -1,6 +1,4 @@
 //! The crate `chatroom-client` and `chatroom kv`, against real servers.
-//!
-//! A *grid* is a cluster of servers.
 #![cfg(unix)]
 
 use crate::server::{

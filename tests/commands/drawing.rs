@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::rc::Rc;
 
-/// Records the first `ids` servers of a grid (cluster) of `n`. They exchange messages, one is
-/// killed, and the others shut down.
+/// Records the first `ids` servers of a grid of `n`. They exchange messages, one is killed, and the
+/// others shut down.
 fn record(folder: &Path, ids: usize, n: usize, name: &str) -> Vec<PathBuf> {
     let host = host();
     let file = |id| folder.join(format!("{name}{id}"));

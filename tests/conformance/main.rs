@@ -1,8 +1,6 @@
 //! The behaviour required of every runtime, tested with real sockets and processes: one suite, run
 //! on each runtime.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! Every server is recorded, and after each case all recordings are replayed, which shows that no
 //! runtime makes protocol decisions. Cases wait for conditions, each for at most 30 s, so they also
 //! pass on a busy machine. Environment variables:

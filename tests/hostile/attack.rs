@@ -1,5 +1,5 @@
-//! Hostile connections and malformed input at every port of a running grid (cluster), on each
-//! runtime. The grid must keep delivering every message, and its memory use must stay flat.
+//! Hostile connections and malformed input at every port of a running grid, on each runtime. The
+//! grid must keep delivering every message, and its memory use must stay flat.
 //!
 //! `CHATROOM_ATTACKS` is the number of attacks on each kind of port: 2,000 by default, which takes
 //! a few seconds. The long run uses 200,000:

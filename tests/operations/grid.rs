@@ -1,6 +1,4 @@
 //! Grids defined by a file, with an address for each server, and the errors for invalid files.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::server::{
     GridFile, Lines, Process, RUNTIMES, Server, Signal, chatroom, host, in_namespaces, on, run,

@@ -1,5 +1,4 @@
-//! A grid (cluster) with TLS: who is admitted, who is refused, and certificates that change at run
-//! time.
+//! A grid with TLS: who is admitted, who is refused, and certificates that change at run time.
 #![cfg(unix)]
 
 use crate::server::{

@@ -1,4 +1,4 @@
-//! A grid (cluster) of agents is upgraded one server at a time, under load.
+//! A grid of agents is upgraded one server at a time, under load.
 
 use crate::server::{
     BINARY, GridFile, Server, Signal, host, link_port, master_port, program, releases, until,

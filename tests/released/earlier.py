@@ -1,4 +1,4 @@
-"""Finds earlier releases, and runs ledger.py on a grid (a cluster of servers) whose processes may be of any release."""
+"""Finds earlier releases, and runs ledger.py on a grid whose processes may be of any release."""
 
 import os
 import subprocess

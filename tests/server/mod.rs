@@ -1,6 +1,4 @@
 //! Servers of this build: alone, as a group, or from a grid's file.
-//!
-//! A *grid* is a cluster of servers.
 #![allow(dead_code, unused_imports, reason = "no test uses all of this")]
 #![allow(unreachable_pub, missing_docs)]
 

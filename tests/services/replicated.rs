@@ -1,7 +1,5 @@
 //! The services on the replicated log, tested from outside: real processes on both runtimes, some
 //! of which are killed.
-//!
-//! A *grid* is a cluster of servers.
 #![cfg(unix)]
 
 mod backups;

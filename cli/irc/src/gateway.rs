@@ -92,7 +92,7 @@ impl Event for GatewayEvent {
     }
 }
 
-/// The connection to the grid (cluster).
+/// The connection to the grid.
 #[derive(Debug)]
 struct Upstream {
     conn: Conn,

@@ -1,4 +1,4 @@
-//! An IRC server in front of a grid (a cluster) of chat servers. Each chat room is an IRC channel.
+//! An IRC server in front of a grid of chat servers. Each chat room is an IRC channel.
 //!
 //! [`Gateway`] is a [`Machine`](chatroom_machine::Machine) with one listener, for IRC clients, and
 //! one connection to a server of the grid at a time. When that server dies, the gateway connects to

@@ -1,4 +1,4 @@
-//! Relays events of the grid (cluster) to IRC clients.
+//! Relays events of the grid to IRC clients.
 
 use crate::Gateway;
 use crate::client::Client;

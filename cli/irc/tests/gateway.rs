@@ -1,5 +1,5 @@
-//! Tests IRC clients on a gateway with a simulated grid (cluster). RFC 2812 and the IRCv3
-//! specifications define the expected replies.
+//! Tests IRC clients on a gateway with a simulated grid. RFC 2812 and the IRCv3 specifications
+//! define the expected replies.
 
 mod world;
 

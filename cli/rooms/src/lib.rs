@@ -1,4 +1,4 @@
-//! Users and chat rooms, as a client-side convention on top of a grid (a cluster) of chat servers.
+//! Users and chat rooms, as a client-side convention on top of a grid of chat servers.
 //!
 //! Servers broadcast opaque lines of text and have no notion of people. Clients encode each action
 //! of a person as one human-readable [`Message`]:

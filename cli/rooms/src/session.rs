@@ -1,5 +1,5 @@
-//! A client of a grid (cluster) for one or more people. It delivers each of their messages once,
-//! even if connections fail, and receives what others do.
+//! A client of a grid for one or more people. It delivers each of their messages once, even if
+//! connections fail, and receives what others do.
 
 use crate::failure_detector::FailureDetector;
 use crate::{Event, Message, Name, Person, Room, Time, Verb, View};

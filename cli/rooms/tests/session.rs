@@ -1,5 +1,5 @@
-//! Tests sessions on a grid (cluster) whose servers crash and restart: every client sees each
-//! message once, in order.
+//! Tests sessions on a grid whose servers crash and restart: every client sees each message once,
+//! in order.
 //!
 //! An *incarnation* is one run of a server's process.
 

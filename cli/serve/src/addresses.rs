@@ -1,7 +1,5 @@
 //! Derives a server's addresses from its options and the grid's file, and checks that they are
 //! allowed.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::failure::Failure;
 use crate::serve::Serve;

@@ -1,7 +1,5 @@
 //! The command line of a program that defines custom agents: state machines that the servers
 //! replicate, and that exchange messages.
-//!
-//! A *grid* is a cluster of servers.
 
 pub use crate::agent_types::{register, types};
 

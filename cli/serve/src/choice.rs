@@ -1,6 +1,4 @@
 //! The table of all protocols. A new one is one more entry here.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::order::Order;
 use clap::ValueEnum;

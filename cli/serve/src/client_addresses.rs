@@ -1,6 +1,4 @@
 //! What a client needs from a grid's file: the protocol, and where each server accepts commands.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::choice::Choice;
 use crate::failure::Failure;

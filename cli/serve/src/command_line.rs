@@ -1,7 +1,5 @@
 //! Reads the options of a server: from the command line, then the environment, then the grid's
 //! file.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::failure::Failure;
 use crate::output;

@@ -1,5 +1,4 @@
-//! The grid (cluster) as configured at a server's start, and warnings about peers that never came
-//! up.
+//! The grid as configured at a server's start, and warnings about peers that never came up.
 //!
 //! A peer that is not up 10 s after the start gets one warning that says who should dial whom. If
 //! more than 16 peers are missing, the remaining ones share one warning.

@@ -1,4 +1,4 @@
-//! The file of a grid (cluster): its servers, their addresses and their options.
+//! The file of a grid: its servers, their addresses and their options.
 //!
 //! A key is the long name of an option of `chatroom serve`, at the top for all servers or in a
 //! `[[server]]` table for one. Values in the file replace the option's default, so the command line

@@ -1,7 +1,5 @@
 //! The options of `chatroom serve`. The command line, the environment and the grid's file all use
 //! these definitions.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::aliases::ArgExt;
 use crate::choice::Choice;

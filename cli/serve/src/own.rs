@@ -1,7 +1,5 @@
 //! The command line of a program that runs a custom protocol, with the features of `chatroom
 //! serve`.
-//!
-//! A *grid* is a cluster of servers.
 
 #[cfg(unix)]
 use crate::command_line;

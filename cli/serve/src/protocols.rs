@@ -1,6 +1,4 @@
 //! Runs a server of each protocol with its options.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::choice::Choice;
 use crate::commit_by::CommitBy;

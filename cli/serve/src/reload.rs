@@ -1,6 +1,4 @@
 //! Reloads the grid's file on SIGHUP and, with `--watch-grid`, whenever it changes.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::changes::{Version, version};
 use crate::failure::Failure;

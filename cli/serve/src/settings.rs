@@ -1,6 +1,4 @@
 //! The limits and timeouts of a server, as options and in the header of a recording.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::aliases::{ArgExt, former_name};
 use crate::failure::Failure;

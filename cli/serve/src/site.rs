@@ -1,6 +1,4 @@
 //! The id and the addresses of a server and its peers.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::failure::Failure;
 use chatroom_driver::{ParseRemoteError, Remote};

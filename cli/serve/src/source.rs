@@ -1,6 +1,4 @@
 //! The text of a grid's file, and errors that point into it.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::failure::Failure;
 use clap::Command;

@@ -13,9 +13,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// Returns the directory for one server's files: `DIR/HOST/BASE-PROTOCOL-ID`, or
-/// `DIR/GRID-PROTOCOL-ID` if the grid (cluster) has a name, so that all servers on a machine can
-/// share DIR. DIR, HOST and BASE are the values of `--state`, `--host` and `--base-port`. The
-/// default for DIR is `state` in the `target` directory in which cargo built the program.
+/// `DIR/GRID-PROTOCOL-ID` if the grid has a name, so that all servers on a machine can share DIR.
+/// DIR, HOST and BASE are the values of `--state`, `--host` and `--base-port`. The default for DIR
+/// is `state` in the `target` directory in which cargo built the program.
 ///
 /// # Errors
 /// There is no DIR, or DIR is itself the folder of one server. Or the server would start empty

@@ -1,7 +1,5 @@
 //! Checks at the start that the system allows the threads a server needs, because some libraries
 //! panic when they cannot spawn one.
-//!
-//! A *grid* is a cluster of servers.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,4 @@
 //! A server's TLS credentials, read at the start and whenever their files change.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::changes::{CHECK_INTERVAL, Watched};
 use crate::failure::Failure;

@@ -1,6 +1,4 @@
 //! The options of `grid what-if`, which a program with a simulator carries out.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::failure::Failure;
 use chatroom_agents::Composition;

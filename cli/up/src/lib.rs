@@ -1,6 +1,6 @@
-//! The web UI of `chatroom up`, which shows a grid (a cluster of servers). The grid can be started
-//! on this machine, where the user can inject faults into servers and links; it can run elsewhere;
-//! or it can be a past run, from recordings or the trace of a simulation.
+//! The web UI of `chatroom up`, which shows a grid. The grid can be started on this machine, where
+//! the user can inject faults into servers and links; it can run elsewhere; or it can be a past
+//! run, from recordings or the trace of a simulation.
 //!
 //! One thread runs the relays between the servers, the connections to the servers, and the web
 //! server. The web UI gets a *frame*, a JSON object with the changes (see `history`), ten times a

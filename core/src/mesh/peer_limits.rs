@@ -1,5 +1,5 @@
-//! The limits that peers announce in `hello`, their handshake line. They can differ within a grid
-//! (cluster), for example during a rolling configuration change.
+//! The limits that peers announce in `hello`, their handshake line. They can differ within a grid,
+//! for example during a rolling configuration change.
 //!
 //! A *session* with a peer lasts as long as one connection to it.
 //!

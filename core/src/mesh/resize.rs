@@ -1,5 +1,4 @@
-//! Servers that join or leave the grid (cluster) while this one runs: always those with the highest
-//! ids.
+//! Servers that join or leave the grid while this one runs: always those with the highest ids.
 
 use super::{Mesh, Peer};
 use crate::event::{CloseReason, NodeEvent};

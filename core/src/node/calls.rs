@@ -293,7 +293,7 @@ impl AnyNode<'_> {
         Ok(())
     }
 
-    /// There is one remote for each server of the grid (cluster), including this one.
+    /// There is one remote for each server of the grid, including this one.
     pub(super) fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
         self.set_now(now);
         let possible = self.id < count && count <= MAX_SERVERS;

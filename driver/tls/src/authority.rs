@@ -22,7 +22,7 @@ const SKEW: Duration = Duration::minutes(5);
 /// The buffer size for an encoded P-256 key or signature, in bytes.
 const BUFFER_SIZE: usize = 512;
 
-/// A certificate authority for one grid (a cluster of servers) and its clients.
+/// A certificate authority for one grid and its clients.
 ///
 /// Only its key has to be stored. Everything else follows from the grid's name.
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! Parses certificates and revocation lists, and determines which server or client a certificate
-//! identifies. A *grid* is a cluster of servers, and a *node* is one of them.
+//! identifies. A *node* is a server.
 
 use chatroom_machine::Role;
 use rustls::pki_types::DnsName;

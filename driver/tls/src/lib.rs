@@ -2,10 +2,9 @@
 //!
 //! [`Secured`] is a machine that wraps another one: it decrypts the input of the inner machine and
 //! encrypts its output. It has no I/O, so runtimes, recorders and simulators need no changes. Each
-//! certificate contains an [`Identity`] and is signed by an authority of the grid (the cluster).
-//! The first line on a connection between two servers must claim the server id that is in the
-//! certificate. The machine learns the [`Role`] of each client, and refuses commands that the role
-//! does not allow.
+//! certificate contains an [`Identity`] and is signed by an authority of the grid. The first line
+//! on a connection between two servers must claim the server id that is in the certificate. The
+//! machine learns the [`Role`] of each client, and refuses commands that the role does not allow.
 //!
 //! An authority, and the certificate of a server:
 //!

@@ -24,10 +24,10 @@ pub const MAX_MESSAGE: usize = 1 << 20;
 
 /// A deterministic state machine that handles one message at a time.
 ///
-/// The configuration file of the grid (the cluster of servers) says whether an agent is replicated,
-/// sharded or durable, and which agents its routes lead to. The agent's code is the same in every
-/// case. Every replica handles each message independently, so the result must depend only on the
-/// agent's state, the message and the [`Turn`].
+/// The configuration file of the grid says whether an agent is replicated, sharded or durable, and
+/// which agents its routes lead to. The agent's code is the same in every case. Every replica
+/// handles each message independently, so the result must depend only on the agent's state, the
+/// message and the [`Turn`].
 ///
 /// This agent hands out ticket numbers:
 /// ```

@@ -20,8 +20,8 @@ const MAX_NAME: usize = 63;
 /// Stands for the zone of a server that was removed from the grid. No real zone has this name.
 pub(crate) const REMOVED: &str = "\0removed";
 
-/// The configuration of the agents of a grid (a cluster of servers): their types, routes, replicas
-/// and shards. All servers start with the same one, apart from `own_zone`.
+/// The configuration of the agents of a grid: their types, routes, replicas and shards. All servers
+/// start with the same one, apart from `own_zone`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Composition {
     /// The agent types that the program knows.

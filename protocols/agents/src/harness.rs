@@ -1,6 +1,4 @@
 //! Tests of single agents, without a network.
-//!
-//! A *grid* is a cluster of servers.
 
 mod checker;
 #[cfg(test)]

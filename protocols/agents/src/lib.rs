@@ -6,7 +6,7 @@
 //! hosts them on each server's [`Node`](chatroom_core::Node).
 //!
 //! # Terms
-//! - A *grid* is a cluster of servers. The *grid's file* is its configuration file.
+//! - The *grid's file* is the configuration file of all servers.
 //! - A *turn* is the handling of one message by an agent.
 //! - A *route* is a named output of an agent, which the configuration connects to other agents.
 //! - A *bucket* is one instance of an agent's state. A sharded agent hashes its keys to [`BUCKETS`]

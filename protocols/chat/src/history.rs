@@ -46,7 +46,7 @@ struct Entry {
     number: u32,
 }
 
-/// Exclusive upper bound of the ids in an [`Entry`], larger than any grid (cluster).
+/// Exclusive upper bound of the ids in an [`Entry`], larger than any grid.
 const SERVERS: u32 = 1 << 30;
 
 impl Entry {

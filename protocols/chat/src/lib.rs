@@ -1,8 +1,6 @@
 //! The chat protocol on a [`Node`]. Each server appends the broadcasts of all servers to its log,
 //! in the order of each sender, and clients read that log.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! This example connects two servers; its driver moves the bytes between them:
 //!
 //! ```

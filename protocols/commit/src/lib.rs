@@ -87,7 +87,7 @@
 //! join it when they return, and lose their playlist.
 //!
 //! # Example
-//! A server of a grid (cluster) of three with up to 64 concurrent transactions, for any
+//! A server of a grid of three with up to 64 concurrent transactions, for any
 //! runtime:
 //!
 //! ```

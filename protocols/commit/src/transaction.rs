@@ -19,7 +19,7 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// Returns the coordinator of this term in a grid (cluster) of `servers` servers.
+    /// Returns the coordinator of this term in a grid of `servers` servers.
     #[must_use]
     pub const fn coordinator(self, servers: u32) -> u32 {
         (self.term % servers as u64) as u32

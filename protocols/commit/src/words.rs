@@ -28,7 +28,7 @@ pub(crate) fn to_line(item: &impl Display) -> String {
 pub(crate) struct Words<'a> {
     /// What follows the last word and its space; `None` after the end of the line.
     rest: Option<&'a str>,
-    /// The number of servers in the grid (cluster); ids are below it.
+    /// The number of servers in the grid; ids are below it.
     servers: u32,
 }
 

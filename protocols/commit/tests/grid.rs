@@ -72,7 +72,7 @@ impl SteppedGrid {
         Self::with_options(servers, Options::default(), None)
     }
 
-    /// Creates a grid (cluster). A seed chooses the order of steps.
+    /// Creates a grid. A seed chooses the order of steps.
     pub fn with_options(servers: usize, options: Options, seed: Option<u64>) -> Self {
         Self {
             now: Instant::from_micros(1),

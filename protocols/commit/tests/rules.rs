@@ -9,7 +9,7 @@ use chatroom_commit::{Framing, Mode, Options, Vote};
 /// How many random orders of steps a test tries, if its outcome must not depend on the order.
 const ORDERS: u64 = 100;
 
-/// Starts a grid (cluster) with all its servers, and a client at each.
+/// Starts a grid with all its servers, and a client at each.
 fn started(servers: usize) -> (SteppedGrid, Vec<usize>) {
     let mut grid = SteppedGrid::new(servers);
     let clients = start_all(&mut grid, servers);

@@ -38,8 +38,8 @@ impl Record {
         }
     }
 
-    /// Parses a record of a grid (cluster) with at most `servers` servers. Returns `None` if the
-    /// bytes are not such a record: skipping one could break a promise.
+    /// Parses a record of a grid with at most `servers` servers. Returns `None` if the bytes are
+    /// not such a record: skipping one could break a promise.
     pub(crate) fn read(bytes: &[u8], servers: usize) -> Option<Self> {
         let value = |bytes| Value::parse_in_grid(bytes, servers).ok();
         let (kind, rest) = split_word(bytes)?;

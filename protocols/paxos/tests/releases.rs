@@ -1,7 +1,5 @@
 //! What a later release adds: this one skips messages and fields that it does not know, and refuses
 //! records that it can't read, with the release that is needed.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::disk::Disk;
 use chatroom_core::{Config, LINKS, MASTERS, Node};

@@ -1,5 +1,5 @@
-//! A grid (cluster) of one server, which is its own majority: what waits for the disk, what clients
-//! read, and how the log is truncated.
+//! A grid of one server, which is its own majority: what waits for the disk, what clients read, and
+//! how the log is truncated.
 
 use crate::disk::Disk;
 use chatroom_machine::{Action, Conn, Duration, Halt, Incoming, Instant, Machine};

@@ -232,7 +232,7 @@ fn new_commands_wait_until_all_members_know_them() {
     }
 }
 
-/// Returns the only voter of a grid (cluster) of two, whose peer announces this version.
+/// Returns the only voter of a grid of two, whose peer announces this version.
 fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) {
     let mut config = Config::<Options>::new(0, 2);
     (config.incarnation, config.protocol.members) = (incarnation, vec![0]);

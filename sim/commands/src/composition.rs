@@ -1,7 +1,7 @@
 //! Simulates the agents of a grid's file.
 //!
-//! A *grid* is a cluster, and *agents* are the replicated state machines that its configuration
-//! file declares. A *plan* lists the requests and faults of one simulated run.
+//! *Agents* are the replicated state machines that a grid's configuration file declares. A *plan* lists
+//! the requests and faults of one simulated run.
 
 use crate::program;
 use chatroom_agents::Composition;

@@ -1,4 +1,4 @@
-//! `chatroom sim explore`: tries every order of a few events on a small grid (cluster).
+//! `chatroom sim explore`: tries every order of a few events on a small grid.
 
 use super::{ServerOptions, program};
 use chatroom_cli::failure::Failure;

@@ -1,4 +1,4 @@
-//! `chatroom sim`: simulates grids (clusters) of servers, for every protocol. It is a separate
+//! `chatroom sim`: simulates grids of servers, for every protocol. It is a separate
 //! crate, so that the simulators are compiled with optimizations, and only once for the program and
 //! its tests.
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! The simulated cluster, or *grid*, and the settings that a plan's notes give it.
+//! The simulated grid, and the settings that a plan's notes give it.
 
 use crate::feed::FEED;
 use chatroom_agents::flaws::{Defect, Flawed, Options};

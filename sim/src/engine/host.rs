@@ -35,7 +35,7 @@ pub(super) struct ListenerState {
 
 /// The state of a host, except for its machine.
 pub(super) struct HostState {
-    /// The number of servers in the grid (cluster), and the number that the machine was last told.
+    /// The number of servers in the grid, and the number that the machine was last told.
     pub(super) servers: u16,
     known_servers: u16,
     /// The number of incarnations, including the current one.

@@ -104,8 +104,8 @@ pub struct Spawn {
     pub host: Host,
     /// The number of earlier incarnations.
     pub incarnation: u32,
-    /// The number of hosts in the plan. If the plan has resized the grid (cluster), the machine is
-    /// told that right after its start.
+    /// The number of hosts in the plan. If the plan has resized the grid, the machine is told that
+    /// right after its start.
     pub hosts: u16,
     /// A separate seed for each incarnation, for the machine's jitter.
     pub seed: u64,

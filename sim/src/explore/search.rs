@@ -2,7 +2,7 @@
 //! paths.
 //!
 //! The search uses sleep sets: a step is *asleep* in a state if it need not be tried there, because
-//! another order of the same steps covers it. A *grid* is a cluster of servers.
+//! another order of the same steps covers it.
 
 use super::state::{Budget, Shared, State};
 use super::step::Step;

@@ -187,7 +187,7 @@ pub(super) struct Budget {
     pub(super) losses: u8,
 }
 
-/// A state of the grid (cluster).
+/// A state of the grid.
 pub struct State<M: Model> {
     pub(super) nodes: Vec<Node<M::Server, M::Memory>>,
     /// The connections, sorted by their ids (`Wire`).

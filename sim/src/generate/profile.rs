@@ -1,6 +1,4 @@
 //! Profiles: the families of faults that a plan (the schedule of one simulated run) may contain.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::random::Choice;
 use std::fmt;

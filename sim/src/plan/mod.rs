@@ -2,7 +2,7 @@
 //! saved, parsed, edited by hand and shrunk.
 //!
 //! A *host* is a simulated computer. An *incarnation* is one run of its server, whose logic is the
-//! *machine*. A *grid* is a cluster of servers.
+//! *machine*.
 
 mod disk;
 mod limits;

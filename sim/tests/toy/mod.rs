@@ -351,7 +351,7 @@ impl Machine for Toy {
     }
 }
 
-/// A grid (cluster) of toys.
+/// A grid of toys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Toys {
     /// The bug injected into the last host.

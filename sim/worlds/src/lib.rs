@@ -1,9 +1,8 @@
 //! Simulation tests of Chatroom's protocols for [`chatroom_sim`], which itself knows no protocol.
 //!
 //! Each protocol has a *world*, which creates its servers; a generator of *plans*, which are
-//! schedules of faults and client requests; and a checker of its properties, named `Judge`. A
-//! *grid* is a cluster of servers. Types named `Defect` or `Flaw` select an injected bug, which
-//! shows that the checker can fail.
+//! schedules of faults and client requests; and a checker of its properties, named `Judge`. Types
+//! named `Defect` or `Flaw` select an injected bug, which shows that the checker can fail.
 //!
 //! This example runs the chat with the crashes that seed 7 generates:
 //!

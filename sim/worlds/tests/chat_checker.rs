@@ -134,8 +134,8 @@ fn find_violation_by(
     Some((violation.property, violation.text, events))
 }
 
-/// Returns a plan for a grid (cluster) of two without faults, in which clients send these lines at
-/// these times, in milliseconds.
+/// Returns a plan for a grid of two without faults, in which clients send these lines at these
+/// times, in milliseconds.
 fn grid(lines: &[(u64, Client, &str)]) -> Plan {
     let mut plan = Plan::new(1, 2, millis(5000));
     plan.net.client_jitter = Duration::ZERO;

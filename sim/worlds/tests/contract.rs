@@ -1,4 +1,4 @@
-//! Checks every rule between machine and driver in simulated grids (clusters); the engine itself
+//! Checks every rule between machine and driver in simulated grids; the engine itself
 //! makes only the fast checks.
 
 use chatroom_machine::{Checked, Checks};

@@ -10,7 +10,7 @@ use chatroom_sim::plan::{Change, CrashMode, DiskFault, Plan};
 use std::collections::BTreeSet;
 
 const KEYS: usize = 24;
-/// Long enough for any election, repair or change of these grids (clusters).
+/// Long enough for any election, repair or change of these grids.
 const SETTLE: Duration = Duration::from_millis(3_000);
 
 fn composition(settings: &str) -> Composition {

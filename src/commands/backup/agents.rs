@@ -1,6 +1,6 @@
-//! Backs up and restores agents, the named state machines that a grid (a cluster) replicates. One
-//! server coordinates the work. This command moves the backup between that server and the file, in
-//! chunks called *parts*.
+//! Backs up and restores agents, the named state machines that a grid replicates. One server
+//! coordinates the work. This command moves the backup between that server and the file, in chunks
+//! called *parts*.
 
 use super::file::{Contents, Reader, Writer, unwritable};
 use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};

@@ -124,7 +124,7 @@ pub(super) fn read(path: &Path) -> Result<Contents, Failure> {
     ))
 }
 
-/// Writes the backup of a grid (cluster) of agents.
+/// Writes the backup of a grid of agents.
 pub(super) struct Writer {
     draft: Draft,
     checksum: u32,

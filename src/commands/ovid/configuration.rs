@@ -14,7 +14,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 
-/// The agents of a grid (cluster), in the order of the file.
+/// The agents of a grid, in the order of the file.
 #[derive(Debug)]
 pub(super) struct Configuration(pub(super) Vec<(String, AgentConfig)>);
 

@@ -74,7 +74,7 @@ impl Grid {
         grid
     }
 
-    /// Returns a grid (cluster) in whose store `colour` is `red`.
+    /// Returns a grid in whose store `colour` is `red`.
     fn with_data() -> Self {
         let grid = Self::new(&store(|_| {}));
         assert_eq!(grid.ask(5002, "put colour red\nget colour"), "red");

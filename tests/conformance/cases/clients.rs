@@ -63,7 +63,7 @@ impl Traffic {
     }
 }
 
-/// Starts one server of a grid (cluster) whose other servers are played by the test.
+/// Starts one server of a grid whose other servers are played by the test.
 fn single_server(kind: Kind) -> RecordedGrid {
     let mut grid = RecordedGrid::new(&all(kind, 1 + CLIENTS), long_timeouts());
     grid.start(0);

@@ -1,5 +1,4 @@
-//! A full log: new messages are refused, the gap is announced, and the server stays in the grid
-//! (cluster).
+//! A full log: new messages are refused, the gap is announced, and the server stays in the grid.
 
 use crate::grid::pump::{complete, numbers, text};
 use crate::grid::watch::Watch;

@@ -132,7 +132,7 @@ pub(crate) fn a_peer_impersonated_100_times_per_second_stays_up(kind: Kind) {
 }
 
 /// `a_second` silent connections a second, spread over both listeners: clients that send commands
-/// are served, and a restarted server rejoins the grid (cluster).
+/// are served, and a restarted server rejoins the grid.
 fn flooded(kind: Kind, a_second: u32) {
     const TIME: Duration = Duration::from_secs(3);
     const HELD: usize = 2000;

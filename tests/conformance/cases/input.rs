@@ -1,6 +1,4 @@
 //! Invalid input of every kind on both ports, while the grid keeps running.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::grid::pump::Pump;
 use crate::grid::raw_client::RawClient;

@@ -106,7 +106,7 @@ impl Reader {
     }
 }
 
-/// Starts one server of a grid (cluster) whose other `peers` servers are played by the test.
+/// Starts one server of a grid whose other `peers` servers are played by the test.
 fn single_server(kind: Kind, peers: usize, options: &str) -> RecordedGrid {
     let mut grid = RecordedGrid::new(
         &all(kind, 1 + peers),

@@ -1,5 +1,5 @@
-//! A grid (cluster) of real processes on a private loopback address, with every server recorded.
-//! When a case drops its grid, all recordings are replayed and must match.
+//! A grid of real processes on a private loopback address, with every server recorded. When a case
+//! drops its grid, all recordings are replayed and must match.
 
 pub(crate) mod permit;
 pub(crate) mod pump;

@@ -1,6 +1,4 @@
 //! Broadcasts in the background, and checks of the logs that receive them.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::{RecordedGrid, until};
 use std::sync::Arc;

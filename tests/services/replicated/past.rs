@@ -1,5 +1,5 @@
 //! The history that `watch COUNT` replays in the totally ordered chat after snapshots, also in
-//! grids (clusters) with earlier releases.
+//! grids with earlier releases.
 
 use super::durable;
 use crate::server::{Server, Signal, master_port, program, releases, serve, until};

@@ -3,8 +3,8 @@
 use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
 use chatroom_machine::{Action, Conn, Duration, Incoming, Instant, Machine};
 
-/// Server 0 of a grid (cluster), linked to all its peers, with one client. Methods that drive it
-/// return the number of bytes sent.
+/// Server 0 of a grid, linked to all its peers, with one client. Methods that drive it return the
+/// number of bytes sent.
 #[derive(Debug)]
 pub struct Hub {
     server: ChatServer,

@@ -1,8 +1,6 @@
 //! What tests, soaks and benchmarks need to run real servers: addresses, folders, processes, and
 //! connections. kit.py is the same for Python.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! Functions that return neither a `Result` nor an `Option` are meant for tests: they panic if
 //! something fails or is late. Only `Process::signal` and `kill_all` ignore errors.
 

@@ -126,7 +126,7 @@ impl Shared {
     }
 }
 
-/// Returns input that breaks a rule of the link port of `server` in a grid (cluster) of `n`.
+/// Returns input that breaks a rule of the link port of `server` in a grid of `n`.
 fn link_input(rng: &mut Rng, server: usize, n: usize) -> Vec<u8> {
     match rng.usize(..12) {
         0 => Vec::new(),

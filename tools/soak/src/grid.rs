@@ -371,8 +371,8 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// Pauses all faults, waits until the grid (cluster) is fully connected and every server has
-    /// the latest message of every server, and checks for leaks.
+    /// Pauses all faults, waits until the grid is fully connected and every server has the latest
+    /// message of every server, and checks for leaks.
     fn checkpoint(&mut self) -> io::Result<()> {
         self.unblock_output();
         for id in 0..self.n() {

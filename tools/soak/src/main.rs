@@ -1,6 +1,4 @@
 //! `chatroom-soak`: the command line of a soak.
-//!
-//! A *grid* is a cluster of servers.
 
 use chatroom_soak::{Runtimes, Settings, duration, run};
 use clap::{Parser, ValueEnum};

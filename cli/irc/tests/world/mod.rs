@@ -1,4 +1,4 @@
-//! A gateway with a simulated grid (cluster). [`Checked`] verifies the contract of machines.
+//! A gateway with a simulated grid. [`Checked`] verifies the contract of machines.
 #![allow(dead_code, reason = "each test uses a part")]
 
 use chatroom_irc::{CLIENTS, Config, Gateway};

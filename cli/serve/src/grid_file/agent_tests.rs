@@ -1,6 +1,4 @@
 //! Tests of the `[agent.NAME]` tables in a grid's file.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::{GridFile, example};
 use std::time::Instant;

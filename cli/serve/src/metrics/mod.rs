@@ -1,7 +1,5 @@
 //! The metrics of a server, over HTTP. An observer of the server updates them, and a scrape reads
 //! them.
-//!
-//! A *grid* is a cluster of servers.
 
 mod exposition;
 mod process;

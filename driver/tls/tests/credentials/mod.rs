@@ -1,4 +1,4 @@
-//! Credentials of one grid (cluster), from an authority of its own.
+//! Credentials of one grid, from an authority of its own.
 
 use chatroom_tls::{Authority, Credentials, Files, Holder, Identity};
 use std::fs;

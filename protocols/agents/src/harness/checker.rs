@@ -29,7 +29,7 @@ const PART: usize = 16;
 /// - It does not refuse every message with an `error`, which would leave nothing to check.
 ///
 /// Finally, every message that the agent has sent is answered with an error, as when its receiver
-/// panics. Other answers need [`Alone::tell`], or a simulation of the whole grid (cluster).
+/// panics. Other answers need [`Alone::tell`], or a simulation of the whole grid.
 ///
 /// # Panics
 /// If any of that does not hold, the agent panics, or it has no examples.

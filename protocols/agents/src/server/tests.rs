@@ -108,7 +108,7 @@ impl Grid {
         grid
     }
 
-    /// Returns a grid (cluster) in which server 0 has no replica.
+    /// Returns a grid in which server 0 has no replica.
     fn with_puppet() -> Self {
         Self::new(2, &[spec("puppet", "puppet", &[1])])
     }

@@ -1,5 +1,5 @@
-//! Decides when a grid (a cluster of servers) adopts the latest [`Format`], the version of its
-//! stored records and messages.
+//! Decides when a grid adopts the latest [`Format`], the version of its stored records and
+//! messages.
 //!
 //! A server that sees all others support the format adopts it, and tells its peers before it sends
 //! them anything else. Links and the write-ahead log keep their order, so whoever holds data in the

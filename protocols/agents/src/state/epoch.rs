@@ -4,9 +4,9 @@
 //! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
 //!
 //! Clients may still hold lock tokens, leases and revisions from a lost history, so a new one must
-//! not reuse them. A grid (cluster) on empty disks can't tell whether it had a predecessor. So
-//! every epoch encodes a first id, from which these ids count. The first id is derived from the
-//! wall clock, because a resource that checks fencing tokens needs later tokens to be higher.
+//! not reuse them. A grid on empty disks can't tell whether it had a predecessor. So every epoch
+//! encodes a first id, from which these ids count. The first id is derived from the wall clock,
+//! because a resource that checks fencing tokens needs later tokens to be higher.
 //!
 //! The events of entities count from 1 instead, except in a *successor*: a history that is known to
 //! replace another, whose numbers subscribers may still hold.

@@ -2,7 +2,7 @@
 //!
 //! A *turn* is the handling of one message. A sharded store hashes its keys to *buckets*, each with
 //! its own instance of the store. A *format* is a version of the rules by which agents apply their
-//! logs. A *grid* is a cluster of servers.
+//! logs.
 
 use super::spelling::canonical_bucket;
 use crate::agent::{Agent, Key, Output, Turn};

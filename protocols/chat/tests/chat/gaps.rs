@@ -1,5 +1,4 @@
-//! A full log: dropped messages are counted and announced, and the server stays in the grid
-//! (cluster).
+//! A full log: dropped messages are counted and announced, and the server stays in the grid.
 
 use crate::harness::solo::Solo;
 use crate::harness::{ms, us};

@@ -1,4 +1,4 @@
-//! Servers that join or leave the grid (cluster) while this one runs.
+//! Servers that join or leave the grid while this one runs.
 
 use crate::harness::solo::Solo;
 use crate::harness::{at_ms, ms};

@@ -180,8 +180,7 @@ impl RandomGrid {
         }
     }
 
-    /// Ends the faults: every server runs, and the grid (cluster) is complete again within a
-    /// second.
+    /// Ends the faults: every server runs, and the grid is complete again within a second.
     fn heal(&mut self) {
         for at in 0..self.size {
             self.start(at);

@@ -16,7 +16,7 @@ use core::ops::Range;
 /// `next` or `free` changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Status {
-    /// How many acceptors may fail; equal on all servers of a grid (cluster).
+    /// How many acceptors may fail; equal on all servers of a grid.
     pub(crate) faults: u32,
     /// The highest ballot that the sender knows.
     pub(crate) ballot: u64,

@@ -122,7 +122,7 @@ struct Input<'a> {
     /// The recording of each server's incarnation (one run of its process), and whether it began
     /// with stored state.
     recordings: BTreeMap<(u32, u64), (&'a Path, bool)>,
-    /// The name and the size of the grid (cluster).
+    /// The name and the size of the grid.
     grid: Option<(String, u32)>,
 }
 

@@ -1,7 +1,5 @@
 //! `grid what-if`: replays recorded client requests against another configuration of agents, with
 //! and without faults, and shows which replies change.
-//!
-//! A *grid* is a cluster of servers.
 
 mod clocks;
 mod ids;

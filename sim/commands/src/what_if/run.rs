@@ -1,4 +1,4 @@
-//! Sends recorded requests to a simulated grid (cluster).
+//! Sends recorded requests to a simulated grid.
 //!
 //! Requests keep their recorded spacing. A request also waits for every reply that preceded it in
 //! the recording, so a slower simulation preserves the order that clients observed.

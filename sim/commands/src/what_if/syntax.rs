@@ -1,7 +1,5 @@
 //! Reads what a client and a server sent each other, whether in lines or frames, in a session or not.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! A replay sends every request as a plain line, so frames become the equivalent lines here.
 
 use chatroom_replica::escape::to_text;

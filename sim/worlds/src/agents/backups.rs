@@ -1,7 +1,7 @@
-//! The scenario `backup`. A *plan*, the schedule of one simulated run, takes backups of a busy
-//! *grid* (cluster) of agents under faults. At the end of the run the checker restores the backups
-//! into other grids, each in a further run with its own faults, and compares what clients read
-//! there with what clients were told before.
+//! The scenario `backup`. A *plan*, the schedule of one simulated run, takes backups of a busy grid
+//! of agents under faults. At the end of the run the checker restores the backups into other grids,
+//! each in a further run with its own faults, and compares what clients read there with what
+//! clients were told before.
 
 mod agents;
 mod checker;

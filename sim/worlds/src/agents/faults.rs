@@ -1,7 +1,5 @@
 //! When each server and each link was faulty, by the plan (the run's schedule of faults) and the
 //! simulator's clock.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::scenario::initial_servers;
 use crate::slow;

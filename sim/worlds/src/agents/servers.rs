@@ -1,8 +1,7 @@
 //! Checks where replicas and leaders end up after an operator has added and removed servers.
 //!
-//! A *grid* is the cluster, and a *group* is the replicas that share one log. The *table* is the
-//! grid's replicated record of where all replicas are. *Steps* number the events of a simulated
-//! run.
+//! A *group* is the replicas that share one log. The *table* is the grid's replicated record of
+//! where all replicas are. *Steps* number the events of a simulated run.
 
 use super::faults::Faults;
 use chatroom_agents::{AgentsEvent, Placement, Table};

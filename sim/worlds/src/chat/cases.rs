@@ -4,7 +4,7 @@
 //!
 //! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
 //! connection between them. A *chunk* is the bytes that a connection delivers at once. The *lag
-//! limit* bounds the bytes that are queued for a peer. A *grid* is a cluster of servers.
+//! limit* bounds the bytes that are queued for a peer.
 
 use chatroom_sim::generate::Profile;
 

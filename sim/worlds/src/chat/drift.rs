@@ -1,7 +1,5 @@
 //! The clock drift up to which failure detection can meet its deadlines. Beyond it a correct server
 //! would be late, and the checker would blame it.
-//!
-//! A *grid* is a cluster of servers.
 
 use super::judge::DETECTION_LIMIT;
 use chatroom_chat::{HEARTBEAT, SUSPICION};

@@ -30,8 +30,7 @@ const STRANGERS: u8 = 100;
 /// The request that a browser sends for a web page that tries to command a server.
 const POST: &[u8] = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nbroadcast posted\ncrash\n";
 
-/// What strangers send to a port for servers. None of it identifies them as a server of the grid
-/// (cluster).
+/// What strangers send to a port for servers. None of it identifies them as a server of the grid.
 const STRANGE: [&[u8]; 7] = [
     b"",
     b"pin",

@@ -67,7 +67,7 @@ impl<M: Chat> Chat for Checked<M> {
     }
 }
 
-/// A grid (cluster) whose servers are created by a function from their configuration.
+/// A grid whose servers are created by a function from their configuration.
 #[derive(Clone, Debug)]
 pub struct Grid<F> {
     setup: Setup,

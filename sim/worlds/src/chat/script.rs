@@ -1,4 +1,4 @@
-//! Runs the lab's scripts, which consist of master.py's commands, on a simulated grid (cluster).
+//! Runs the lab's scripts, which consist of master.py's commands, on a simulated grid.
 //!
 //! master.py is the *master*: the course's program that starts and crashes servers, and sends them
 //! a script's requests. A *plan* lists the requests and faults of one simulated run.

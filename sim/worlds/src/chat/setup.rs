@@ -2,8 +2,7 @@
 //! which the checker's time limits are valid.
 //!
 //! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
-//! settings. A *profile* selects the kinds of faults in generated plans. A *grid* is a cluster of
-//! servers.
+//! settings. A *profile* selects the kinds of faults in generated plans.
 
 use super::drift;
 use chatroom_chat::{ChatServer, Config, LINKS, Limits, MASTERS, Options};

@@ -1,5 +1,5 @@
 //! The explorer: the reduced search covers the same states as the full one, the chat is correct in
-//! every state of a small grid (cluster), and injected bugs are caught with a short path.
+//! every state of a small grid, and injected bugs are caught with a short path.
 
 mod durable;
 

@@ -41,7 +41,7 @@ impl Agent for Player {
     }
 }
 
-/// A grid (cluster) of one server that stores nothing, with one client.
+/// A grid of one server that stores nothing, with one client.
 struct Server {
     node: Node<Agents>,
     client: Conn,

@@ -1,5 +1,4 @@
-//! Measures how long a broadcast takes to reach all logs of a running grid (cluster), with TLS or
-//! without.
+//! Measures how long a broadcast takes to reach all logs of a running grid, with TLS or without.
 
 use chatroom_tls::rustls::pki_types::ServerName;
 use chatroom_tls::rustls::{ClientConnection, StreamOwned};

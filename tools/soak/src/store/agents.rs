@@ -1,8 +1,6 @@
 //! The soak test for agents: runs the simulator's test application (the shop) under the same faults
 //! as the store, while its replicas, shards and kind of replication change.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! `chatroom up` runs the simulator's checker on all events of the servers. That checker reads the
 //! time from the replicated log, so additional clients check locks and leases by the wall clock
 //! (`locks.rs`).

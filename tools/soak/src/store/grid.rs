@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Stdio;
 
-/// A running grid (cluster), which ends when this is dropped.
+/// A running grid, which ends when this is dropped.
 pub(super) struct UpGrid {
     child: Process,
     page: SocketAddr,

@@ -40,7 +40,7 @@ pub(super) fn agents() -> [AgentSpec; 3] {
     ]
 }
 
-/// A clock that runs only while the grid (cluster) has no faults.
+/// A clock that runs only while the grid has no faults.
 #[derive(Debug, Default)]
 pub(super) struct CalmClock(Mutex<Periods>);
 

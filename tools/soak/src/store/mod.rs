@@ -1,8 +1,6 @@
 //! The replicated key-value store under kills, stops, cuts of links and rolling restarts, while
 //! clients record a history that is checked for linearizability, and watchers see each write once.
 //!
-//! A *grid* is a cluster of servers.
-//!
 //! The clients use the Rust, blocking Python and asyncio libraries, and raw TCP connections. No
 //! library call may outlast its timeout by more than 1 s. Every ten seconds the faults pause, and
 //! every server must commit a request within 15 s.

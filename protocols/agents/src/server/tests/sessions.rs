@@ -13,7 +13,7 @@ fn frames(bodies: &[&str]) -> String {
     bodies.iter().map(frame).collect()
 }
 
-/// Returns a grid (cluster) in which servers 0 and 1 have no replica.
+/// Returns a grid in which servers 0 and 1 have no replica.
 fn with_shards() -> Grid {
     let store = AgentSpec {
         shards: Some(3),

@@ -211,8 +211,7 @@ pub(super) struct Link {
     pub(super) sides: [Side; 2],
     /// The host that was dialled.
     pub(super) target: Option<Host>,
-    /// Whether its session began while its servers disagreed on who is in the grid (cluster), or
-    /// soon after.
+    /// Whether its session began while its servers disagreed on who is in the grid, or soon after.
     pub(super) size_disputed: bool,
     /// The client at side 0, if the link is a client's.
     pub(super) client: Option<Box<ClientState>>,

@@ -1,6 +1,5 @@
 //! Brokers for comparison with the chat: one process that passes the messages of a publisher to a
-//! subscriber for each server of the grid (cluster). Subscribers are threads that keep what they
-//! receive.
+//! subscriber for each server of the grid. Subscribers are threads that keep what they receive.
 
 use crate::Res;
 use crate::floor::{self, FanOut};

@@ -1,6 +1,4 @@
 //! Throughput: all broadcasts are sent at once, and the run ends when every server has them.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::Res;
 use crate::floor::FanOut;

@@ -1,4 +1,4 @@
-//! A grid (cluster) of processes, killed on drop.
+//! A grid of processes, killed on drop.
 
 use crate::Res;
 use crate::subject::Subject;

@@ -1,6 +1,4 @@
 //! Latency: the time from a broadcast until the last log has it.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::Res;
 use crate::floor;

@@ -1,6 +1,4 @@
 //! How long servers take to start and to be detected as failed, and what an idle grid costs.
-//!
-//! A *grid* is a cluster of servers.
 
 use crate::Res;
 use crate::floor;

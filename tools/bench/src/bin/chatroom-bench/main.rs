@@ -1,4 +1,4 @@
-//! Benchmarks real grids (clusters) and replicated logs through the command line, and other servers
+//! Benchmarks real grids and replicated logs through the command line, and other servers
 //! and raw sockets for comparison. Linux only.
 
 mod broker;
