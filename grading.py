@@ -56,7 +56,7 @@ there for the K-th run of --repeat). The exit status is 0 only if every case is
 correct.
 
 --submission grades other servers, in any language. Each case then runs in
-separate Linux namespaces, as docs/MARKING.md in Chatroom's source describes.
+separate Linux namespaces, as docs/labs/MARKING.md in Chatroom's source describes.
 
 Examples:
   python3 grading.py                         every case of the chat lab

@@ -1,4 +1,5 @@
-//! A chat and a replicated key-value store on each server. docs/BUILD-YOUR-OWN.md explains it.
+//! A chat and a replicated key-value store on each server. docs/services/BUILD-YOUR-OWN.md explains
+//! it.
 //!
 //!     cargo run --example services serve 0 1 7000 --state /tmp/services
 

@@ -1,5 +1,5 @@
 # Prometheus alerts for servers that run with --metrics and are scraped as the job `chatroom`.
-# docs/OPERATIONS.md says what to do about each; docs/deploy/alerts.test.yml tests them.
+# docs/operating/OPERATIONS.md says what to do about each; docs/deploy/alerts.test.yml tests them.
 groups:
   - name: chatroom
     rules:

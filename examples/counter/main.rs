@@ -1,4 +1,5 @@
-//! A custom protocol: a counter on every server of a grid. docs/BUILD-YOUR-OWN.md explains it.
+//! A custom protocol: a counter on every server of a grid. docs/services/BUILD-YOUR-OWN.md explains
+//! it.
 //!
 //!     cargo run --example counter serve 0 3 7000
 //!     cargo run --example counter serve 1 3 7001 --runtime smol

@@ -60,7 +60,7 @@ impl Test {
         let unusable = |error: io::Error| {
             Failure::usage(
                 format!("cannot test {name}: {error}"),
-                "docs/ENTITIES.md in Chatroom's source describes applications and their tests",
+                "docs/entities/ENTITIES.md in Chatroom's source describes applications and their tests",
             )
         };
         let agents = match &self.grid {

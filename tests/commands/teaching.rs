@@ -18,8 +18,8 @@ fn said(output: &Output) -> String {
 #[test]
 fn the_manual_shows_the_real_output() {
     let manual = [
-        include_str!("../../docs/TESTING.md"),
-        include_str!("../../docs/TEACHING.md"),
+        include_str!("../../docs/internals/TESTING.md"),
+        include_str!("../../docs/labs/TEACHING.md"),
     ]
     .concat();
     for arguments in [

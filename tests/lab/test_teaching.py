@@ -38,9 +38,9 @@ class Pages(unittest.TestCase):
             self.assertEqual(said.decode("utf-8"), output, script)
 
     def test_every_plan_and_script_has_its_exercise(self):
-        exercises = read("TEACHING.md")
+        exercises = read("labs/TEACHING.md")
         for name in os.listdir(os.path.join(ROOT, "docs", "exercises")):
-            self.assertIn("(exercises/%s)" % name, exercises)
+            self.assertIn("(../exercises/%s)" % name, exercises)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ compares its output with the lines below it. A line `…` stands for any lines. 
 whose first comment begins with a file name, and what earlier commands wrote. --write updates the
 documentation instead, --long includes explorations, which take minutes. The drawings in docs/ are
 checked and updated too. --static runs no command, and checks only the links of all pages and the
-paths in docs/ARCHITECTURE.md.
+paths in docs/internals/ARCHITECTURE.md.
 
 Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside the checkout. A block whose
 first line is a comment with a file name is that file. Blocks marked `sh` are not run. After `chatroom run ... &`,
@@ -32,11 +32,11 @@ BLOCK = re.compile(r"^```\n(\$ .*?)^```$", re.DOTALL | re.MULTILINE)
 PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DOTALL | re.MULTILINE)
 # Each drawing, and the arguments of `chatroom sim trace` that make it.
 DRAWINGS = {
-    "docs/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
+    "docs/images/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
-SESSIONS = ["docs/BACKUP.md", "docs/RECOVERY.md", "docs/COMPOSING.md", "docs/CHANGING.md", "docs/SERVERS.md",
-            "docs/TUTORIAL.md", "docs/ENTITIES.md", "docs/ENTITIES-HTTP.md", "docs/ENTITIES-OPERATIONS.md",
-            "docs/ENTITIES-REPAIR.md", "docs/ENTITIES-RUST.md", "docs/ENTITIES-TESTING.md"]
+SESSIONS = ["docs/operating/%s.md" % name for name in ["BACKUP", "RECOVERY", "CHANGING", "SERVERS"]]
+SESSIONS += ["docs/services/COMPOSING.md", "docs/entities/TUTORIAL.md"]
+SESSIONS += ["docs/entities/ENTITIES%s.md" % part for part in ["", "-HTTP", "-OPERATIONS", "-REPAIR", "-RUST", "-TESTING"]]
 # A block of a page, and the name of a file in its first line.
 ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
@@ -158,10 +158,10 @@ def main():
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--long", action="store_true")
     parser.add_argument("--static", action="store_true")
-    parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in docs/PLANS.md")
+    parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in docs/internals/PLANS.md")
     options = parser.parse_args()
     pages = sorted(glob.glob("*.md") + glob.glob("docs/**/*.md", recursive=True))
-    faults = [fault for name in pages for fault in broken_links(name)] + list(missing_paths("docs/ARCHITECTURE.md"))
+    faults = [fault for name in pages for fault in broken_links(name)] + list(missing_paths("docs/internals/ARCHITECTURE.md"))
     if options.static:
         sys.exit("\n".join(faults) or None)
     outdated = False

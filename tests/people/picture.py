@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the README's animated picture of a chat in two clients: `picture.py docs/chat.webp`.
+"""Makes the README's animated picture of a chat in two clients: `picture.py docs/images/chat.webp`.
 
 Run ./build first. Needs Debian's packages irssi, tmux, chromium, chromium-driver and webp."""
 

@@ -1,4 +1,4 @@
-//! The steps of samples that send requests of docs/ENTITY-PROTOCOL.md.
+//! The steps of samples that send requests of docs/entities/ENTITY-PROTOCOL.md.
 //!
 //! | step | what must hold |
 //! | --- | --- |

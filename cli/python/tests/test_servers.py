@@ -194,7 +194,7 @@ class TestBlocking(Services, support.Blocking):
             variables = {"PATH": path, "CHATROOM_SERVERS": servers}
             return subprocess.check_output(command, env=variables, text=True).splitlines()
 
-        page = (support.ROOT / "docs/CLIENTS.md").read_text()
+        page = (support.ROOT / "docs/services/CLIENTS.md").read_text()
         example = re.search(r"```python\n(import chatroom\n.*?)```", page, re.DOTALL)[1]
         example = example.replace("10000,10001,10002", servers)
         shown = re.findall(r"print\(.*# (.*)", example)

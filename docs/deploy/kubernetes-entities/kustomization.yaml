@@ -1,5 +1,5 @@
 # kubectl apply -k docs/deploy/kubernetes-entities: like docs/deploy/kubernetes-agents, but each server has a
-# sidecar that runs an application of entities. docs/ENTITIES-OPERATIONS.md says how to create the ConfigMap
+# sidecar that runs an application of entities. docs/entities/ENTITIES-OPERATIONS.md says how to create the ConfigMap
 # with its code, and the Secret with its certificate.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -6,9 +6,9 @@
 //! 3. A server sends the call and the key's state to a worker, and logs the result with the ticket.
 //! 4. The result applies only if the ticket is still valid. So one of a handler's runs takes effect.
 //!
-//! States, arguments and results are opaque text. docs/ENTITY-PROTOCOL.md describes their syntax.
-//! Servers validate a request before they log it. Logs are replayed, so a change to what a message
-//! does here needs a new [`Format`](crate::format::Format).
+//! States, arguments and results are opaque text. docs/entities/ENTITY-PROTOCOL.md describes their
+//! syntax. Servers validate a request before they log it. Logs are replayed, so a change to what a
+//! message does here needs a new [`Format`](crate::format::Format).
 
 mod dead_letters;
 mod effects;

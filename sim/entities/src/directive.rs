@@ -133,7 +133,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, repeat, slow, wait, reshard or disconnect, or a directive for the note `feed`, with the fields in docs/PLANS.md",
+                    "{}: expected client 0 to say call, repeat, slow, wait, reshard or disconnect, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

@@ -1,4 +1,5 @@
-//! Real servers with an agent that hangs or has changed: the runbooks in docs/OPERATIONS.md.
+//! Real servers with an agent that hangs or has changed: the runbooks in
+//! docs/operating/OPERATIONS.md.
 
 use crate::server::{
     GridFile, INSIDE, Lines, RUNTIMES, Server, Signal, host, on, program, run, text, until,

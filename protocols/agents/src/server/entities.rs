@@ -1,4 +1,4 @@
-//! Serves the connections that use the protocol of entities, which docs/ENTITY-PROTOCOL.md
+//! Serves the connections that use the protocol of entities, which docs/entities/ENTITY-PROTOCOL.md
 //! describes.
 //!
 //! Each request has a *tag* that its reply repeats. So replies leave in any order, and a slow
