@@ -6,26 +6,25 @@
 Runs every `chatroom sim` and `./counter sim` command in the code blocks of the manual, and
 compares its output with the lines below it. A line `…` stands for any lines. Commands can read the plans on their page
 whose first comment begins with a file name, and what earlier commands wrote. --write updates the
-documentation instead, --long includes explorations, which take minutes. The drawings in docs/ are
-checked and updated too. --static runs no command, and checks only the links of all pages and the
-paths in docs/internals/ARCHITECTURE.md.
+documentation instead, --long includes explorations, which take minutes. The drawings in docs/images
+are checked and updated too. --static runs no command, and makes only the checks of links.py.
 
 Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside the checkout. A block whose
 first line is a comment with a file name is that file. Blocks marked `sh` are not run. After `chatroom run ... &`,
-the shell waits for the line `ready:`, and the log on standard error is not compared.
+the shell waits for the line `ready:` in order to compare it, and the log on standard error is not compared.
 
 The program is target/release/chatroom, or $CHATROOM_TEST_BINARY.
 """
 import argparse
 import difflib
-import glob
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+
+import links
 
 ROOT = os.path.normpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
 BLOCK = re.compile(r"^```\n(\$ .*?)^```$", re.DOTALL | re.MULTILINE)
@@ -34,11 +33,14 @@ PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DO
 DRAWINGS = {
     "docs/images/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
-SESSIONS = ["docs/operating/%s.md" % name for name in ["BACKUP", "RECOVERY", "CHANGING", "SERVERS"]]
-SESSIONS += ["docs/services/COMPOSING.md", "docs/entities/TUTORIAL.md"]
-SESSIONS += ["docs/entities/ENTITIES%s.md" % part for part in ["", "-HTTP", "-OPERATIONS", "-REPAIR", "-RUST", "-TESTING"]]
-# A block of a page, and the name of a file in its first line.
-ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+SESSIONS = [
+    "README.md", "docs/services/COMPOSING.md",
+    "docs/operating/BACKUP.md", "docs/operating/CHANGING.md", "docs/operating/SERVERS.md",
+    "docs/entities/TUTORIAL.md", "docs/entities/ENTITIES.md", "docs/entities/ENTITIES-HTTP.md",
+    "docs/entities/ENTITIES-OPERATIONS.md", "docs/entities/ENTITIES-REPAIR.md", "docs/entities/ENTITIES-RUST.md",
+    "docs/entities/ENTITIES-TESTING.md",
+]
+# The name of a file in the first line of a block.
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
 UNRUN = re.compile(r"^```sh\n.*?^```$", re.DOTALL | re.MULTILINE)
 APPLICATION = re.compile(r"(.*\bchatroom run [^>]*)&")
@@ -53,34 +55,6 @@ SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ com
 # The times, call ids and repeats in a report of `chatroom test` change with every detail of the servers.
 DETAILS = re.compile(r" +[\d.]+s(?=  (client|send|callback|timer|repeat|fault) )|(?<=\"caller\":)\"[\w-]+\""
                      r"|\(\d+ got an error\), .* repeated\)|(?<=evaluated )\(\d+ times?\)")
-LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
-# Inline code that contains a slash or names a source file.
-PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")
-
-
-def prose(name: str) -> str:
-    """Returns a page without its code blocks."""
-    with open(name, encoding="utf-8") as file:
-        return ANY.sub("", file.read())
-
-
-def broken_links(name: str) -> Iterator[str]:
-    """Describes each link of a page whose file or heading does not exist."""
-    for path, anchor in LINK.findall(prose(name)):
-        target = os.path.normpath(os.path.join(os.path.dirname(name), path)) if path else name
-        if not os.path.exists(target):
-            yield "%s: there is no %s" % (name, target)
-        elif anchor:
-            headings = re.findall(r"^#+ (.*)", prose(target), re.MULTILINE)
-            if anchor not in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]:
-                yield "%s: %s has no heading #%s" % (name, target, anchor)
-
-
-def missing_paths(name: str) -> Iterator[str]:
-    """Describes each path on a page that does not exist, relative to the repository's root."""
-    for path in PATH.findall(prose(name)):
-        if not os.path.exists(path):
-            yield "%s: there is no %s" % (name, path)
 
 
 def run(command):
@@ -112,7 +86,7 @@ def run_session(page):
     # The same versions as here, which are already compiled.
     shutil.copy(os.path.join(ROOT, "Cargo.lock"), work)
     script = ["trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT", "cd " + work]
-    for number, block in enumerate(ANY.findall(UNRUN.sub("", page))):
+    for number, block in enumerate(links.BLOCK.findall(UNRUN.sub("", page))):
         name = NAME.match(block)
         if name:
             with open(os.path.join(folder, str(number)), "w", encoding="utf-8") as file:
@@ -158,14 +132,13 @@ def main():
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--long", action="store_true")
     parser.add_argument("--static", action="store_true")
-    parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in docs/internals/PLANS.md")
+    parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in README.md")
     options = parser.parse_args()
-    pages = sorted(glob.glob("*.md") + glob.glob("docs/**/*.md", recursive=True))
-    faults = [fault for name in pages for fault in broken_links(name)] + list(missing_paths("docs/internals/ARCHITECTURE.md"))
+    faults = list(links.faults())
     if options.static:
         sys.exit("\n".join(faults) or None)
     outdated = False
-    for name in options.pages or pages:
+    for name in options.pages or links.pages():
         with open(name, encoding="utf-8") as file:
             old = file.read()
         for text, plan in PLAN.findall(old):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the program in each way that the README names, and does the lab and runs entities with it.
+"""Installs the program in each way that the manual names, and does the lab and runs entities with it.
 
     python3 tests/packages/install.py [-k WORD]
 
@@ -65,7 +65,8 @@ class Installation(unittest.TestCase):
     def check_lab(self):
         script, printed = (ROOT / "tests/message.input").read_bytes(), (ROOT / "tests/message.output").read_text()
         self.assertEqual(self.run_alone("chatroom", "master", script=script), printed)
-        command, shown = re.search(r"\n\$ (.* chatroom master)\n(.*\n)", (ROOT / "README.md").read_text()).groups()
+        page = (ROOT / "docs/labs/TEACHING.md").read_text()
+        command, shown = re.search(r"\n\$ (.* chatroom master)\n(.*\n)", page).groups()
         self.assertEqual(self.run_alone("bash", "-c", command), shown)
         self.assertEqual(list(self.work.iterdir()), [])
 

@@ -20,7 +20,7 @@ patches:
           - name: CHATROOM_ZONE
             valueFrom:
               fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
-      # For a kv agent with the default quota: see docs/operating/SIZING.md.
+      # For a kv agent with the default quota: see docs/operating/SERVERS.md.
       - op: replace
         path: /spec/template/spec/containers/0/resources
         value:
