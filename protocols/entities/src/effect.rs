@@ -1,0 +1,172 @@
+//! What a handler has done. The effects of one run commit together.
+
+use crate::fields::{Fields, Invocation};
+use crate::limits::{MAX_CONTEXT, MAX_NAME};
+use crate::outcome::{Failure, Outcome};
+use crate::words::{messages, one_of};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+messages! {
+    /// One thing that a handler has done.
+    pub enum Effect<'a>: EffectKind {
+        /// Replies to the caller. An error must be the only effect.
+        "return" => Return(Outcome<'a>),
+        /// Leaves the reply to a later call of this entity.
+        "defer" => Defer,
+        /// Replies to a deferred call, unless that has its reply.
+        "reply" => Reply {
+            /// The deferred call's [id](crate::Task::id).
+            id: &'a str,
+            /// The reply.
+            result: Outcome<'a>,
+        },
+        /// Replaces the state, or removes it if the text is empty.
+        "state" => State(&'a str),
+        /// Removes the state and the timers, and fails the deferred calls, after all other effects.
+        "delete" => Delete,
+        /// Calls an entity, exactly once.
+        "send" => Send {
+            /// Normally the receiver's type.
+            route: &'a str,
+            /// The receiver's key.
+            key: &'a str,
+            /// The receiver's handler.
+            invocation: Invocation<'a>,
+            /// The sender's handler that gets the result.
+            callback: Option<Invocation<'a>>,
+        },
+        /// Sends a message to an agent.
+        "ask" => Ask {
+            /// The route to the agent.
+            route: &'a str,
+            /// The message, as text.
+            message: &'a str,
+            /// The sender's handler that gets the reply.
+            callback: Option<Invocation<'a>>,
+        },
+        /// Calls a handler of this entity later.
+        "timer" => Timer {
+            /// A timer with the same name is replaced.
+            name: &'a str,
+            /// The delay in milliseconds.
+            millis: u64,
+            /// The handler.
+            invocation: Invocation<'a>,
+        },
+        /// Cancels the timer with this name, even if its call already waits in the mailbox.
+        "cancel" => Cancel(&'a str),
+        /// Publishes an event.
+        "event" => Event(&'a str),
+    }
+}
+
+impl<'a> Effect<'a> {
+    /// Parses all effects of one run of a handler, and checks that they end the call once.
+    pub fn parse_all(text: &'a str) -> Result<Vec<Self>, Failure> {
+        let mut fields = Fields::new(text);
+        let mut effects = Vec::new();
+        while !fields.is_empty() {
+            effects.push(Self::parse(&mut fields)?);
+        }
+        let mut endings = effects
+            .iter()
+            .filter(|effect| matches!(effect, Self::Return(_) | Self::Defer));
+        match (endings.next(), endings.next()) {
+            (Some(Self::Return(Outcome::Error(..))), None) if effects.len() > 1 => {
+                Err(Failure::unexpected("effects", text, "none beside an error"))
+            }
+            (Some(_), None) => Ok(effects),
+            _ => Err(Failure::unexpected("effects", text, "one return or defer")),
+        }
+    }
+
+    /// Encodes all effects of one run of a handler.
+    #[must_use]
+    pub fn encode_all(effects: &[Self]) -> String {
+        Vec::from_iter(effects.iter().map(Self::to_string)).join("\t")
+    }
+
+    /// Reads one effect.
+    pub fn parse(fields: &mut Fields<'a>) -> Result<Self, Failure> {
+        let word = fields.text();
+        let Some(kind) = EffectKind::parse(word) else {
+            let expected = one_of(EffectKind::ALL.iter().map(|kind| kind.name()));
+            return Err(Failure::unexpected("effect", word, &expected));
+        };
+        Ok(match kind {
+            EffectKind::Return => Self::Return(fields.outcome()?),
+            EffectKind::Defer => Self::Defer,
+            EffectKind::Reply => Self::Reply {
+                id: fields.bounded("a call's id", MAX_NAME)?,
+                result: fields.outcome()?,
+            },
+            EffectKind::State => Self::State(fields.payload("a state")?),
+            EffectKind::Delete => Self::Delete,
+            EffectKind::Send => Self::Send {
+                route: fields.name("route")?,
+                key: fields.name("the receiver's key")?,
+                invocation: fields.invocation()?,
+                callback: parse_callback(fields)?,
+            },
+            EffectKind::Ask => Self::Ask {
+                route: fields.name("route")?,
+                message: fields.payload("a message")?,
+                callback: parse_callback(fields)?,
+            },
+            EffectKind::Timer => Self::Timer {
+                name: fields.name("timer")?,
+                millis: fields.number("delay")?,
+                invocation: fields.invocation()?,
+            },
+            EffectKind::Cancel => Self::Cancel(fields.name("timer")?),
+            EffectKind::Event => Self::Event(fields.payload("an event")?),
+        })
+    }
+}
+
+const NO_CALLBACK: Invocation<'_> = Invocation {
+    handler: "",
+    arguments: "",
+};
+
+fn parse_callback<'a>(fields: &mut Fields<'a>) -> Result<Option<Invocation<'a>>, Failure> {
+    let handler = fields.bounded("a callback's name", MAX_NAME)?;
+    let arguments = fields.bounded("a callback's context", MAX_CONTEXT)?;
+    Ok((!handler.is_empty()).then_some(Invocation { handler, arguments }))
+}
+
+impl fmt::Display for Effect<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.kind().fmt(f)?;
+        match *self {
+            Self::Defer | Self::Delete => Ok(()),
+            Self::Return(result) => write!(f, "\t{result}"),
+            Self::Reply { id, result } => write!(f, "\t{id}\t{result}"),
+            Self::State(text) | Self::Cancel(text) | Self::Event(text) => write!(f, "\t{text}"),
+            Self::Send {
+                route,
+                key,
+                invocation,
+                callback,
+            } => {
+                let callback = callback.unwrap_or(NO_CALLBACK);
+                write!(f, "\t{route}\t{key}\t{invocation}\t{callback}")
+            }
+            Self::Ask {
+                route,
+                message,
+                callback,
+            } => {
+                let callback = callback.unwrap_or(NO_CALLBACK);
+                write!(f, "\t{route}\t{message}\t{callback}")
+            }
+            Self::Timer {
+                name,
+                millis,
+                invocation,
+            } => write!(f, "\t{name}\t{millis}\t{invocation}"),
+        }
+    }
+}

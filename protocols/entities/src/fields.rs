@@ -1,0 +1,121 @@
+//! Reads and validates the tab-separated fields of a message.
+
+use crate::limits::{MAX_NAME, MAX_PAYLOAD};
+use crate::outcome::{Code, Failure, OK, Outcome};
+use alloc::format;
+use alloc::string::String;
+use core::fmt;
+
+/// Returns whether a text can be a key, or the name of a route, handler, timer, client or tag.
+#[must_use]
+pub fn is_name(text: &str) -> bool {
+    (1..=MAX_NAME).contains(&text.len()) && !text.contains(char::is_control)
+}
+
+/// A handler's name with its arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Invocation<'a> {
+    /// The handler's name.
+    pub handler: &'a str,
+    /// A JSON object, with each argument under its name.
+    pub arguments: &'a str,
+}
+
+impl fmt::Display for Invocation<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}\t{}", self.handler, self.arguments)
+    }
+}
+
+/// The unread fields of a message. Fields beyond the end are empty. A method's `what` names the
+/// field in its error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fields<'a>(&'a str);
+
+impl<'a> Fields<'a> {
+    /// Begins to read a text that is known to be one line.
+    #[must_use]
+    pub const fn new(message: &'a str) -> Self {
+        Self(message)
+    }
+
+    /// Begins to read a message, if it is one line of UTF-8.
+    pub fn parse(message: &'a [u8]) -> Result<Self, Failure> {
+        match str::from_utf8(message) {
+            Ok(text) if !message.contains(&b'\n') && !message.contains(&b'\r') => Ok(Self(text)),
+            _ => {
+                let text = String::from_utf8_lossy(message);
+                Err(Failure::unexpected("message", &text, "one line of UTF-8"))
+            }
+        }
+    }
+
+    /// Returns all unread fields as one text.
+    #[must_use]
+    pub const fn rest(self) -> &'a str {
+        self.0
+    }
+
+    /// Returns whether nothing is left to read.
+    #[must_use]
+    pub const fn is_empty(self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Reads any field.
+    pub fn text(&mut self) -> &'a str {
+        let (field, rest) = self.0.split_once('\t').unwrap_or((self.0, ""));
+        self.0 = rest;
+        field
+    }
+
+    pub(crate) fn bounded(&mut self, what: &str, limit: usize) -> Result<&'a str, Failure> {
+        let field = self.text();
+        if field.len() > limit {
+            return Err(Failure::too_long(what, field.len(), limit));
+        }
+        Ok(field)
+    }
+
+    /// Reads a [name](is_name).
+    pub fn name(&mut self, what: &str) -> Result<&'a str, Failure> {
+        let name = self.text();
+        if !is_name(name) {
+            let expected = format!("1 to {MAX_NAME} bytes without control characters");
+            return Err(Failure::unexpected(what, name, &expected));
+        }
+        Ok(name)
+    }
+
+    pub(crate) fn payload(&mut self, what: &str) -> Result<&'a str, Failure> {
+        self.bounded(what, MAX_PAYLOAD)
+    }
+
+    /// Reads a decimal number.
+    pub fn number(&mut self, what: &str) -> Result<u64, Failure> {
+        let field = self.text();
+        field
+            .parse()
+            .map_err(|_| Failure::unexpected(what, field, "a number"))
+    }
+
+    /// Reads the result of a handler, which has one of [its codes](Code::OF_HANDLERS).
+    pub fn outcome(&mut self) -> Result<Outcome<'a>, Failure> {
+        let word = self.text();
+        let code = Code::parse(word).filter(|code| Code::OF_HANDLERS.contains(code));
+        if code.is_none() && word != OK {
+            let expected = format!("{OK}, {}", Code::OF_HANDLERS.map(Code::name).join(", "));
+            return Err(Failure::unexpected("code", word, &expected));
+        }
+        let text = self.payload("a result")?;
+        Ok(code.map_or(Outcome::Ok(text), |code| Outcome::Error(code, text)))
+    }
+
+    /// Reads a handler's name and its arguments.
+    pub fn invocation(&mut self) -> Result<Invocation<'a>, Failure> {
+        Ok(Invocation {
+            handler: self.name("handler")?,
+            arguments: self.payload("arguments")?,
+        })
+    }
+}

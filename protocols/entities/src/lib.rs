@@ -1,0 +1,56 @@
+//! The protocol of entities as types: each message with its one parser and its one encoder, and
+//! each limit once. docs/ENTITY-PROTOCOL.md specifies it.
+//!
+//! **This is not a stable interface.** Its enums are exhaustive on purpose, so that the compiler
+//! names every place that lacks a new variant. Chatroom's crates depend on its exact version, and
+//! none has its types in a public API. Applications use `chatroom-entity`.
+//!
+//! | from | to | message |
+//! | --- | --- | --- |
+//! | client or supervisor | server | [`Request`], read as an [`Inbound`] |
+//! | server | client or supervisor | [`Reply`], with the fields in [`reply`] |
+//! | server | supervisor | [`Assignment`] of a [`Task`] |
+//! | supervisor | worker | [`ToWorker`] |
+//! | worker | supervisor | [`Hello`], then [`FromWorker`] with each [`Effect`] |
+//! | supervisor | server | [`Report`], read as an [`Inbound`] |
+//! | server | log | [`Command`] |
+//! | entity or agent | entity | [`AgentCall`] |
+//!
+//! Parsed messages borrow their text, so no state or argument is copied. Encoders check nothing:
+//! a sender validates what an application gives it, and can then name the cause.
+//!
+//! Logs are replayed, and their replies are kept. So what [`Command`], [`AgentCall`] and [`Effect`]
+//! accept, and the text of their errors, may change only with a new [`Syntax`].
+#![no_std]
+#![deny(clippy::float_arithmetic)]
+
+extern crate alloc;
+
+mod command;
+mod effect;
+mod fields;
+mod inbound;
+pub mod limits;
+mod operation;
+mod outcome;
+pub mod reply;
+mod report;
+mod request;
+mod task;
+pub mod testing;
+mod words;
+mod worker;
+
+pub use command::{AgentCall, Command, Ticket};
+pub use effect::{Effect, EffectKind};
+pub use fields::{Fields, Invocation, is_name};
+pub use inbound::{Inbound, RawRequest};
+pub use operation::{
+    After, CallId, ClientCall, Numbers, Operation, OperationKind, Position, Syntax,
+};
+pub use outcome::{Code, Failure, Outcome, UnknownCode};
+pub use reply::Reply;
+pub use report::{Report, ReportKind};
+pub use request::{ACCEPTED, Access, Filter, GREETING, GREETING_FRAMES, Request, Verb};
+pub use task::{Assignment, Origin, OriginKind, Task, TaskId};
+pub use worker::{FromWorker, Hello, SOURCES, ToWorker, WORKER_VERSION, is_type_name};

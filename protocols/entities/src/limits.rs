@@ -1,0 +1,37 @@
+//! The limits that more than one side of the protocol must know. Sizes are in bytes.
+
+use core::time::Duration;
+
+/// The size of a key, and of the name of a route, handler, timer, client or tag.
+pub const MAX_NAME: usize = 256;
+/// The size of an entity type's name.
+pub const MAX_TYPE_NAME: usize = 63;
+/// The size of a state, an event, a result, a message to an agent, or the arguments of a call.
+pub const MAX_PAYLOAD: usize = 256 << 10;
+/// The size of the arguments that a sender keeps for its callback.
+pub const MAX_CONTEXT: usize = 4 << 10;
+/// The size of a report after its task's number, and so of all effects of a call.
+pub const MAX_REPORT: usize = 1 << 20;
+/// The nesting of JSON. Servers do not parse JSON, but every client and worker must be able to.
+pub const MAX_DEPTH: usize = 64;
+/// The number of characters to which a worker cuts the reason for an error.
+pub const MAX_REASON: usize = 2_000;
+/// The number of calls in a mailbox at which those of clients are refused.
+pub const MAX_MAILBOX: usize = 1_024;
+/// How many timers an entity may have, and how many replies it may owe.
+pub const MAX_PENDING: usize = 1_024;
+/// The longest delay of a timer in milliseconds, 100 years. Longer ones are cut, so that no time
+/// overflows.
+pub const MAX_DELAY: u64 = 100 * 365 * 86_400_000;
+/// The pause after a call's first failed attempt. It doubles with each further one.
+pub const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The longest pause between two attempts.
+pub const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// How many workers a call may crash before it is parked.
+pub const MAX_CRASHES: u64 = 3;
+/// How many tasks a supervisor may have at a time.
+pub const MAX_WINDOW: usize = 4_096;
+/// How many requests one connection may have open.
+pub const MAX_OPEN: usize = 1 << 16;
+/// How long a server holds a request for events while there are none.
+pub const EVENTS_WAIT: Duration = Duration::from_secs(30);

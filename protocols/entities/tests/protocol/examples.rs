@@ -1,0 +1,277 @@
+//! The messages of the specification, and the errors that logs hold, with `|` in place of tabs.
+
+use chatroom_entity_protocol::reply::{self, Batch, DeadLetter, Events, Summary};
+use chatroom_entity_protocol::testing::{Answer, Question};
+use chatroom_entity_protocol::{
+    AgentCall, Assignment, Code, Command, Effect, EffectKind, Failure, FromWorker, GREETING,
+    GREETING_FRAMES, Hello, Inbound, OperationKind, Origin, Outcome, Report, Syntax, Task, TaskId,
+    ToWorker,
+};
+
+fn tabs(text: &str) -> String {
+    text.replace('|', "\t")
+}
+
+fn shown(failure: &Failure) -> String {
+    failure.to_result().replace('\t', "|")
+}
+
+/// Parses a request as a server does, and encodes it again.
+fn request(text: &str) -> Result<String, Failure> {
+    let message = tabs(text);
+    let Inbound::Request { tag, request } = Inbound::parse(message.as_bytes())? else {
+        panic!("{text} is a report");
+    };
+    Ok(request?.parse(Syntax::V3)?.encode(tag).replace('\t', "|"))
+}
+
+#[test]
+fn the_greeting_has_its_length() {
+    let frames = format!("5-codes{}-{GREETING}", GREETING.len());
+    assert_eq!(GREETING_FRAMES, frames.as_bytes());
+}
+
+#[test]
+fn each_request_keeps_its_text() {
+    let requests = [
+        "call|t|Account|ann|deposit|{\"amount\":5}|c|7|3",
+        "call|t|Account|ann|deposit|{}|order-17|0|0",
+        "events|t|Account|ann|now",
+        "events|t|Account|ann|now@",
+        "events|t|Account|ann|4@1f.2",
+        "show|t|Account|ann",
+        "dead|t|Account|ann|0",
+        "retry|t|Account|ann",
+        "skip|t|Account|ann",
+        "redrive|t|Account|ann|0",
+        "drop|t|Account|ann|3|9",
+        "purge|t|Account|ann|0|9",
+        "types|t",
+        "keys|t|Account|all",
+        "keys|t|Account|stuck|ann",
+        "bye|t",
+        "ping|t",
+        "work|t|4096|Account|Bank",
+    ];
+    for text in requests {
+        assert_eq!(request(text).as_deref(), Ok(text));
+    }
+    for kind in OperationKind::ALL {
+        let has_example = requests.iter().any(|text| text.starts_with(kind.name()));
+        assert!(has_example, "{kind} needs an example");
+    }
+}
+
+#[test]
+fn a_wrong_request_is_told_the_field_and_what_was_expected() {
+    for (text, error) in [
+        (
+            "get|t",
+            "invalid|request \"get\": expected call, events, types, keys, show, dead, retry, skip, redrive, drop, purge, ping, bye or work",
+        ),
+        (
+            "ping",
+            "invalid|tag \"\": expected 1 to 256 bytes without control characters",
+        ),
+        (
+            "show|t|A|a\nb",
+            "invalid|message \"A\\ta\\nb\": expected one line of UTF-8",
+        ),
+        (
+            "keys|t|A|any",
+            "invalid|filter \"any\": expected all, busy, stuck or dead",
+        ),
+        (
+            "work|t|4097",
+            "invalid|window \"4097\": expected at most 4096",
+        ),
+        (
+            "call|t|A|k|h|{}|c|1",
+            "invalid|oldest number \"\": expected a number",
+        ),
+        (
+            &format!("call|t|A|k|h|{}|c|1|1", "x".repeat(262_145)),
+            "too-long|arguments of 262145 bytes: expected at most 262144",
+        ),
+    ] {
+        assert_eq!(shown(&request(text).unwrap_err()), error);
+    }
+}
+
+#[test]
+fn a_request_is_logged_as_it_was_spelt() {
+    let Ok(Inbound::Request {
+        request: Ok(request),
+        ..
+    }) = Inbound::parse(b"events\tt\tAccount\tann\t+04\tmore")
+    else {
+        panic!("it is a request");
+    };
+    assert_eq!(request.entity_type(), Some("Account"));
+    assert_eq!(request.to_command(), tabs("events|ann|+04|more"));
+}
+
+#[test]
+fn each_command_keeps_its_text_and_needs_its_syntax() {
+    let unknown = |word| format!("invalid|request \"{word}\": expected one for entities");
+    for (text, error_before_v3) in [
+        ("call|ann|add|{}|c|1|1", None),
+        ("done|ann|1|7|return|ok|5|delete", None),
+        ("again|ann|1|7|why", None),
+        ("crashed|ann|1|7|why", None),
+        ("full|ann|1|7|why", Some(unknown("full"))),
+        ("forget|c", Some(unknown("forget"))),
+        ("purge|ann|0", Some(unknown("purge"))),
+        (
+            "events|ann|3@1",
+            Some("invalid|event \"3@1\": expected a number".into()),
+        ),
+    ] {
+        let message = tabs(text);
+        let parse = |syntax| Command::parse(message.as_bytes(), syntax);
+        assert_eq!(parse(Syntax::V3).unwrap().to_string(), message);
+        assert_eq!(parse(Syntax::V2).err().as_ref().map(shown), error_before_v3);
+    }
+    let declined = Command::parse(b"again\tann\t1\t7\twhy\tfull", Syntax::V2).unwrap();
+    assert_eq!(declined.to_string(), tabs("again|ann|1|7|why"));
+    for text in ["call|ann|add|{}", "send|ann|add|{}"].map(tabs) {
+        assert_eq!(AgentCall::parse(text.as_bytes()).unwrap().to_string(), text);
+        assert_eq!(Command::routing_key(text.as_bytes()), b"ann");
+    }
+}
+
+#[test]
+fn each_effect_keeps_its_text() {
+    let mut kinds = Vec::new();
+    for text in [
+        "return|refused|no money",
+        "defer|reply|1-1-0-4|ok|5|state|{\"n\":1}|delete",
+        "send|Bank|b|pay|{}|||send|Bank|b|pay|{}|paid|{\"n\":1}|return|ok|null",
+        "return|ok|1|ask|store|get k|got|{}|timer|t|500|ring|{}|cancel|u|event|7",
+    ] {
+        let text = tabs(text);
+        let effects = Effect::parse_all(&text).unwrap();
+        assert_eq!(Effect::encode_all(&effects), text);
+        kinds.extend(effects.iter().map(Effect::kind));
+    }
+    for kind in EffectKind::ALL {
+        assert!(kinds.contains(kind), "{kind} needs an example");
+    }
+}
+
+#[test]
+fn effects_end_their_call_once() {
+    for (text, error) in [
+        ("", "effects \"\": expected one return or defer"),
+        (
+            "defer|defer",
+            "effects \"defer\\tdefer\": expected one return or defer",
+        ),
+        (
+            "return|failed|x|delete",
+            "effects \"return\\tfailed\\tx\\tdelete\": expected none beside an error",
+        ),
+        (
+            "return|full|x",
+            "code \"full\": expected ok, refused, failed, invalid, not-found",
+        ),
+        (
+            "jump",
+            "effect \"jump\": expected return, defer, reply, state, delete, send, ask, timer, cancel or event",
+        ),
+    ] {
+        assert_eq!(Effect::parse_all(&tabs(text)).unwrap_err().reason, error);
+    }
+}
+
+#[test]
+fn a_task_keeps_its_text_and_tolerates_a_later_server() {
+    for text in [
+        "task|9|Account|ann|1-1-0-4|1500|0|client|deposit|{}|||",
+        "task|9|Account|ann|1-1-0-4|1500|2|callback|paid|{}|{\"n\":1}|refused|no money",
+    ] {
+        let message = tabs(text);
+        let Some(ToWorker::Task(Assignment { id, task })) = ToWorker::parse(&message) else {
+            panic!("{text} is a task");
+        };
+        let task = Task::parse(task).unwrap();
+        assert_eq!(Assignment { id, task }.to_string(), message);
+    }
+    let origin = |text| Task::parse(text).unwrap().origin;
+    assert_eq!(origin("A\tk\ti\t1\t0\tcron\th"), Origin::Unknown);
+    assert_eq!(
+        origin("A\tk\ti\t1\t0\tcallback\th\t{}\t\tlate\twhy\tmore"),
+        Origin::Callback(Outcome::Error(Code::Failed, "why"))
+    );
+}
+
+#[test]
+fn a_workers_messages_keep_their_text() {
+    let task = TaskId(9);
+    let reason = "why";
+    let effects = "defer\tdelete";
+    for (text, message) in [
+        ("done|9|defer|delete", FromWorker::Done { task, effects }),
+        ("again|9|why", FromWorker::Again { task, reason }),
+        ("again|9|why|full", FromWorker::Declined { task, reason }),
+        ("pong", FromWorker::Pong),
+    ] {
+        assert_eq!(FromWorker::parse(&tabs(text)), Some(message));
+        assert_eq!(message.to_string(), tabs(text));
+    }
+    let crashed = Report::Crashed { reason }.encode(task);
+    assert_eq!(crashed, tabs("crashed|9|why"));
+    assert_eq!(FromWorker::parse(&crashed), None);
+    let hello = tabs("hello|1|Account|Bank");
+    assert_eq!(Hello::parse(&hello).unwrap().to_string(), hello);
+    for wrong in ["hello|2|A", "hello|1", "hello|1|A.B"] {
+        assert!(Hello::parse(&tabs(wrong)).is_err(), "{wrong}");
+    }
+    let (seed, count) = ("7", 20);
+    assert_eq!(
+        Question::parse("workload\t7\t20"),
+        Some(Question::Workload { seed, count })
+    );
+    let violated = Answer::Violated { name: "n", reason };
+    assert_eq!(violated.to_string(), tabs("violated|n|why"));
+}
+
+#[test]
+fn each_result_keeps_its_text() {
+    type Recode = fn(&str) -> String;
+    let events: Recode = |fields| Events::parse(fields).unwrap().encode();
+    let summary: Recode = |fields| Summary::parse(fields).unwrap().encode();
+    let types: Recode = |fields| reply::encode_types(reply::parse_types(fields));
+    let keys: Recode = |fields| {
+        let page = reply::parse_keys(fields).map(|(key, detail)| (key.as_ref(), detail.as_ref()));
+        String::from_utf8(reply::encode_keys(page)).unwrap()
+    };
+    let dead: Recode =
+        |fields| DeadLetter::encode_page(DeadLetter::parse_page(fields).unwrap(), 1_000);
+    let batch: Recode = |fields| Batch::parse(fields).unwrap().encode();
+    for (text, recode) in [
+        ("ok|7", events),
+        ("ok|7@1f|\"x@y\"|2", events),
+        ("ok||idle|0|0|0|0|||", summary),
+        ("ok|{}|parked|2|1|0|5|boom|{}|why|3", summary),
+        ("ok", types),
+        ("ok|Account|Bank", types),
+        ("ok", keys),
+        ("ok|ann|{}|bob|{}", keys),
+        ("ok", dead),
+        (
+            "ok|4|90|timer|ring|{}|failed||6|0|ask|s|get|refused|no",
+            dead,
+        ),
+        ("ok|256|900", batch),
+    ] {
+        let result = tabs(text);
+        let Ok(Outcome::Ok(fields)) = Outcome::parse(&result) else {
+            panic!("{text} is no error");
+        };
+        assert_eq!(recode(fields), result);
+    }
+    let numbered = Vec::from_iter(Events::parse("7\ta\tb").unwrap().numbered());
+    assert_eq!(numbered, [(6, "a"), (7, "b")]);
+    assert!(Events::parse("1\ta\tb").is_err());
+}
