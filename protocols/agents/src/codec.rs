@@ -113,6 +113,18 @@ impl<'a> Read<'a> for &'a [u8] {
     }
 }
 
+/// The size in bytes of a padded varint, which is filled in once the length of the bytes that
+/// follow it is known.
+pub(crate) const LENGTH: usize = 5;
+
+/// Writes the number of bytes from `begin` on into the [`LENGTH`] bytes before them.
+pub(crate) fn fill_length(bytes: &mut [u8], begin: usize) {
+    let length = (bytes.len() - begin) as u64;
+    for (at, byte) in bytes[begin - LENGTH..begin].iter_mut().enumerate() {
+        *byte = (length >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < LENGTH) << 7;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 //! An *agent* is a named, replicated state machine. A *route* is a named output of an agent, which
 //! the configuration connects to the agents that receive its messages.
 
-use crate::agent::AgentType;
+use crate::agent_type::AgentType;
 use crate::entities::{EXPECTED_RETENTION, RETENTION, parse_retention};
 use crate::keys::{BUCKETS, ENTITY_BUCKETS};
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,8 @@
 //! *buckets*, each of which one group holds. A *format* is a version of the rules for applying a
 //! log, which include how a key-value store's keys are hashed.
 
-use crate::agent::{AgentType, BucketAddress, Key};
+use crate::agent::{BucketAddress, Key};
+use crate::agent_type::AgentType;
 use crate::format::Format;
 use crate::keys::{GroupId, bucket_of, entity_bucket_of};
 use crate::settings::{Settings, Target};

@@ -33,7 +33,8 @@ pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub use injected_bugs::ENTITY_BUGS;
 pub(crate) use inspect::FILTERS;
 
-use crate::agent::{Agent, AgentType, Key, Origin, Turn};
+use crate::agent::{Agent, Key, Origin, Turn};
+use crate::agent_type::AgentType;
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;

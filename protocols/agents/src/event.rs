@@ -5,13 +5,40 @@
 //! shards.
 
 use crate::agent::Address;
-use crate::state::Observed;
 use crate::table::{Stage, Table};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_machine::{Conn, Event, Level};
+use chatroom_machine::{Conn, Duration, Event, Level};
 use core::fmt;
+
+/// A record of a message that an agent handled, for traces and checkers.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Observed {
+    /// Identifies the bucket's history. It changes when the agent loses its state.
+    pub epoch: u64,
+    /// The version of the table whose settings the agent had.
+    pub version: u64,
+    /// The bucket of the agent.
+    pub bucket: u16,
+    /// How many messages that bucket handled before.
+    pub index: u64,
+    /// The time that the agent saw as [`Turn::now`](crate::Turn::now).
+    pub now: Duration,
+    /// The port at which the message arrived: the label by which the agent tells its inputs apart.
+    pub port: Box<str>,
+    /// The sender of the message.
+    pub sender: Address,
+    /// The sender's epoch, if the sender is an agent.
+    pub sent_in: u64,
+    /// The message.
+    pub message: Vec<u8>,
+    /// Correlation ids for tracing: one for this message, then one for each message to an agent and
+    /// each timer that it caused. Sender and receiver compute the same id for a message. Ids are
+    /// hashes, so equal messages between the same two buckets share one.
+    pub marks: Vec<u64>,
+}
 
 /// An event that a server running [`Agents`](crate::Agents) reports to logs, traces and checkers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -41,11 +41,14 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod address;
 mod agent;
+mod agent_type;
 mod backlog;
 #[doc(hidden)]
 pub mod backup;
+mod backup_format;
+mod bounds;
+mod built_in;
 mod clock;
 mod codec;
 mod composition;
@@ -53,6 +56,7 @@ mod consensus_codec;
 mod directory;
 mod entities;
 mod envelope;
+mod epoch;
 mod event;
 pub mod examples;
 mod format;
@@ -79,16 +83,16 @@ mod trace;
 mod types;
 mod window;
 
-pub use agent::{Address, Agent, AgentType, Guard, Key, MAX_MESSAGE, Output, Turn, TurnId};
+pub use agent::{Address, Agent, Key, MAX_MESSAGE, Output, Turn, TurnId};
+pub use agent_type::{AgentType, Guard};
 pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
 pub use entities::entity_type;
-pub use event::AgentsEvent;
+pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
 pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
 #[doc(hidden)]
 pub use server::injected_bugs as flaws;
 pub use server::{Agents, Command, Order};
-pub use state::Observed;
 pub use supervisor::Supervisor;
 pub use table::{Placement, Table};
 pub use trace::Traced;

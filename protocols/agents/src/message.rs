@@ -7,13 +7,17 @@
 //! numbers, and retransmits each until it is applied. The receiver drops duplicates and messages
 //! that follow a gap, so each message is applied once and in order.
 
+mod restore;
+
+pub(crate) use restore::{Action, Mode, RESTORING, Step};
+
 use crate::agent::{Address, BucketAddress, Origin};
+use crate::bounds::Bounds;
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::keys::GroupId;
 use crate::reply::Reply;
 use crate::settings::{Assignment, Settings};
-use crate::state::{Bounds, RESTORING, Step};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -5,11 +5,12 @@
 //! *stream*, in which each has a *position*: the sender's epoch and a sequence number. An *epoch*
 //! identifies one history of a state, and changes when the state is lost.
 
+use crate::bounds::Bounds;
 use crate::clock::LogClock;
 use crate::codec::Write;
 use crate::format::Format;
 use crate::message::{Confirmation, Endpoint, Entry, Position};
-use crate::state::{Audit, Bounds, Scope, State};
+use crate::state::{Audit, Scope, State};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_consensus::{Bytes, checksum};

@@ -16,15 +16,15 @@ mod retries;
 
 pub use progress::{Dependency, Pending};
 
-use crate::agent::{Address, AnyAgent, BucketAddress, Origin, Output, Turn};
+use crate::agent::{Address, BucketAddress, Origin, Output, Turn};
+use crate::agent_type::AnyAgent;
 use crate::composition::{Composition, Mistake};
 use crate::directory::{Agent, Directory};
-use crate::event::AgentsEvent;
+use crate::event::{AgentsEvent, Observed};
 use crate::keys::{GroupId, hash};
 use crate::probe::Probe;
 use crate::reply::NO_LINES;
 use crate::settings::Settings;
-use crate::state::Observed;
 use crate::table::Table;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

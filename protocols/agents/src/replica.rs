@@ -16,6 +16,7 @@ mod changes;
 mod comparison;
 mod download;
 mod message;
+mod new_epoch;
 mod queries;
 mod quorum;
 mod read_index;
@@ -25,15 +26,17 @@ mod repair;
 mod restoring;
 mod send_window;
 mod snapshots;
+mod transfer;
 #[cfg(test)]
 mod type_tests;
 mod upload;
 
 pub(crate) use message::ToReplica;
 pub(crate) use restoring::slot_of_snapshot;
-pub(crate) use snapshots::TransferLimits;
+pub(crate) use transfer::TransferLimits;
 
 use crate::agent::{Address, Origin};
+use crate::bounds::{Backpressure, Bounds};
 use crate::codec::Write;
 use crate::consensus_codec::{read_record, write_record};
 use crate::envelope::{Content, Envelope};
@@ -44,7 +47,7 @@ use crate::keys::GroupId;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
 use crate::reply::Reply;
-use crate::state::{ALL_RECEIVED, Backpressure, Bounds, Scope, State, bucket_address, new_epoch};
+use crate::state::{ALL_RECEIVED, Garbage, Scope, State, bucket_address};
 use crate::table::Chain;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -59,12 +62,15 @@ use chatroom_consensus::{
 use chatroom_machine::{Duration, Instant};
 use chatroom_replica::transfer::Cursor;
 use core::ops::Range;
+use download::Downloads;
+use new_epoch::new_epoch;
 use queries::Queries;
 use quorum::QuorumRule;
 use read_index::ReadIndex;
 use repair::{Repair, Stops};
 use send_window::SendWindow;
 use snapshots::Snapshots;
+use upload::Uploads;
 
 /// The usual size in bytes of a record, without its value.
 const RECORD_HEADER: usize = 24;
@@ -114,6 +120,9 @@ pub(crate) struct Replica {
     /// The commit index last written to the journal: all slots below it are recorded as committed.
     recorded: u64,
     snapshots: Snapshots,
+    uploads: Uploads,
+    downloads: Downloads,
+    garbage: Garbage,
     /// How many handled messages the journal has not been told of.
     uncounted_messages: usize,
     /// With chain replication, the table version in which the chain's members last changed.
@@ -261,6 +270,9 @@ impl Replica {
             disk_is_full: false,
             recorded: 0,
             snapshots: Snapshots::default(),
+            uploads: Uploads::default(),
+            downloads: Downloads::default(),
+            garbage: Garbage::default(),
             uncounted_messages: 0,
             chain: env.chain.map(|chain| chain.version),
             repair: None,
@@ -395,7 +407,7 @@ impl Replica {
             // The peer's log clock paused while it was away, so log a fresh timestamp.
             self.proposals.wants_time |= !self.state.buckets.is_empty();
         }
-        self.snapshots.forget(peer);
+        self.cancel_transfers(peer);
         match self.consensus() {
             Some(consensus) if is_up => consensus.handle_peer_up(peer),
             Some(consensus) => consensus.handle_peer_down(peer),
@@ -443,7 +455,9 @@ impl Replica {
             ToReplica::FetchSnapshot { slot, offset } => {
                 self.handle_fetch(env, from, Cursor { slot, offset }, outputs);
             }
-            ToReplica::DeclineSnapshot { slot } => self.snapshots.handle_decline(from, slot),
+            ToReplica::DeclineSnapshot { slot } => {
+                self.uploads.handle_decline(from, slot, &mut self.garbage)
+            }
             ToReplica::SnapshotChunk {
                 slot,
                 length,
@@ -603,8 +617,8 @@ impl Replica {
                 consensus.needs_ticks()
                     || self.repair.is_some()
                     || self.proposals.is_draining
-                    || self.snapshots.uploads.are_unfinished()
-                    || self.snapshots.downloads.are_unfinished()
+                    || self.uploads.are_unfinished()
+                    || self.downloads.are_unfinished()
                     || self.disk_is_full
                     || self.is_stored && self.recorded < self.next
                     || consensus.leads().is_some()
@@ -790,7 +804,7 @@ impl Replica {
             }
             Output::Send(to, Message::Learn(first)) => self.learn(env, to, first, outputs),
             // `Tip` ends a catch-up response, so it is sent after the snapshot instead.
-            Output::Send(to, Message::Tip(_)) if self.snapshots.are_awaited_by(to) => {}
+            Output::Send(to, Message::Tip(_)) if self.uploads.are_awaited_by(to) => {}
             Output::Send(to, message) => {
                 if let Message::Chosen(slot, _) = message {
                     self.note_slot_sent(to, slot);
@@ -811,7 +825,7 @@ impl Replica {
                 outputs.records.push((env.group, record));
             }
             Output::Store(_) => self.handle_stored(1),
-            Output::SendSnapshot(to) => self.snapshots.queue_upload(to),
+            Output::SendSnapshot(to) => self.uploads.queue(to, &mut self.garbage),
             Output::Decided(slot, value) => {
                 self.next = slot + 1;
                 if let Bytes::Data(value) = value {

@@ -9,11 +9,11 @@
 mod audit;
 mod backlog;
 mod entities;
-mod epoch;
 mod expiry;
 mod export;
 mod garbage;
 mod mailbox;
+mod marks;
 mod moves;
 mod queries;
 mod reader;
@@ -27,38 +27,36 @@ mod usage;
 mod writer;
 
 pub(crate) use audit::Audit;
-pub(crate) use backlog::{Backpressure, Bounds};
-pub(crate) use epoch::{event_base, first_id, id_after, id_at, new_epoch};
 pub(crate) use export::{BucketExport, Export, Holding, Inventory};
 pub(crate) use garbage::Garbage;
 pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use queries::Trials;
 pub(crate) use reader::Reader;
 pub(crate) use rehash::Rehash;
-pub(crate) use restoration::{Action, Mode, RESTORING, Step, VACANCY};
 pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
 pub(crate) use stream::{MAGIC, StreamReader, StreamWriter};
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 
-use crate::agent::{Address, AgentType, AnyAgent, BucketAddress, Output};
+use crate::agent::{BucketAddress, Output};
+use crate::agent_type::{AgentType, AnyAgent};
+use crate::bounds::Bounds;
 use crate::codec::{Read, Write};
 use crate::directory::{Agent, Directory};
+use crate::event::Observed;
 use crate::format::Format;
 use crate::keys::{BUCKETS, GroupId};
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position};
 use crate::reply::Reply;
 use crate::settings::{Assignment, Settings, Target};
 use crate::table::{Group, TableEntry};
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use audit::Batch;
 use backlog::{Backlog, ReplySizes};
-use chatroom_machine::Duration;
 use core::any::Any;
 use mailbox::Mailboxes;
 use restoration::Restoration;
@@ -247,33 +245,6 @@ impl Effects {
     fn warn(&mut self, text: impl Into<String>) {
         self.warning.get_or_insert_with(|| text.into());
     }
-}
-
-/// A record of a message that an agent handled, for traces and checkers.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Observed {
-    /// Identifies the bucket's history. It changes when the agent loses its state.
-    pub epoch: u64,
-    /// The version of the table whose settings the agent had.
-    pub version: u64,
-    /// The bucket of the agent.
-    pub bucket: u16,
-    /// How many messages that bucket handled before.
-    pub index: u64,
-    /// The time that the agent saw as [`Turn::now`](crate::Turn::now).
-    pub now: Duration,
-    /// The port at which the message arrived: the label by which the agent tells its inputs apart.
-    pub port: Box<str>,
-    /// The sender of the message.
-    pub sender: Address,
-    /// The sender's epoch, if the sender is an agent.
-    pub sent_in: u64,
-    /// The message.
-    pub message: Vec<u8>,
-    /// Correlation ids for tracing: one for this message, then one for each message to an agent and
-    /// each timer that it caused. Sender and receiver compute the same id for a message. Ids are
-    /// hashes, so equal messages between the same two buckets share one.
-    pub marks: Vec<u64>,
 }
 
 impl Bucket {

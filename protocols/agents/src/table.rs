@@ -40,7 +40,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
-use placement::{first_table_spec, place_replicas, table_spec};
+use placement::{first_table_spec, place_replicas};
 
 /// The name and type name of the metadata agent, which replicates the table. The dot makes it
 /// invalid as the name of any other agent.

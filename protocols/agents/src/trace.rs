@@ -4,16 +4,11 @@
 //! the time of the server's clock and the event in hexadecimal digits. A client that reads too
 //! slowly is disconnected, like any [subscriber](Context::subscribe).
 
-use crate::agent::{Address, BucketAddress, Origin, Output};
+use crate::agent::Address;
 use crate::codec::{Read, Write};
-use crate::event::AgentsEvent;
-use crate::format::Format;
-use crate::keys::hash;
-use crate::settings::Settings;
-use crate::state::{Observed, Scope, bucket_address};
+use crate::event::{AgentsEvent, Observed};
 use crate::table::Table;
 use alloc::format;
-use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_core::Context;
 use chatroom_machine::{Conn, Duration, Instant};
@@ -69,56 +64,6 @@ pub(crate) fn emit(cx: &mut Context<'_, AgentsEvent>, event: AgentsEvent) {
         cx.publish(&[&line(cx.now(), &bytes)]);
     }
     cx.emit(event);
-}
-
-/// Returns the correlation id of a message between two key buckets.
-fn mark(from: BucketAddress, to: BucketAddress, message: &[u8]) -> u64 {
-    let mix = |state: u64, part: u64| (state ^ part).wrapping_mul(0x100_0000_01b3);
-    let addresses = [from.agent, from.bucket.into(), to.agent, to.bucket.into()];
-    addresses.into_iter().fold(hash(message), mix)
-}
-
-/// Returns the [correlation ids](Observed::marks) of a handled message and of its outputs.
-pub(crate) fn marks(
-    (scope, settings, bucket): (Scope<'_>, &Settings, u16),
-    (sender, message): (&Address, &[u8]),
-    outputs: &[Output],
-) -> Vec<u64> {
-    let own = bucket_address(scope, bucket);
-    let mut marks = vec![match &sender.0 {
-        Origin::Client { .. } => sender.mark(),
-        Origin::Agent(from, _) => mark(*from, own, message),
-        Origin::Timer => mark(own, own, message),
-    }];
-    for output in outputs {
-        match output {
-            Output::Answer(Address(Origin::Agent(to, _), _), text) => {
-                marks.push(mark(own, *to, text))
-            }
-            Output::Answer(..) => {}
-            Output::Send(route, body) => {
-                let targets = settings
-                    .routes
-                    .get(scope.agent.kind.route_name(route))
-                    .into_iter()
-                    .flatten();
-                let addresses =
-                    targets.filter_map(|target| scope.receiver(Format::LATEST, target, body));
-                marks.extend(addresses.map(|to| mark(own, to, body)));
-            }
-            Output::Wake(_, body) => marks.push(mark(own, own, body)),
-        }
-    }
-    marks
-}
-
-impl Address {
-    /// Returns the [correlation id](Observed::marks) of the client request with this sender
-    /// address.
-    #[must_use]
-    pub fn mark(&self) -> u64 {
-        hash(&self.to_bytes())
-    }
 }
 
 fn write_client(out: &mut Vec<u8>, client: Conn, sender: &Address) {
@@ -284,8 +229,10 @@ impl Observed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::Origin;
     use crate::{Agents, Order};
     use alloc::string::String;
+    use alloc::vec;
     use chatroom_core::{Limits, Protocol};
     use chatroom_machine::Role;
 

@@ -2,7 +2,7 @@
 
 use super::records::Kind;
 use super::{Entities, entity_type};
-use crate::agent::{AgentType, AnyAgent};
+use crate::agent_type::{AgentType, AnyAgent};
 use alloc::boxed::Box;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,7 +1,8 @@
 //! Checks the rules for agents, with messages made from an agent's examples.
 
 use super::Alone;
-use crate::agent::{Agent, Key, PANICKED};
+use crate::agent::{Agent, Key};
+use crate::agent_type::PANICKED;
 use crate::examples::fill;
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -4,7 +4,8 @@
 use super::{Fault, Gateway, History, KEPT, Reference, Request, check, echo};
 use crate::agent::{BucketAddress, Origin};
 use crate::directory::Agent;
-use crate::state::{self, Observed};
+use crate::event::Observed;
+use crate::state::{self};
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -54,7 +54,7 @@ impl Replica {
             Ok(false) => {}
             Err(reason) => self.stop(env, slot, reason, outputs),
         }
-        self.garbage().append(&mut effects.garbage);
+        self.garbage.append(&mut effects.garbage);
         if effects.ran_user_code {
             self.compare_states(env, slot, &effects, outputs);
         }

@@ -4,9 +4,9 @@
 //! copy their states. The *coordinator* is the server whose client asked for the backup or restore.
 
 use super::{Log, Replica, ReplicaEnv};
-use crate::message::Entry;
+use crate::message::{Entry, Step};
 use crate::proposals::Pause;
-use crate::state::{Effects, State, Step, Stop};
+use crate::state::{Effects, State, Stop};
 use alloc::vec::Vec;
 use chatroom_consensus::Bytes;
 use chatroom_machine::Instant;

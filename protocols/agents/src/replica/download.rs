@@ -8,11 +8,11 @@
 //! time. A download has a *backlog* while bytes have arrived that are not restored yet.
 
 use super::restoring::Restoring;
-use super::snapshots::{Snapshots, TRANSFER_TIMEOUT};
+use super::transfer::TRANSFER_TIMEOUT;
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, ToStore, send};
 use crate::event::AgentsEvent;
 use crate::message::RESEND_TIMEOUT;
-use crate::state::MAGIC;
+use crate::state::{Garbage, MAGIC};
 use alloc::sync::Arc;
 use chatroom_consensus::{Attempt, Message};
 use chatroom_machine::{Duration, Instant};
@@ -81,25 +81,23 @@ impl Downloads {
             .as_mut()
             .filter(|download| download.from == peer && !download.restoring.is_complete)
     }
-}
 
-impl Snapshots {
     /// Returns whether a peer's snapshot is being received or restored.
     pub(super) const fn is_arriving(&self) -> bool {
-        self.downloads.current.is_some()
+        self.current.is_some()
     }
 
-    pub(super) fn cancel_download(&mut self) {
-        if let Some(download) = self.downloads.current.take() {
-            download.restoring.discard(&mut self.garbage);
+    pub(super) fn cancel(&mut self, garbage: &mut Garbage) {
+        if let Some(download) = self.current.take() {
+            download.restoring.discard(garbage);
         }
     }
 
     /// Expects nothing more from a peer.
-    pub(super) fn forget_source(&mut self, peer: u32) {
-        self.downloads.source.take_if(|source| *source == peer);
-        if self.downloads.expecting(peer).is_some() {
-            self.cancel_download();
+    pub(super) fn forget_source(&mut self, peer: u32, garbage: &mut Garbage) {
+        self.source.take_if(|source| *source == peer);
+        if self.expecting(peer).is_some() {
+            self.cancel(garbage);
         }
     }
 }
@@ -113,12 +111,12 @@ fn decline(env: ReplicaEnv<'_>, peer: u32, slot: u64, outputs: &mut Outputs) {
 impl Replica {
     /// Returns how many bytes of a peer's snapshot have arrived, while one is arriving.
     pub(crate) fn snapshot_progress(&self) -> Option<u64> {
-        Some(self.snapshots.downloads.current.as_ref()?.cursor.offset)
+        Some(self.downloads.current.as_ref()?.cursor.offset)
     }
 
     /// Returns the expected size in bytes of the snapshot that is arriving.
     pub(crate) fn snapshot_length(&self) -> Option<u64> {
-        Some(self.snapshots.downloads.current.as_ref()?.length)
+        Some(self.downloads.current.as_ref()?.length)
     }
 
     /// Asks a peer for the slots from `first` on, unless a snapshot is on its way.
@@ -130,8 +128,7 @@ impl Replica {
         outputs: &mut Outputs,
     ) {
         let substitute = self.substitute_for(to, first);
-        let (downloads, Log::Decided(consensus)) = (&mut self.snapshots.downloads, &self.log)
-        else {
+        let (downloads, Log::Decided(consensus)) = (&mut self.downloads, &self.log) else {
             return;
         };
         if downloads.are_unfinished() {
@@ -154,7 +151,7 @@ impl Replica {
 
     /// Ends the catch-up response that consensus expects from a peer which will not send one.
     fn end_answer(&mut self, env: ReplicaEnv<'_>) {
-        if let Some(peer) = self.snapshots.downloads.unanswered.take()
+        if let Some(peer) = self.downloads.unanswered.take()
             && let Some(consensus) = self.consensus()
         {
             let frontier = consensus.group().peers()[peer as usize].status.frontier;
@@ -165,7 +162,7 @@ impl Replica {
     /// Goes on after a peer's `Tip` has ended a catch-up response. Called after consensus has seen
     /// the `Tip`.
     pub(super) fn handle_tip(&mut self, env: ReplicaEnv<'_>, from: u32, outputs: &mut Outputs) {
-        let downloads = &mut self.snapshots.downloads;
+        let downloads = &mut self.downloads;
         downloads.unanswered.take_if(|peer| *peer == from);
         if let Some(download) = downloads.expecting(from) {
             download.is_paused = download.has_backlog
@@ -179,9 +176,9 @@ impl Replica {
     /// Stops waiting for a snapshot from a peer that has stopped applying its log, and so sends
     /// none.
     pub(super) fn give_up_on(&mut self, env: ReplicaEnv<'_>, peer: u32) {
-        self.snapshots.forget_source(peer);
-        if !self.snapshots.is_arriving() {
-            self.snapshots.downloads.unanswered.get_or_insert(peer);
+        self.downloads.forget_source(peer, &mut self.garbage);
+        if !self.downloads.is_arriving() {
+            self.downloads.unanswered.get_or_insert(peer);
             self.end_answer(env);
         }
     }
@@ -190,9 +187,7 @@ impl Replica {
     /// ask again once a permit is free.
     pub(super) fn schedule_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let useful = self.first_useful_snapshot();
-        let Snapshots {
-            downloads, limits, ..
-        } = &mut self.snapshots;
+        let downloads = &mut self.downloads;
         if let Some(download) = &mut downloads.current {
             if download.cursor.slot < useful || download.expires <= env.now {
                 self.abandon_download(env, outputs);
@@ -200,7 +195,8 @@ impl Replica {
                 download.request.repeat(env.now);
                 download.fetch(env, outputs);
             }
-        } else if downloads.is_in_journal || downloads.is_queued && limits.downloads.available() > 0
+        } else if downloads.is_in_journal
+            || downloads.is_queued && self.snapshots.limits.downloads.available() > 0
         {
             downloads.is_queued = false;
             self.abandon_download(env, outputs);
@@ -208,16 +204,16 @@ impl Replica {
     }
 
     fn abandon_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        if let Some(download) = &self.snapshots.downloads.current {
+        if let Some(download) = &self.downloads.current {
             decline(env, download.from, download.cursor.slot, outputs);
         }
-        self.snapshots.cancel_download();
+        self.downloads.cancel(&mut self.garbage);
         self.close_cancelled_download(env, outputs);
         self.end_answer(env);
     }
 
     pub(super) fn close_cancelled_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        if core::mem::take(&mut self.snapshots.downloads.is_in_journal) {
+        if core::mem::take(&mut self.downloads.is_in_journal) {
             outputs.records.push((env.group, ToStore::Abandon));
         }
     }
@@ -231,25 +227,23 @@ impl Replica {
         length: u64,
         outputs: &mut Outputs,
     ) -> bool {
-        if self.snapshots.downloads.expecting(from).is_some() {
+        if self.downloads.expecting(from).is_some() {
             // The sender has started over.
-            self.snapshots.cancel_download();
+            self.downloads.cancel(&mut self.garbage);
         }
-        if self.snapshots.is_arriving() || cursor.slot < self.first_useful_snapshot() {
+        if self.downloads.is_arriving() || cursor.slot < self.first_useful_snapshot() {
             return false;
         }
         let (is_large, mut permit) = (length > env.answer_size() as u64, None);
         // A replica that has stopped applying its log needs no permit: its repair has requests and
         // a backoff of its own.
         if is_large && env.streams() && self.stopped().is_none() {
-            let Snapshots {
-                downloads, limits, ..
-            } = &mut self.snapshots;
+            let downloads = &mut self.downloads;
             // A busy peer may answer long after another one has supplied a snapshot.
             if downloads.asked != Some(from) {
                 return false;
             }
-            permit = limits.downloads.try_acquire();
+            permit = self.snapshots.limits.downloads.try_acquire();
             downloads.is_queued = permit.is_none();
             if downloads.is_queued {
                 return false;
@@ -258,7 +252,7 @@ impl Replica {
         if self.is_stored {
             self.open_checkpoint(env, cursor.slot, outputs);
         }
-        let downloads = &mut self.snapshots.downloads;
+        let downloads = &mut self.downloads;
         (downloads.is_in_journal, downloads.is_queued) = (self.is_stored, false);
         downloads.current = Some(Download {
             from,
@@ -287,8 +281,7 @@ impl Replica {
         outputs: &mut Outputs,
     ) {
         let is_useful = cursor.slot >= self.first_useful_snapshot();
-        let (downloads, Log::Decided(consensus)) = (&mut self.snapshots.downloads, &mut self.log)
-        else {
+        let (downloads, Log::Decided(consensus)) = (&mut self.downloads, &mut self.log) else {
             return;
         };
         consensus.handle_snapshot_part(env.now, downloads.unanswered.unwrap_or(from));
@@ -306,7 +299,7 @@ impl Replica {
         {
             return decline(env, from, cursor.slot, outputs);
         }
-        let Some(download) = self.snapshots.downloads.expecting(from) else {
+        let Some(download) = self.downloads.expecting(from) else {
             return;
         };
         if !download.cursor.accept(cursor, bytes.len()) {
@@ -329,11 +322,11 @@ impl Replica {
     /// Works off the backlog, and resumes a download that has waited for the backlog or for the
     /// disk.
     pub(super) fn continue_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        if !self.snapshots.downloads.have_work() {
+        if !self.downloads.have_work() {
             return;
         }
         self.restore_download(env, outputs);
-        match &mut self.snapshots.downloads.current {
+        match &mut self.downloads.current {
             Some(download) if download.is_paused && !download.has_backlog => {
                 (download.is_paused, download.unsynced) = (false, 0);
                 download.fetch(env, outputs);
@@ -345,7 +338,7 @@ impl Replica {
 
     /// Restores some of what has arrived, and installs the state if that completes it.
     fn restore_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        let Some(download) = &mut self.snapshots.downloads.current else {
+        let Some(download) = &mut self.downloads.current else {
             return;
         };
         let advance = || download.restoring.advance(env, env.chunk_size.max(1));
@@ -367,7 +360,6 @@ impl Replica {
         self.drain(env, outputs);
         let useful = self.first_useful_snapshot();
         let Some(download) = self
-            .snapshots
             .downloads
             .current
             .take_if(|download| download.cursor.slot >= useful)
@@ -385,13 +377,13 @@ impl Replica {
         };
         self.replace_state(env, header, state, size);
         self.recorded = slot;
-        if core::mem::take(&mut self.snapshots.downloads.is_in_journal) {
+        if core::mem::take(&mut self.downloads.is_in_journal) {
             outputs.records.push((env.group, ToStore::End(size)));
         }
         let is_up = self
             .consensus()
             .is_some_and(|consensus| consensus.group().peers()[download.from as usize].up);
-        self.snapshots.downloads.source = is_up.then_some(download.from);
+        self.downloads.source = is_up.then_some(download.from);
         self.resume(env, outputs);
         outputs.events.push(AgentsEvent::Restored {
             agent: Arc::clone(&env.scope.agent.name),

@@ -1,10 +1,9 @@
 //! Messages between the replicas of one group.
 
-use super::read_index::IndexMessage;
 use crate::codec::{Read, Write};
-use crate::consensus_codec::{read_message, write_message};
+use crate::consensus_codec::{ballot, read_message, write_ballot, write_message};
 use alloc::vec::Vec;
-use chatroom_consensus::{Bytes, Message};
+use chatroom_consensus::{Ballot, Bytes, Message};
 
 /// A message to the other replicas of a group.
 pub(crate) enum ToReplica {
@@ -103,6 +102,78 @@ impl ToReplica {
             32 => Self::ReadIndex(IndexMessage::read(from, replicas)?),
             24 => Self::DeclineSnapshot {
                 slot: from.number()?,
+            },
+            _ => return None,
+        })
+    }
+}
+
+/// A message of the [read index protocol](super::read_index).
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IndexMessage {
+    Request {
+        epoch: u64,
+        number: u64,
+    },
+    /// The requester may read once it has applied all slots below `slot`. `time` is the leader's
+    /// log time, the clock with which it timestamps log entries.
+    Index {
+        epoch: u64,
+        number: u64,
+        slot: u64,
+        time: u64,
+    },
+    Confirm {
+        ballot: Ballot,
+        round: u64,
+    },
+    Confirmed {
+        ballot: Ballot,
+        round: u64,
+    },
+}
+
+impl IndexMessage {
+    fn write(self, out: &mut Vec<u8>) {
+        let (tag, ballot, numbers): (_, _, &[u64]) = match self {
+            Self::Request { epoch, number } => (0, None, &[epoch, number]),
+            Self::Index {
+                epoch,
+                number,
+                slot,
+                time,
+            } => (1, None, &[epoch, number, slot, time]),
+            Self::Confirm { ballot, round } => (2, Some(ballot), &[round]),
+            Self::Confirmed { ballot, round } => (3, Some(ballot), &[round]),
+        };
+        out.push(tag);
+        if let Some(ballot) = ballot {
+            write_ballot(out, ballot);
+        }
+        for number in numbers {
+            out.number(*number);
+        }
+    }
+
+    fn read(from: &mut &[u8], replicas: u32) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Request {
+                epoch: from.number()?,
+                number: from.number()?,
+            },
+            1 => Self::Index {
+                epoch: from.number()?,
+                number: from.number()?,
+                slot: from.number()?,
+                time: from.number()?,
+            },
+            2 => Self::Confirm {
+                ballot: ballot(from, replicas)?,
+                round: from.number()?,
+            },
+            3 => Self::Confirmed {
+                ballot: ballot(from, replicas)?,
+                round: from.number()?,
             },
             _ => return None,
         })

@@ -4,37 +4,11 @@
 //! sends `Confirm` to all replicas, and waits for a quorum of `Confirmed`. It then replies with
 //! `Index`. A *ballot* corresponds to Raft's term.
 
+use super::message::IndexMessage;
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
-use crate::codec::{Read, Write};
-use crate::consensus_codec::{ballot, write_ballot};
 use crate::message::RESEND_TIMEOUT;
-use alloc::vec::Vec;
-use chatroom_consensus::{Attempt, Ballot, Message};
+use chatroom_consensus::{Attempt, Message};
 use chatroom_replica::read_index::{ReadId, Requests, Rounds, objection};
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum IndexMessage {
-    Request {
-        epoch: u64,
-        number: u64,
-    },
-    /// The requester may read once it has applied all slots below `slot`. `time` is the leader's
-    /// log time, the clock with which it timestamps log entries.
-    Index {
-        epoch: u64,
-        number: u64,
-        slot: u64,
-        time: u64,
-    },
-    Confirm {
-        ballot: Ballot,
-        round: u64,
-    },
-    Confirmed {
-        ballot: Ballot,
-        round: u64,
-    },
-}
 
 #[derive(Debug)]
 pub(super) struct ReadIndex {
@@ -211,52 +185,5 @@ impl Replica {
             }
             (IndexMessage::Confirm { .. } | IndexMessage::Confirmed { .. }, Log::Direct) => {}
         }
-    }
-}
-
-impl IndexMessage {
-    pub(super) fn write(self, out: &mut Vec<u8>) {
-        let (tag, ballot, numbers): (_, _, &[u64]) = match self {
-            Self::Request { epoch, number } => (0, None, &[epoch, number]),
-            Self::Index {
-                epoch,
-                number,
-                slot,
-                time,
-            } => (1, None, &[epoch, number, slot, time]),
-            Self::Confirm { ballot, round } => (2, Some(ballot), &[round]),
-            Self::Confirmed { ballot, round } => (3, Some(ballot), &[round]),
-        };
-        out.push(tag);
-        if let Some(ballot) = ballot {
-            write_ballot(out, ballot);
-        }
-        for number in numbers {
-            out.number(*number);
-        }
-    }
-
-    pub(super) fn read(from: &mut &[u8], replicas: u32) -> Option<Self> {
-        Some(match from.byte()? {
-            0 => Self::Request {
-                epoch: from.number()?,
-                number: from.number()?,
-            },
-            1 => Self::Index {
-                epoch: from.number()?,
-                number: from.number()?,
-                slot: from.number()?,
-                time: from.number()?,
-            },
-            2 => Self::Confirm {
-                ballot: ballot(from, replicas)?,
-                round: from.number()?,
-            },
-            3 => Self::Confirmed {
-                ballot: ballot(from, replicas)?,
-                round: from.number()?,
-            },
-            _ => return None,
-        })
     }
 }

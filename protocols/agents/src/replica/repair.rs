@@ -115,7 +115,7 @@ impl Replica {
             shard: env.scope.shard,
             reason: reason.to_string(),
         });
-        self.snapshots.stop_sending();
+        self.uploads.cancel_all(&mut self.garbage);
         self.repair = Some(Repair {
             reason,
             is_replay: slot < self.recovered_end,
@@ -170,7 +170,7 @@ impl Replica {
                 send(env, peer, &ToReplica::Stopped, outputs);
             }
         }
-        let is_arriving = self.snapshots.is_arriving();
+        let is_arriving = self.downloads.is_arriving();
         repair.is_replay &= !is_arriving;
         // A reconfiguration may be waiting for this replica to get the latest assignment, so don't
         // back off without it.
@@ -202,7 +202,7 @@ impl Replica {
 
     pub(super) fn handle_repair(&mut self, peer: u32, from_slot: u64) {
         if self.repair.is_none() && from_slot <= self.next {
-            self.snapshots.queue_upload(peer);
+            self.uploads.queue(peer, &mut self.garbage);
         }
     }
 
@@ -249,7 +249,7 @@ impl Replica {
         self.stops.peers.remove(&peer);
         self.stops.backoff.take_if(|(leader, _)| *leader == peer);
         if let Some(repair) = &mut self.repair {
-            repair.request.take_if(|_| !self.snapshots.is_arriving());
+            repair.request.take_if(|_| !self.downloads.is_arriving());
             repair.announced_at = None;
         }
     }

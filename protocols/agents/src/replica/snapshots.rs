@@ -2,114 +2,27 @@
 //! are written in chunks, so that the server stays responsive, and restored at startup. This file
 //! also has the code that checkpoints share with snapshots sent to peers (*uploads*) and received
 //! from them (*downloads*).
-//!
-//! A snapshot is a *stream* if it is serialized only as far as it is consumed. A large transfer
-//! needs a *permit*, which limits how many a server runs at a time.
 
-use super::download::Downloads;
 use super::restoring::{Header, Restoring};
-use super::upload::Uploads;
+use super::transfer::{Snapshot, Source, TransferLimits};
 use super::{Log, Outputs, Replica, ReplicaEnv, ToStore, encode};
 use crate::codec::Write;
 use crate::consensus_codec::members;
 use crate::format::Format;
 use crate::journal::CHUNK_SIZE;
-use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop, StreamWriter, Writer};
+use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop};
 use alloc::vec::Vec;
 use chatroom_consensus::{MAX_ANSWER, Memberships, Record};
-use chatroom_machine::Duration;
 use chatroom_replica::compaction::Retention;
-use chatroom_replica::transfer::{MAX_TRANSFERS, Semaphore};
-
-/// A transfer is given up when the other side has been silent for this long. One that makes
-/// progress may take any time.
-pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(60_000);
-
-/// The limits on snapshot transfers, which all replicas of a server share.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TransferLimits {
-    pub(crate) uploads: Semaphore,
-    pub(crate) downloads: Semaphore,
-}
-
-impl TransferLimits {
-    /// Returns how many uploads and how many downloads hold a permit.
-    pub(crate) fn in_use(&self) -> [usize; 2] {
-        [&self.uploads, &self.downloads].map(|permits| MAX_TRANSFERS - permits.available())
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    pub(super) uploads: Uploads,
-    pub(super) downloads: Downloads,
     pub(super) limits: TransferLimits,
     checkpoint: Option<Snapshot>,
     /// The slot of the last checkpoint that was attempted.
     pub(super) last_begun: u64,
     /// The size in bytes of the last snapshot that was written or restored.
     pub(super) last_size: usize,
-    pub(super) garbage: Garbage,
-}
-
-/// A snapshot that is being written to the journal or sent to a peer.
-#[derive(Debug)]
-pub(super) struct Snapshot {
-    /// The first slot that the snapshot does not cover.
-    pub(super) slot: u64,
-    /// How many bytes were handed out.
-    pub(super) offset: usize,
-    pub(super) source: Source,
-}
-
-#[derive(Debug)]
-pub(super) enum Source {
-    /// Serializes all of the snapshot into memory first, for clusters in which some server can't
-    /// read a stream.
-    Whole(Writer),
-    Stream(StreamWriter),
-}
-
-impl Snapshot {
-    /// Does about `size` bytes of work. Returns the next bytes, if any are ready, and whether they
-    /// are the last.
-    pub(super) fn next_chunk(&mut self, size: usize, garbage: &mut Garbage) -> (Vec<u8>, bool) {
-        let (chunk, is_last) = match &mut self.source {
-            Source::Whole(writer) => writer.write(size).map_or((Vec::new(), false), |whole| {
-                let rest = &whole[self.offset..];
-                (rest[..size.min(rest.len())].to_vec(), rest.len() <= size)
-            }),
-            Source::Stream(writer) => {
-                let part = writer.next_part(size);
-                garbage.append(&mut writer.garbage);
-                (part, writer.is_done())
-            }
-        };
-        self.offset += chunk.len();
-        (chunk, is_last)
-    }
-
-    pub(super) fn discard(self, garbage: &mut Garbage) {
-        if let Source::Stream(writer) = self.source {
-            writer.discard(garbage);
-        }
-    }
-}
-
-impl Snapshots {
-    /// Cancels the transfers from and to a peer. Called when the peer's replica connects or
-    /// disconnects.
-    pub(super) fn forget(&mut self, peer: u32) {
-        self.forget_source(peer);
-        self.cancel_upload(peer);
-    }
-
-    pub(super) fn cancel_checkpoint(&mut self) {
-        if let Some(checkpoint) = self.checkpoint.take() {
-            checkpoint.discard(&mut self.garbage);
-            self.last_begun = 0;
-        }
-    }
 }
 
 impl ReplicaEnv<'_> {
@@ -131,17 +44,31 @@ impl Replica {
         self
     }
 
+    /// Cancels the transfers from and to a peer. Called when the peer's replica connects or
+    /// disconnects.
+    pub(super) fn cancel_transfers(&mut self, peer: u32) {
+        self.downloads.forget_source(peer, &mut self.garbage);
+        self.uploads.cancel(peer, &mut self.garbage);
+    }
+
+    pub(super) fn cancel_checkpoint(&mut self) {
+        if let Some(checkpoint) = self.snapshots.checkpoint.take() {
+            checkpoint.discard(&mut self.garbage);
+            self.snapshots.last_begun = 0;
+        }
+    }
+
     /// Returns whether [`work`](Self::work) is needed.
     pub(crate) fn has_work(&self) -> bool {
         self.snapshots.checkpoint.is_some()
-            || self.snapshots.uploads.have_work()
-            || self.snapshots.downloads.have_work()
+            || self.uploads.have_work()
+            || self.downloads.have_work()
     }
 
     /// Returns whether the checkpoint that is due is still being written.
     pub(crate) fn owes_checkpoint(&self) -> bool {
         self.checkpoint_due > self.checkpointed
-            && (self.snapshots.checkpoint.is_some() || self.snapshots.downloads.have_work())
+            && (self.snapshots.checkpoint.is_some() || self.downloads.have_work())
     }
 
     /// Advances the open checkpoint and the transfers by one step each. Called once the chunks and
@@ -154,15 +81,15 @@ impl Replica {
 
     /// Returns the states that this replica no longer needs, for the server to free.
     pub(crate) const fn garbage(&mut self) -> &mut Garbage {
-        &mut self.snapshots.garbage
+        &mut self.garbage
     }
 
     /// Drops the replica, except for what is too large to free at once.
     pub(crate) fn discard(mut self, garbage: &mut Garbage) {
-        self.snapshots.cancel_checkpoint();
-        self.snapshots.cancel_download();
-        self.snapshots.stop_sending();
-        garbage.append(&mut self.snapshots.garbage);
+        self.cancel_checkpoint();
+        self.downloads.cancel(&mut self.garbage);
+        self.uploads.cancel_all(&mut self.garbage);
+        garbage.append(&mut self.garbage);
         garbage.add_state(self.state);
     }
 
@@ -179,7 +106,7 @@ impl Replica {
         let retention = Retention {
             min_log: env.kept,
             state: self.snapshot_size(),
-            needed_from: self.snapshots.uploads.needed_from(env.now),
+            needed_from: self.uploads.needed_from(env.now),
         };
         let below = retention
             .trim_below(consensus.log())
@@ -264,7 +191,7 @@ impl Replica {
         size: usize,
     ) {
         let old = core::mem::replace(&mut self.state, state);
-        self.snapshots.garbage.add_state(old);
+        self.garbage.add_state(old);
         (self.size, self.snapshots.last_size) = (size as u64, size);
         self.proposals.clock.set(env.now, self.state.now);
         self.skip_to(env, header.next, header.memberships);
@@ -288,7 +215,7 @@ impl Replica {
     /// its log, receives a peer's snapshot, or has yet to check the log that it replayed at startup
     /// against the logged checksums.
     pub(crate) fn checkpoint(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        if self.snapshots.is_arriving() {
+        if self.downloads.is_arriving() {
             return;
         }
         // Until a replay has matched the logged checksums, keep the log: a rollback to the previous
@@ -314,7 +241,7 @@ impl Replica {
         slot: u64,
         outputs: &mut Outputs,
     ) {
-        self.snapshots.cancel_checkpoint();
+        self.cancel_checkpoint();
         self.close_cancelled_download(env, outputs);
         outputs.records.push((env.group, ToStore::Begin));
         if let Log::Decided(consensus) = &self.log {
@@ -331,7 +258,7 @@ impl Replica {
         while budget > 0
             && let Some(checkpoint) = &mut self.snapshots.checkpoint
         {
-            let (size, garbage) = (budget.min(CHUNK_SIZE), &mut self.snapshots.garbage);
+            let (size, garbage) = (budget.min(CHUNK_SIZE), &mut self.garbage);
             budget -= size;
             let Some((chunk, is_last)) = env
                 .scope

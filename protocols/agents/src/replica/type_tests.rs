@@ -108,7 +108,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
         generation: 0,
         kept: 1 << 18,
         window: 1 << 18,
-        bounds: crate::state::Bounds {
+        bounds: crate::bounds::Bounds {
             high_water: 1 << 20,
             replies: 1 << 20,
             request_timeout: Duration::from_millis(32_000),

@@ -8,10 +8,10 @@
 //!
 //! A large upload needs a *permit*, which limits how many a server runs at a time.
 
-use super::snapshots::{Snapshot, Snapshots, Source, TRANSFER_TIMEOUT};
+use super::transfer::{Snapshot, Source, TRANSFER_TIMEOUT};
 use super::{Outputs, Replica, ReplicaEnv, ToReplica, ToStore, encode, send};
 use crate::codec::{CHUNK_SIZE, Write};
-use crate::state::SNAPSHOT_PANICKED;
+use crate::state::{Garbage, SNAPSHOT_PANICKED};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_consensus::{Message, Record};
@@ -79,12 +79,10 @@ impl Uploads {
         });
         slots.min()
     }
-}
 
-impl Snapshots {
     /// Returns whether `peer` is waiting for the first chunk of a snapshot.
     pub(super) fn are_awaited_by(&self, peer: u32) -> bool {
-        match self.uploads.0.get(&peer) {
+        match self.0.get(&peer) {
             Some(Upload::Queued) => true,
             Some(Upload::Active(active)) => !active.is_ready,
             Some(Upload::Sent { .. }) | None => false,
@@ -92,34 +90,34 @@ impl Snapshots {
     }
 
     /// Queues a new snapshot for a peer, unless it is already waiting for one.
-    pub(super) fn queue_upload(&mut self, peer: u32) {
+    pub(super) fn queue(&mut self, peer: u32, garbage: &mut Garbage) {
         if !self.are_awaited_by(peer) {
-            self.cancel_upload(peer);
-            self.uploads.0.insert(peer, Upload::Queued);
+            self.cancel(peer, garbage);
+            self.0.insert(peer, Upload::Queued);
         }
     }
 
-    pub(super) fn cancel_upload(&mut self, peer: u32) {
-        if let Some(Upload::Active(active)) = self.uploads.0.remove(&peer) {
-            active.snapshot.discard(&mut self.garbage);
+    pub(super) fn cancel(&mut self, peer: u32, garbage: &mut Garbage) {
+        if let Some(Upload::Active(active)) = self.0.remove(&peer) {
+            active.snapshot.discard(garbage);
         }
     }
 
     /// Handles a peer's notice that it has no use for the snapshot at `slot`.
-    pub(super) fn handle_decline(&mut self, peer: u32, slot: u64) {
+    pub(super) fn handle_decline(&mut self, peer: u32, slot: u64, garbage: &mut Garbage) {
         // An upload that has sent nothing answers a later request.
-        if let Some(Upload::Active(Active { snapshot, .. })) = self.uploads.0.get(&peer)
+        if let Some(Upload::Active(Active { snapshot, .. })) = self.0.get(&peer)
             && snapshot.slot == slot
             && snapshot.offset > 0
         {
-            self.cancel_upload(peer);
+            self.cancel(peer, garbage);
         }
     }
 
     /// Cancels all uploads. Their receivers must ask another replica.
-    pub(super) fn stop_sending(&mut self) {
-        while let Some((&peer, _)) = self.uploads.0.first_key_value() {
-            self.cancel_upload(peer);
+    pub(super) fn cancel_all(&mut self, garbage: &mut Garbage) {
+        while let Some((&peer, _)) = self.0.first_key_value() {
+            self.cancel(peer, garbage);
         }
     }
 }
@@ -131,7 +129,7 @@ impl Replica {
             .consensus()
             .is_some_and(|consensus| consensus.log().first() <= first);
         let needs_repair = self.stops.contains(peer);
-        match self.snapshots.uploads.0.get_mut(&peer) {
+        match self.uploads.0.get_mut(&peer) {
             Some(Upload::Sent {
                 needed_from,
                 expires,
@@ -139,7 +137,7 @@ impl Replica {
             }) => {
                 (*needed_from, *expires) = (first, now + TRANSFER_TIMEOUT);
             }
-            Some(_) if has_slot && !needs_repair => self.snapshots.cancel_upload(peer),
+            Some(_) if has_slot && !needs_repair => self.uploads.cancel(peer, &mut self.garbage),
             Some(_) | None => {}
         }
     }
@@ -147,20 +145,20 @@ impl Replica {
     /// Starts the queued uploads for which there is a permit, and ends those that are over.
     pub(super) fn schedule_uploads(&mut self, env: ReplicaEnv<'_>) {
         if self.stopped().is_some() {
-            return self.snapshots.stop_sending();
+            return self.uploads.cancel_all(&mut self.garbage);
         }
-        for peer in Vec::from_iter(self.snapshots.uploads.0.keys().copied()) {
-            match self.snapshots.uploads.0[&peer] {
+        for peer in Vec::from_iter(self.uploads.0.keys().copied()) {
+            match self.uploads.0[&peer] {
                 Upload::Queued => {
                     let started = self
                         .start_upload(env)
                         .map(|active| (peer, Upload::Active(active)));
-                    self.snapshots.uploads.0.extend(started);
+                    self.uploads.0.extend(started);
                 }
                 Upload::Active(Active { expires, .. }) | Upload::Sent { expires, .. }
                     if expires <= env.now =>
                 {
-                    self.snapshots.cancel_upload(peer);
+                    self.uploads.cancel(peer, &mut self.garbage);
                 }
                 Upload::Active(_) | Upload::Sent { .. } => {}
             }
@@ -170,7 +168,7 @@ impl Replica {
     /// Stops keeping the log for a peer once the answer to its request reaches the end of the log.
     pub(super) fn note_slot_sent(&mut self, peer: u32, slot: u64) {
         if slot + 1 >= self.next
-            && let Some(Upload::Sent { needed_from, .. }) = self.snapshots.uploads.0.get_mut(&peer)
+            && let Some(Upload::Sent { needed_from, .. }) = self.uploads.0.get_mut(&peer)
         {
             *needed_from = u64::MAX;
         }
@@ -196,7 +194,7 @@ impl Replica {
 
     /// Takes one step towards the first chunk of each new upload.
     pub(super) fn prepare_uploads(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        for (&peer, upload) in &mut self.snapshots.uploads.0 {
+        for (&peer, upload) in &mut self.uploads.0 {
             let Upload::Active(
                 active @ Active {
                     is_ready: false, ..
@@ -221,7 +219,7 @@ impl Replica {
                     Some(true) => {}
                     Some(false) => continue,
                     None => {
-                        self.snapshots.stop_sending();
+                        self.uploads.cancel_all(&mut self.garbage);
                         return env.warn(SNAPSHOT_PANICKED, outputs);
                     }
                 }
@@ -250,15 +248,12 @@ impl Replica {
         wanted: Cursor,
         outputs: &mut Outputs,
     ) {
-        let Snapshots {
-            uploads, garbage, ..
-        } = &mut self.snapshots;
-        let active = match uploads.0.get_mut(&peer) {
+        let active = match self.uploads.0.get_mut(&peer) {
             Some(Upload::Active(active)) if active.is_ready => active,
             Some(Upload::Sent { slot, .. }) if *slot == wanted.slot => return,
             // The first request of an upload that was cancelled since.
             Some(_) | None if wanted.offset == 0 => return,
-            Some(_) | None => return self.snapshots.queue_upload(peer),
+            Some(_) | None => return self.uploads.queue(peer, &mut self.garbage),
         };
         let (snapshot, expires) = (&mut active.snapshot, env.now + TRANSFER_TIMEOUT);
         let (slot, mut start) = (snapshot.slot, snapshot.offset);
@@ -277,9 +272,9 @@ impl Replica {
             };
             let Some((bytes, is_last)) = env
                 .scope
-                .call("snapshot", || snapshot.next_chunk(size, garbage))
+                .call("snapshot", || snapshot.next_chunk(size, &mut self.garbage))
             else {
-                self.snapshots.stop_sending();
+                self.uploads.cancel_all(&mut self.garbage);
                 return env.warn(SNAPSHOT_PANICKED, outputs);
             };
             let end = snapshot.offset;
@@ -310,7 +305,7 @@ impl Replica {
         if start + bytes.len() == length {
             // A peer that is up to date with the snapshot will ask for no slots.
             let needed_from = if slot < self.next { slot } else { u64::MAX };
-            uploads.0.insert(
+            self.uploads.0.insert(
                 peer,
                 Upload::Sent {
                     slot,

@@ -5,11 +5,12 @@
 
 use super::{Agents, Cx, LOG};
 use crate::agent::{BucketAddress, Key};
+use crate::bounds::Backpressure;
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::journal::{Owner, Recovered, ToStore};
 use crate::message::Endpoint;
-use crate::state::{Backpressure, ISSUING_BUCKET, Scope, Stop};
+use crate::state::{ISSUING_BUCKET, Scope, Stop};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;

@@ -4,6 +4,7 @@
 //! server's write-ahead log, and is written in steps.
 
 use super::{Agents, Cx, FRAME, TICK, shutdown, storage};
+use crate::bounds::Bounds;
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::format::Format;
@@ -11,7 +12,7 @@ use crate::frame::Item;
 use crate::keys::mix;
 use crate::message::Endpoint;
 use crate::replica::{Replica, ReplicaEnv, ToReplica};
-use crate::state::{Bounds, Scope};
+use crate::state::Scope;
 use crate::trace;
 use alloc::sync::Arc;
 use chatroom_consensus::PAUSE;

@@ -4,53 +4,24 @@
 //! request of ten bytes can cause megabytes of output, so the limits are checked before each
 //! message is handled (`mailbox.rs`). All replicas must decide alike, so the leader logs its
 //! [`Bounds`], and the constants in this file may change only with the format version.
+//!
+//! [`Bounds`]: crate::bounds::Bounds
 
 use super::{Bucket, State};
-use crate::codec::{Read, Write};
+use crate::bounds::Backpressure;
 use crate::message::{Endpoint, OutboxEntry};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
-use chatroom_machine::Duration;
 
 /// The bytes that a message or timer counts in addition to its payload.
 const OVERHEAD: usize = 64;
 /// The minimum size in bytes that a reply counts as, so that releases which word an error
 /// differently still make the same flow-control decisions.
 const MIN_REPLY: usize = 256;
-/// The bounds of the outboxes and of the timers, as multiples of [`Bounds::high_water`].
+/// The bounds of the outboxes and of the timers, as multiples of `Bounds::high_water`.
 const MAX_OUTBOXES: usize = 64;
 const MAX_TIMERS: usize = 128;
-
-/// The limits of a group, which follow from the options of its leader's server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Bounds {
-    /// The leader's [`Limits::high_water`](chatroom_core::Limits::high_water) in bytes, of which
-    /// the limits on outboxes and timers are multiples.
-    pub(crate) high_water: usize,
-    /// How many bytes of replies to one server may be unacknowledged, and how many the entries of
-    /// one log slot may cause.
-    pub(crate) replies: usize,
-    /// How long a server waits at most for the reply to a client's request.
-    pub(crate) request_timeout: Duration,
-}
-
-impl Bounds {
-    pub(crate) fn write(self, out: &mut Vec<u8>) {
-        out.number(self.high_water as u64);
-        out.number(self.replies as u64);
-        out.number(self.request_timeout.as_micros());
-    }
-
-    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            high_water: from.small()?,
-            replies: from.small()?,
-            request_timeout: Duration::from_micros(from.number()?),
-        })
-    }
-}
 
 /// The sizes in bytes of a group's outboxes, timers and unacknowledged replies. They include
 /// outputs that are held back until they are confirmed.
@@ -75,20 +46,6 @@ impl ReplySizes {
     pub(super) fn add(&mut self, server: u32, reply: &[u8]) {
         *self.0.entry(server).or_default() += reply_size(reply);
     }
-}
-
-/// Which work a group holds off because its outboxes or timers are full. Each level includes the
-/// earlier ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Backpressure {
-    #[default]
-    None,
-    /// When the outboxes or timers reach their limit, clients' requests are refused.
-    Clients,
-    /// At twice the limit, messages of other agents wait.
-    Agents,
-    /// At four times the limit, no timer fires, and the log's clock is paused.
-    Timers,
 }
 
 impl Backlog {
@@ -175,7 +132,7 @@ impl Bucket {
 }
 
 impl State {
-    /// Returns which work the group holds off under a [`Bounds::high_water`].
+    /// Returns which work the group holds off under a `Bounds::high_water`.
     pub(crate) fn pressure_at(&self, high_water: usize) -> Backpressure {
         if self.limits_each_result() {
             Backpressure::None

@@ -5,10 +5,12 @@
 //! to the client at once.
 
 use super::audit::Batch;
-use super::{Effects, Garbage, Packed, Scope, State, Stop, bucket_address, first_id};
-use crate::agent::{AnyAgent, BucketAddress};
-use crate::backup::{Record, Section};
+use super::{Effects, Garbage, Packed, Scope, State, Stop, bucket_address};
+use crate::agent::BucketAddress;
+use crate::agent_type::AnyAgent;
+use crate::backup_format::{Record, Section};
 use crate::codec::{Read, Write};
+use crate::epoch::first_id;
 use crate::message::{Endpoint, Position};
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -2,7 +2,7 @@
 //! server for hundreds of milliseconds.
 
 use super::State;
-use crate::agent::AnyAgent;
+use crate::agent_type::AnyAgent;
 use crate::types::Store;
 use alloc::sync::Arc;
 use alloc::vec::Vec;

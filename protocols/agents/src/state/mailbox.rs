@@ -10,8 +10,9 @@
 
 use super::backlog::{ReplySizes, timer_size};
 use super::turn::Source;
-use super::{Backpressure, Bounds, Effects, Scope, State, Stop};
+use super::{Effects, Scope, State, Stop};
 use crate::agent::{Address, Origin, Turn};
+use crate::bounds::{Backpressure, Bounds};
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::message::{AgentMessage, Endpoint, Entry};

@@ -8,11 +8,11 @@
 //! retransmit their messages to the bucket, as usual.
 
 use super::backlog::timer_size;
-use super::epoch::is_successor;
 use super::sessions::Handover;
 use super::{Bucket, Effects, Scope, State, Stop, Writer};
-use crate::agent::AnyAgent;
+use crate::agent_type::AnyAgent;
 use crate::codec::{Read, Write};
+use crate::epoch::is_successor;
 use crate::keys::{GroupId, hash};
 use crate::message::BucketChunk;
 use alloc::collections::BTreeMap;

@@ -6,9 +6,11 @@
 //! submits it to the log.
 
 use super::audit::Checksum;
-use super::{Bucket, Scope, State, bucket_address, first_id};
-use crate::agent::{Address, AnyAgent, Origin, Outcome, Output, Turn};
+use super::{Bucket, Scope, State, bucket_address};
+use crate::agent::{Address, Origin, Output, Turn};
+use crate::agent_type::{AnyAgent, Outcome};
 use crate::entities::Entities;
+use crate::epoch::first_id;
 use crate::format::Format;
 use crate::query::{QueryResult, ReadReply};
 use crate::types::Store;

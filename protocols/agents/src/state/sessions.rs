@@ -19,21 +19,20 @@ mod waiters;
 pub(crate) use handover::Handover;
 
 use super::turn::Source;
-use super::{Effects, Scope, State, Stop, first_id};
+use super::{Effects, Scope, State, Stop};
 use crate::agent::Address;
 use crate::codec::{Read, Write};
+use crate::epoch::first_id;
 use crate::keys::{GroupId, mix};
 use crate::request::{Header, Request};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use chatroom_core::{ErrorCode, Limits};
-use chatroom_replica::StateMachine;
+use chatroom_core::Limits;
 use chatroom_replica::sessions::{
     Admission, Capacity, RequestId, Session, SessionTable, no_session,
 };
-use chatroom_store::KeyValue;
 use core::ops::Range;
 use waiters::Waiters;
 
@@ -271,15 +270,6 @@ fn read_session(from: &mut &[u8]) -> Option<(u64, Session<Outcome>)> {
             last_used,
         },
     ))
-}
-
-/// Returns whether a store's reply tells the client to repeat a request that had no effect. The
-/// session must not keep such a reply.
-pub(super) fn is_transient(reply: &[u8]) -> bool {
-    let reason = reply
-        .strip_prefix(b"error ")
-        .and_then(|reason| str::from_utf8(reason).ok());
-    reason.map(KeyValue::error_code) == Some(ErrorCode::Unavailable)
 }
 
 impl State {

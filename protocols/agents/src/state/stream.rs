@@ -6,10 +6,9 @@
 //! length-prefixed snapshot in which all buckets' states are empty. Those states follow in order,
 //! as length-prefixed parts. A byte after each part says whether it is the bucket's last.
 
-use super::writer::{LENGTH, fill_length};
 use super::{Garbage, State};
-use crate::agent::AnyAgent;
-use crate::codec::{Read, Write};
+use crate::agent_type::AnyAgent;
+use crate::codec::{LENGTH, Read, Write, fill_length};
 use crate::types::Store;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;

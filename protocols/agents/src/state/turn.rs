@@ -5,23 +5,27 @@
 //! outgoing messages until they are acknowledged.
 
 use super::backlog::timer_size;
-use super::sessions::is_transient;
-use super::{Bucket, Effects, Observed, Scope, State, Stop, bucket_address};
-use crate::agent::{Address, AnyAgent, BucketAddress, Origin, Outcome, Output, Turn};
+use super::marks::marks;
+use super::{Bucket, Effects, Scope, State, Stop, bucket_address};
+use crate::agent::{Address, BucketAddress, Origin, Output, Turn};
+use crate::agent_type::{AnyAgent, Outcome};
 use crate::directory::Agent;
+use crate::event::Observed;
 use crate::format::Format;
-use crate::message::{Endpoint, OutboxEntry};
+use crate::message::{Endpoint, OutboxEntry, RESTORING};
 use crate::probe::Probe;
 use crate::reply::Reply;
 use crate::settings::Settings;
-use crate::trace;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
+use chatroom_replica::StateMachine;
 use chatroom_replica::sessions::RequestId;
+use chatroom_store::KeyValue;
 
 /// Where a message comes from.
 #[derive(Clone, Copy)]
@@ -45,6 +49,15 @@ impl<'a> Source<'a> {
             request: None,
         }
     }
+}
+
+/// Returns whether a store's reply tells the client to repeat a request that had no effect. The
+/// session must not keep such a reply.
+fn is_transient(reply: &[u8]) -> bool {
+    let reason = reply
+        .strip_prefix(b"error ")
+        .and_then(|reason| str::from_utf8(reason).ok());
+    reason.map(KeyValue::error_code) == Some(ErrorCode::Unavailable)
 }
 
 impl State {
@@ -110,7 +123,7 @@ impl State {
                 sender: sender.clone(),
                 sent_in,
                 message: message.into(),
-                marks: trace::marks(
+                marks: marks(
                     (scope, &self.settings, id),
                     (sender, message),
                     &effects.outputs,
@@ -305,7 +318,7 @@ impl State {
         } = client.0
         {
             let reason = if self.is_restoring() {
-                super::RESTORING.into()
+                RESTORING.into()
             } else {
                 self.backlog.refusal(&scope.agent.name)
             };

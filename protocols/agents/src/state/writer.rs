@@ -2,15 +2,12 @@
 //!
 //! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
 
-use super::StreamWriter;
-use crate::agent::AnyAgent;
+use super::stream::StreamWriter;
+use crate::agent_type::AnyAgent;
+use crate::codec::{LENGTH, fill_length};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-
-/// The size in bytes of the padded varint that precedes an agent's state. It is filled in once the
-/// state's length is known.
-pub(super) const LENGTH: usize = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
@@ -24,14 +21,6 @@ pub(crate) struct Writer {
     /// The state being serialized: its start offset in the output, and its `snapshot_part` cursor.
     open: Option<(usize, Vec<u8>)>,
     bytes: Vec<u8>,
-}
-
-/// Writes the number of bytes from `begin` on into the [`LENGTH`] bytes before them.
-pub(super) fn fill_length(bytes: &mut [u8], begin: usize) {
-    let length = (bytes.len() - begin) as u64;
-    for (at, byte) in bytes[begin - LENGTH..begin].iter_mut().enumerate() {
-        *byte = (length >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < LENGTH) << 7;
-    }
 }
 
 impl Writer {

@@ -3,7 +3,7 @@
 //! addresses, where a restore could not rewrite it.
 
 use super::{Table, TableEntry};
-use crate::backup::Manifest;
+use crate::backup_format::Manifest;
 
 impl Table {
     /// Returns the next version of a table without a running reconfiguration. In that version the

@@ -2,7 +2,8 @@
 //! each of its stages. A *group* is the replicas of one shard, and a *bucket* is the unit in which
 //! a sharded agent's keys are assigned to shards.
 
-use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, place_replicas, table_spec};
+use super::placement::{place_replicas, same, table_spec};
+use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry};
 use crate::composition::{AgentSpec, Composition, Mistake, REMOVED};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -28,10 +29,6 @@ pub(super) fn distribute(homes: &[u16], shards: usize) -> Vec<u16> {
     let mut free = (0..).zip(room).flat_map(|(shard, room)| vec![shard; room]);
     let owners = kept.into_iter().map(|kept| kept.or_else(|| free.next()));
     owners.map(Option::unwrap_or_default).collect()
-}
-
-pub(super) fn same(a: &[u32], b: &[u32]) -> bool {
-    a.len() == b.len() && a.iter().all(|id| b.contains(id))
 }
 
 impl TableEntry {

@@ -4,7 +4,6 @@
 //! A *zone* is a failure domain. `zones` has the zone of each server by server id, and a server
 //! whose zone is empty counts as a zone of its own.
 
-use super::change::same;
 use super::{TABLE, Table};
 use crate::composition::{AgentSpec, REMOVED};
 use crate::keys::hash;
@@ -115,6 +114,11 @@ impl Table {
         let (rank, server) = rank_in_zones(&self.zones, &voters).max()?;
         (rank > 0).then(|| (&*self.zones[server as usize], rank as u32 + 1))
     }
+}
+
+/// Returns whether two lists have the same servers, in any order.
+pub(super) fn same(a: &[u32], b: &[u32]) -> bool {
+    a.len() == b.len() && a.iter().all(|id| b.contains(id))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Describes the steps of a reconfiguration in words, for `grid plan`.
 
-use super::change::{distribute, same};
+use super::change::distribute;
+use super::placement::same;
 use super::{Group, GroupId, TABLE, Table, TableEntry};
 use crate::composition::AgentSpec;
 use alloc::collections::{BTreeMap, BTreeSet};

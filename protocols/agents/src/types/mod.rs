@@ -4,12 +4,12 @@ mod locks;
 mod spelling;
 mod store;
 
-use crate::agent::AgentType;
+use crate::agent_type::AgentType;
 use alloc::vec::Vec;
 use chatroom_paxos::OrderedChat;
 pub use locks::Locks;
-pub(crate) use spelling::{Respelled, canonical_bucket};
-pub(crate) use store::{FRAMED, unframe};
+pub(crate) use spelling::Respelled;
+pub(crate) use store::{FRAMED, canonical_bucket, unframe};
 pub use store::{Machine, Store};
 
 /// Returns the built-in agent types: `kv`, a [`Store`]; [`locks`](Locks); and `chat`, an

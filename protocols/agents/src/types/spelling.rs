@@ -5,13 +5,11 @@
 //! lowercase `%xx` for `%`, spaces, control characters and invalid UTF-8, and nothing else escaped.
 //! It is part of the stored format, and the migration relies on `scan` printing it.
 
-use super::Store;
+use super::store::{Store, canonical_bucket};
 use crate::agent::{Agent, Key};
 use crate::keys::bucket_of;
-use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_paxos::{KeyValue, Request, StateMachine};
-use chatroom_replica::escape::{escape, escaped_len};
 
 /// The old and the new bucket of a command whose key hashes differently once it is spelled
 /// canonically.
@@ -71,16 +69,6 @@ fn unescape(word: &[u8]) -> Option<Vec<u8>> {
         });
     }
     Some(key)
-}
-
-/// Returns the bucket of a key, which is that of its canonical spelling.
-pub(crate) fn canonical_bucket(key: &[u8]) -> u16 {
-    if escaped_len(key) == key.len() {
-        return bucket_of(key);
-    }
-    let mut word = String::new();
-    escape(key, false, &mut word);
-    bucket_of(word.as_bytes())
 }
 
 #[cfg(test)]

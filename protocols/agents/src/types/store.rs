@@ -4,7 +4,6 @@
 //! its own instance of the store. A *format* is a version of the rules by which agents apply their
 //! logs.
 
-use super::spelling::canonical_bucket;
 use crate::agent::{Agent, Key, Output, Turn};
 use crate::format::Format;
 use crate::keys::bucket_of;
@@ -13,6 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_replica::escape::{escape, escaped_len};
 use chatroom_replica::usage::parse_size;
 use chatroom_replica::{Origin, Reply, Request, StateMachine};
 use chatroom_store::{Host, KeyValue};
@@ -144,6 +144,16 @@ pub(crate) const fn unframe(message: &[u8]) -> (&[u8], bool) {
         [FRAMED, request @ ..] => (request, true),
         request => (request, false),
     }
+}
+
+/// Returns the bucket of a key, which is that of its [canonical spelling](super::spelling).
+pub(crate) fn canonical_bucket(key: &[u8]) -> u16 {
+    if escaped_len(key) == key.len() {
+        return bucket_of(key);
+    }
+    let mut word = String::new();
+    escape(key, false, &mut word);
+    bucket_of(word.as_bytes())
 }
 
 impl Store {

@@ -10,7 +10,7 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
-use crate::state::Step;
+use crate::message::Step;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;

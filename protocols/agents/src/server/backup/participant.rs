@@ -6,12 +6,13 @@
 
 use super::calls::{Call, Declined, Outcome};
 use super::{Agents, Cx};
-use crate::backup::MAX_PART;
+use crate::backup_format::MAX_PART;
 use crate::directory::Directory;
 use crate::format::Format;
 use crate::keys::GroupId;
+use crate::message::{Action, RESTORING, Step};
 use crate::proposals::Pause;
-use crate::state::{Action, Export, Inventory, RESTORING, Scope, State, Step, Stop};
+use crate::state::{Export, Inventory, Scope, State, Stop};
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::sync::Arc;

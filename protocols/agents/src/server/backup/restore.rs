@@ -8,11 +8,11 @@
 use super::calls::Call;
 use super::{Agents, Cx, DONE, Failure, Progress, TICK, out_of_order};
 use crate::agent::{BucketAddress, echo};
-use crate::backup::{Manifest, Record, SavedAgent, Section};
+use crate::backup_format::{Manifest, Record, SavedAgent, Section};
+use crate::epoch::{id_after, id_at};
 use crate::format::Format;
 use crate::keys::GroupId;
-use crate::message::Endpoint;
-use crate::state::{Action, Mode, Step, id_after, id_at};
+use crate::message::{Action, Endpoint, Mode, Step};
 use crate::table::put;
 use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};

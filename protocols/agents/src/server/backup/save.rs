@@ -12,11 +12,12 @@
 
 use super::calls::{Call, Source};
 use super::{Agents, Cx, DONE, Failure, Progress, out_of_order};
-use crate::backup::{Manifest, SavedAgent};
+use crate::backup_format::{Manifest, SavedAgent};
 use crate::directory::Directory;
+use crate::epoch::id_at;
 use crate::format::Format;
 use crate::keys::{GroupId, mix};
-use crate::state::{Holding, Inventory, id_at};
+use crate::state::{Holding, Inventory};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::sync::Arc;

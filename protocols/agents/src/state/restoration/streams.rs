@@ -4,12 +4,11 @@
 //! backup has both ends. It keeps the id that it has in this grid, because other agents may already
 //! hold messages for that id.
 
-use super::{Mode, Step};
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::entities::Entities;
 use crate::format::Format;
 use crate::keys::mix;
-use crate::message::{Endpoint, Position};
+use crate::message::{Endpoint, Mode, Position, Step};
 use crate::state::{Bucket, Packed, Scope, State, bucket_address};
 use alloc::format;
 use alloc::vec::Vec;

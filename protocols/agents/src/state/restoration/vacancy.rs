@@ -4,12 +4,9 @@
 //! senders. These messages arrive after the second restore.
 
 use super::Stage;
+use crate::backup_format::VACANCY;
 use crate::message::Endpoint;
 use crate::state::{Effects, Scope, State};
-use chatroom_machine::Duration;
-
-/// How long a group stays vacant at most, if nobody restores it or writes to it.
-pub(crate) const VACANCY: Duration = Duration::from_millis(15 * 60_000);
 
 impl State {
     /// Returns the log time at which a vacant group opens by itself.

@@ -1,5 +1,5 @@
-//! Chooses a replica group's epoch, which identifies the group's history from an empty state until
-//! that state is lost.
+//! A replica group's epoch identifies the group's history from an empty state until that state is
+//! lost.
 //!
 //! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
 //!
@@ -14,15 +14,13 @@
 //! A server knows the wall clock from its *incarnation*, the id of this run of its process, which
 //! is normally its start time in nanoseconds since 1970.
 
-use crate::format::Format;
-use crate::keys::{GroupId, mix};
-use crate::replica::ReplicaEnv;
+use crate::keys::GroupId;
 use chatroom_machine::Instant;
 
 /// The top byte that marks an epoch as encoding the first id to hand out. Untagged epochs are
 /// nanoseconds since 1970.
 const TAG: u64 = 0xfe << 56;
-/// Takes the place of [`TAG`] in a successor. Needs [`Format::V3`].
+/// Takes the place of [`TAG`] in a successor. Needs [`Format::V3`](crate::format::Format).
 const SUCCESSOR_TAG: u64 = 0xfd << 56;
 /// Limits the first id to 53 bits, so that ids stay exact for clients that parse numbers as
 /// doubles.
@@ -32,45 +30,18 @@ const ID_MASK: u64 = (1 << 53) - 1;
 const NANOS_PER_ID: u64 = 512;
 /// The minimum number of ids that a restore from backup skips if it can't rely on the clock.
 const RESTORE_GAP: u64 = 1 << 40;
-/// Incarnations below this (the year 2006) are counters, not times.
-const EARLIEST_TIME: u64 = 1 << 60;
 
-/// Returns the epoch that a leader proposes if its group has none.
-pub(crate) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
-    // The epoch differs between groups too: a bucket whose state was lost may begin again in
-    // another one.
-    let unique = env.incarnation + env.generation + (env.scope.group.id >> 40);
-    if !env.replicas_are_current || env.scope.agent.kind.counts_ids_from_zero {
-        return unique;
-    }
-    let uptime = env.now.as_micros().wrapping_mul(1_000);
-    let epoch = if env.incarnation >= EARLIEST_TIME {
-        epoch_from(id_at(env.incarnation, env.now), env.scope.group.id)
-    } else {
-        TAG | mix(unique, uptime) & ID_MASK
-    };
-    if env.format >= Format::V3 && env.scope.agent.kind.is_entity() && may_replace_state(env) {
-        succeeding(epoch)
-    } else {
-        epoch
-    }
-}
-
-/// Returns whether a group that begins may stand in for state that was lost or removed.
-fn may_replace_state(env: &ReplicaEnv<'_>) -> bool {
-    let scope = env.scope;
-    env.generation > 0
-        || !scope.agent.durable
-        || scope.directory.table.has_reset(scope.group)
-        || scope.directory.table.had_namesake(scope.table_entry)
+/// Returns the epoch whose first id is the low bits of `id`.
+pub(crate) const fn tagged(id: u64) -> u64 {
+    TAG | id & ID_MASK
 }
 
 /// Marks a tagged epoch as that of a successor.
-pub(super) const fn succeeding(epoch: u64) -> u64 {
+pub(crate) const fn succeeding(epoch: u64) -> u64 {
     SUCCESSOR_TAG | epoch & ID_MASK
 }
 
-pub(super) const fn is_successor(epoch: u64) -> bool {
+pub(crate) const fn is_successor(epoch: u64) -> bool {
     epoch & !ID_MASK == SUCCESSOR_TAG
 }
 
@@ -99,10 +70,10 @@ pub(crate) const fn id_after(saved: u64, current: u64) -> u64 {
     }
 }
 
-pub(super) const fn epoch_from(first_id: u64, group: GroupId) -> u64 {
+pub(crate) const fn epoch_from(first_id: u64, group: GroupId) -> u64 {
     // The group id adds at most a millisecond's worth of ids, so that ids still increase if the
     // next history belongs to another group.
-    TAG | first_id.wrapping_add(group >> 53) & ID_MASK
+    tagged(first_id.wrapping_add(group >> 53))
 }
 
 /// Returns the number from which lock tokens, lease ids and revisions count in an epoch.

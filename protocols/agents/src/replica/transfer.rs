@@ -1,0 +1,72 @@
+//! What the transfers of snapshots have in common: to peers (*uploads*), from peers (*downloads*),
+//! and to the journal.
+//!
+//! A snapshot is a *stream* if it is serialized only as far as it is consumed. A large transfer
+//! between peers needs a *permit*, which limits how many a server runs at a time.
+
+use crate::state::{Garbage, StreamWriter, Writer};
+use alloc::vec::Vec;
+use chatroom_machine::Duration;
+use chatroom_replica::transfer::{MAX_TRANSFERS, Semaphore};
+
+/// A transfer is given up when the other side has been silent for this long. One that makes
+/// progress may take any time.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(60_000);
+
+/// The limits on snapshot transfers, which all replicas of a server share.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TransferLimits {
+    pub(crate) uploads: Semaphore,
+    pub(crate) downloads: Semaphore,
+}
+
+impl TransferLimits {
+    /// Returns how many uploads and how many downloads hold a permit.
+    pub(crate) fn in_use(&self) -> [usize; 2] {
+        [&self.uploads, &self.downloads].map(|permits| MAX_TRANSFERS - permits.available())
+    }
+}
+
+/// A snapshot that is being written to the journal or sent to a peer.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    /// The first slot that the snapshot does not cover.
+    pub(super) slot: u64,
+    /// How many bytes were handed out.
+    pub(super) offset: usize,
+    pub(super) source: Source,
+}
+
+#[derive(Debug)]
+pub(super) enum Source {
+    /// Serializes all of the snapshot into memory first, for clusters in which some server can't
+    /// read a stream.
+    Whole(Writer),
+    Stream(StreamWriter),
+}
+
+impl Snapshot {
+    /// Does about `size` bytes of work. Returns the next bytes, if any are ready, and whether they
+    /// are the last.
+    pub(super) fn next_chunk(&mut self, size: usize, garbage: &mut Garbage) -> (Vec<u8>, bool) {
+        let (chunk, is_last) = match &mut self.source {
+            Source::Whole(writer) => writer.write(size).map_or((Vec::new(), false), |whole| {
+                let rest = &whole[self.offset..];
+                (rest[..size.min(rest.len())].to_vec(), rest.len() <= size)
+            }),
+            Source::Stream(writer) => {
+                let part = writer.next_part(size);
+                garbage.append(&mut writer.garbage);
+                (part, writer.is_done())
+            }
+        };
+        self.offset += chunk.len();
+        (chunk, is_last)
+    }
+
+    pub(super) fn discard(self, garbage: &mut Garbage) {
+        if let Source::Stream(writer) = self.source {
+            writer.discard(garbage);
+        }
+    }
+}
