@@ -443,8 +443,41 @@ pub(crate) enum OutboxEntry {
     Full {
         incarnation: u64,
         request: u64,
-        reason: String,
+        reason: Refusal,
     },
+}
+
+/// Why a group has refused a client's request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    Restoring,
+    /// Has the error's text.
+    Full(String),
+}
+
+impl Refusal {
+    /// Translates the encoding of all releases, whose snapshots and messages hold only the text.
+    fn from_text(text: &str) -> Self {
+        if text == RESTORING {
+            Self::Restoring
+        } else {
+            Self::Full(text.into())
+        }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Self::Restoring => RESTORING,
+            Self::Full(text) => text,
+        }
+    }
+
+    fn into_reply(self) -> Reply {
+        match self {
+            Self::Restoring => Reply::Error(ErrorCode::Unavailable, RESTORING.into()),
+            Self::Full(text) => Reply::Error(ErrorCode::Full, text),
+        }
+    }
 }
 
 impl OutboxEntry {
@@ -465,14 +498,7 @@ impl OutboxEntry {
                 incarnation,
                 request,
                 reason,
-            } => {
-                let code = if reason == RESTORING {
-                    ErrorCode::Unavailable
-                } else {
-                    ErrorCode::Full
-                };
-                Some((incarnation, request, Reply::Error(code, reason)))
-            }
+            } => Some((incarnation, request, reason.into_reply())),
             Self::Message { .. } => None,
         }
     }
@@ -505,7 +531,7 @@ impl OutboxEntry {
                 out.push(4);
                 out.number(*incarnation);
                 out.number(*request);
-                out.bytes(reason.as_bytes());
+                out.bytes(reason.text().as_bytes());
             }
             Self::Answer {
                 incarnation,
@@ -546,7 +572,7 @@ impl OutboxEntry {
             4 => Self::Full {
                 incarnation: from.number()?,
                 request: from.number()?,
-                reason: from.text()?.into(),
+                reason: Refusal::from_text(from.text()?),
             },
             _ => return None,
         })

@@ -15,8 +15,10 @@ mod backup;
 mod changes;
 mod comparison;
 mod download;
+mod env;
 mod message;
 mod new_epoch;
+mod outputs;
 mod queries;
 mod quorum;
 mod read_index;
@@ -31,28 +33,25 @@ mod transfer;
 mod type_tests;
 mod upload;
 
+pub(crate) use env::ReplicaEnv;
 pub(crate) use message::ToReplica;
+pub(crate) use outputs::Outputs;
 pub(crate) use restoring::slot_of_snapshot;
 pub(crate) use transfer::TransferLimits;
 
 use crate::agent::{Address, Origin};
-use crate::bounds::{Backpressure, Bounds};
+use crate::bounds::Backpressure;
 use crate::codec::Write;
 use crate::consensus_codec::{read_record, write_record};
 use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
-use crate::format::Format;
 use crate::journal::ToStore;
-use crate::keys::GroupId;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
-use crate::reply::Reply;
-use crate::state::{ALL_RECEIVED, Garbage, Scope, State, bucket_address};
-use crate::table::Chain;
+use crate::state::{ALL_RECEIVED, Garbage, State, bucket_address};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use changes::Reconfiguration;
@@ -61,7 +60,6 @@ use chatroom_consensus::{
 };
 use chatroom_machine::{Duration, Instant};
 use chatroom_replica::transfer::Cursor;
-use core::ops::Range;
 use download::Downloads;
 use new_epoch::new_epoch;
 use queries::Queries;
@@ -143,101 +141,6 @@ pub(crate) struct Replica {
     /// one.
     may_compare_at: Option<Instant>,
     pub(crate) pressure: Backpressure,
-}
-
-/// The work that replicas hand to their server, like `Ready` in raft-rs. The server must store
-/// `records`, send `messages`, route `envelopes`, pass `answers` to its clients and emit `events`.
-/// The other fields notify it of changes in a group.
-#[derive(Debug, Default)]
-pub(crate) struct Outputs {
-    /// Messages to other replicas, as (group, destination server, range in `bytes`).
-    pub(crate) messages: Vec<(GroupId, u32, Range<usize>)>,
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) envelopes: Vec<Envelope>,
-    /// Writes to the journal in order, each with the index of its group.
-    pub(crate) records: Vec<(usize, ToStore)>,
-    /// Replies to this server's clients, as (server incarnation, request number, reply). The
-    /// incarnation identifies one run of the server's process.
-    pub(crate) answers: Vec<(u64, u64, Reply)>,
-    pub(crate) events: Vec<AgentsEvent>,
-    /// Groups whose replica has skipped messages, because it has installed a snapshot.
-    pub(crate) skipped: Vec<usize>,
-    /// Snapshot requests to handle again once the link has room, as (group, requesting server,
-    /// request).
-    pub(crate) retries: Vec<(GroupId, u32, Vec<u8>)>,
-    /// Non-durable groups that have lost at least half of their replicas, and must restart empty.
-    pub(crate) lost: Vec<usize>,
-    /// The buckets that have moved to groups which this server leads, as (bucket, move number) by
-    /// group index. The server announces them to its peers.
-    pub(crate) acquired: BTreeMap<usize, Vec<(u16, u64)>>,
-}
-
-impl Outputs {
-    /// Returns whether no output depends on the current table's groups, so that a new table may be
-    /// installed. Envelopes, replies, events and retries are ignored.
-    pub(crate) fn is_empty(&self) -> bool {
-        let lists = [
-            self.messages.len(),
-            self.records.len(),
-            self.skipped.len(),
-            self.lost.len(),
-        ];
-        lists == [0; 4] && self.acquired.is_empty()
-    }
-
-    /// Returns whether there are no outputs of any kind.
-    pub(crate) fn has_none(&self) -> bool {
-        self.is_empty()
-            && self.retries.is_empty()
-            && self.envelopes.len() + self.answers.len() + self.events.len() == 0
-    }
-}
-
-/// What a replica needs from its server for one call: its configuration, limits and the time.
-#[derive(Clone, Copy)]
-pub(crate) struct ReplicaEnv<'a> {
-    pub(crate) scope: Scope<'a>,
-    /// The index of the group.
-    pub(crate) group: usize,
-    pub(crate) server: u32,
-    /// The number of servers in the grid. All replica ids are below it.
-    pub(crate) servers: u32,
-    pub(crate) incarnation: u64,
-    pub(crate) now: Instant,
-    /// The version of the format of records and messages that all servers of the grid support.
-    pub(crate) format: Format,
-    /// Whether all replicas of the group support format 1. From that format on, a group's epoch,
-    /// which identifies its history, encodes the number from which lock tokens, lease ids and
-    /// revisions count. Older releases ignore that number, and would hand out different ids.
-    pub(crate) replicas_are_current: bool,
-    pub(crate) observes: bool,
-    /// How many times the group is known to have restarted empty. Replicas ignore messages from
-    /// older generations. Always 0 for a durable group.
-    pub(crate) generation: u64,
-    /// How many bytes of committed values stay in memory for lagging replicas, at least.
-    pub(crate) kept: usize,
-    /// The limits on the group's pending timers and unacknowledged messages and replies, from this
-    /// server's options.
-    pub(crate) bounds: Bounds,
-    /// How many bytes of a snapshot are written or stored at a time.
-    pub(crate) chunk_size: usize,
-    /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
-    pub(crate) window: usize,
-    /// The group's chain, with chain replication. `None` on servers without disks, because the
-    /// chain's last member could not recover after a restart.
-    pub(crate) chain: Option<&'a Chain>,
-}
-
-impl ReplicaEnv<'_> {
-    fn warn(&self, text: impl Into<String>, outputs: &mut Outputs) {
-        let (agent, text) = (Arc::clone(&self.scope.agent.name), text.into());
-        outputs.events.push(AgentsEvent::Warning { agent, text });
-    }
-
-    /// Returns this server's replica id in the group.
-    fn own_id(&self) -> u32 {
-        self.scope.group.replica_id(self.server).unwrap_or_default()
-    }
 }
 
 impl Replica {

@@ -8,6 +8,9 @@
 
 mod audit;
 mod backlog;
+mod bucket;
+mod effects;
+mod encoding;
 mod entities;
 mod expiry;
 mod export;
@@ -19,6 +22,7 @@ mod queries;
 mod reader;
 mod rehash;
 mod restoration;
+mod scope;
 mod sessions;
 mod stop;
 mod stream;
@@ -27,37 +31,31 @@ mod usage;
 mod writer;
 
 pub(crate) use audit::Audit;
+pub(crate) use bucket::Bucket;
+pub(crate) use effects::Effects;
 pub(crate) use export::{BucketExport, Export, Holding, Inventory};
 pub(crate) use garbage::Garbage;
 pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use queries::Trials;
-pub(crate) use reader::Reader;
+pub(crate) use reader::{Reader, StreamReader};
 pub(crate) use rehash::Rehash;
+pub(crate) use scope::{Scope, bucket_address};
 pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
-pub(crate) use stream::{MAGIC, StreamReader, StreamWriter};
+pub(crate) use stream::{MAGIC, StreamWriter};
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 
-use crate::agent::{BucketAddress, Output};
-use crate::agent_type::{AgentType, AnyAgent};
-use crate::bounds::Bounds;
-use crate::codec::{Read, Write};
-use crate::directory::{Agent, Directory};
-use crate::event::Observed;
+use crate::agent_type::AgentType;
+use crate::bounds::{Backpressure, Bounds};
+use crate::codec::Read;
 use crate::format::Format;
-use crate::keys::{BUCKETS, GroupId};
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position};
-use crate::reply::Reply;
-use crate::settings::{Assignment, Settings, Target};
-use crate::table::{Group, TableEntry};
+use crate::settings::{Assignment, Settings};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use audit::Batch;
-use backlog::{Backlog, ReplySizes};
-use core::any::Any;
+use backlog::Backlog;
 use mailbox::Mailboxes;
 use restoration::Restoration;
 
@@ -67,60 +65,6 @@ const MAX_EPOCHS: usize = 8;
 
 pub(crate) const SNAPSHOT_PANICKED: &str = "its `snapshot` panicked. It goes on, but the server's log can't be shortened \
      until you deploy a correction or restart with --suspend-agent";
-
-/// A group's entries in the table of agents, and the agent types needed to apply its log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Scope<'a> {
-    pub(crate) directory: &'a Directory,
-    pub(crate) agent: &'a Agent,
-    pub(crate) table_entry: &'a TableEntry,
-    pub(crate) group: &'a Group,
-    pub(crate) shard: u32,
-}
-
-impl<'a> Scope<'a> {
-    pub(crate) fn new(directory: &'a Directory, group: usize) -> Self {
-        Self {
-            directory,
-            agent: directory.agent_of(group),
-            table_entry: directory.table_entry(group),
-            group: directory.group(group),
-            shard: directory.groups[group].1 as u32,
-        }
-    }
-
-    /// Runs `code`, which calls `function` of the agent. Returns `None` if it panicked.
-    pub(crate) fn call<T>(self, function: &'static str, code: impl FnOnce() -> T) -> Option<T> {
-        self.agent.kind.call(&self.agent.name, function, code)
-    }
-
-    /// Like [`call`](Self::call), but turns a panic into an error that stops the replica.
-    pub(crate) fn require<T>(
-        self,
-        function: &'static str,
-        code: impl FnOnce() -> T,
-    ) -> Result<T, Stop> {
-        self.call(function, code).ok_or(Stop::Panicked { function })
-    }
-
-    /// Returns the bucket of `target` that receives a message. This may run the receiver's `key`
-    /// function. A hang there is attributed to the sender, because replaying the sender's log would
-    /// repeat it.
-    pub(crate) fn receiver(
-        self,
-        format: Format,
-        target: &Target,
-        message: &[u8],
-    ) -> Option<BucketAddress> {
-        self.call("send", || self.directory.target_in(format, target, message))?
-    }
-
-    /// Returns the agent type called `name` or, if this program has no such type, the agent's
-    /// currently configured type.
-    fn kind(self, name: &str) -> &'a AgentType {
-        self.directory.kind(name).unwrap_or(&self.agent.kind)
-    }
-}
 
 /// The replicated state of one group.
 #[derive(Clone, Debug, Default)]
@@ -162,157 +106,6 @@ pub(crate) struct State {
     pub(crate) audit: Audit,
 }
 
-/// One instance of the agent's state with its message streams. It moves between shards as a unit.
-#[derive(Clone, Debug)]
-pub(crate) struct Bucket {
-    /// The agent's state. It is copied on write while a snapshot in progress shares it.
-    pub(crate) agent: Arc<dyn AnyAgent>,
-    pub(crate) handled: u64,
-    /// The epoch of the group in which the bucket was created.
-    pub(crate) epoch: u64,
-    /// The bucket's time minus the group's log time, in microseconds and wrapping. It keeps the
-    /// bucket's clock continuous when it moves between groups.
-    offset: u64,
-    /// The last applied message of each sender, for deduplication. A sending agent has one position
-    /// per epoch, with the most recently active epoch last. An entry without positions records an id
-    /// that this agent had before it was restored.
-    pub(crate) inbox: BTreeMap<Endpoint, Vec<Position>>,
-    pub(crate) outbox: BTreeMap<Endpoint, Stream>,
-}
-
-/// A bucket's unacknowledged messages to one receiver.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Stream {
-    /// The position of the newest message.
-    last: Position,
-    pub(crate) waiting: VecDeque<OutboxEntry>,
-}
-
-/// The side effects of applying one value, which the replica then acts on, and the options for
-/// applying it.
-#[derive(Debug, Default)]
-pub(crate) struct Effects {
-    /// The server of the replica.
-    pub(crate) server: u32,
-    /// Replies to this server's clients, as (server incarnation, request number, reply). The
-    /// incarnation identifies one run of the server's process. The local replica has computed
-    /// these, so they don't go through the outbox.
-    pub(crate) answers: Vec<(u64, u64, Reply)>,
-    /// The streams from agents that need an acknowledgement, as (bucket, sender, sender's epoch).
-    pub(crate) acks: BTreeSet<(u16, Endpoint, u64)>,
-    /// The streams with new outbox entries, as (bucket, receiver).
-    pub(crate) touched: BTreeSet<(u16, Endpoint)>,
-    /// The buckets that have moved here from other groups.
-    pub(crate) acquired: Vec<u16>,
-    /// Whether a migration of keys or a restore has ended, during which messages had no effect.
-    pub(crate) resumed: bool,
-    /// A log line for each value that a store's key migration has put under another key, because
-    /// its own key already had a different value.
-    pub(crate) conflicts: Vec<String>,
-    /// Acknowledgements of bucket chunks, as (source group, (bucket, move number), bytes received).
-    pub(crate) arrived: Vec<(GroupId, (u16, u64), u64)>,
-    /// Whether the agent could not restore a bucket.
-    pub(crate) unreadable: bool,
-    /// Whether the agent's handler panicked.
-    pub(crate) panicked: bool,
-    /// How many messages and timers the agent has handled.
-    pub(crate) turns: usize,
-    /// The data of an unfinished restore from backup that a new attempt has discarded, for the
-    /// server to free gradually.
-    pub(crate) garbage: Garbage,
-    /// A reusable buffer for a turn's outputs. It is empty between turns.
-    pub(crate) outputs: Vec<Output>,
-    /// Collects each handled message for checkers and traces. `None` if nobody observes them.
-    pub(crate) observed: Option<Vec<Observed>>,
-    /// How many bytes of replies the value has caused for each server.
-    pub(crate) replied: ReplySizes,
-    /// Whether the leader wants the states after this value to be compared.
-    pub(crate) compares_state: bool,
-    /// Whether the value may be applied again, by another replica or after a restart.
-    pub(crate) is_replayable: bool,
-    /// Whether the operator [accepts](crate::Supervisor::accepts_replay) results that differ from
-    /// the logged checksums.
-    pub(crate) accepts_replay: bool,
-    /// A user-defined agent's outputs, held back until the leader's checksum of them is committed.
-    pub(crate) batch: Option<Batch>,
-    /// Whether a replay of the value would depend on the user's code.
-    pub(crate) ran_user_code: bool,
-    /// A warning for the server's log about the agent's first mistake.
-    pub(crate) warning: Option<String>,
-}
-
-impl Effects {
-    fn warn(&mut self, text: impl Into<String>) {
-        self.warning.get_or_insert_with(|| text.into());
-    }
-}
-
-impl Bucket {
-    fn new(kind: &AgentType, epoch: u64) -> Self {
-        Self::with_agent((kind.new)().into(), epoch)
-    }
-
-    const fn with_agent(agent: Arc<dyn AnyAgent>, epoch: u64) -> Self {
-        Self {
-            agent,
-            handled: 0,
-            epoch,
-            offset: 0,
-            inbox: BTreeMap::new(),
-            outbox: BTreeMap::new(),
-        }
-    }
-
-    /// Copies the agent's state if a snapshot still reads it.
-    fn unshare(&mut self, scope: Scope<'_>) -> Result<(), Stop> {
-        if Arc::strong_count(&self.agent) > 1 {
-            self.agent = scope.require("clone", || self.agent.duplicate())?;
-        }
-        Ok(())
-    }
-
-    /// Returns the agent's state for writing. Panics unless it is new or [unshared](Self::unshare).
-    fn agent_mut(&mut self) -> &mut dyn AnyAgent {
-        Arc::get_mut(&mut self.agent).expect("nobody else has it")
-    }
-
-    fn agent_as<A: Any>(&self) -> Option<&A> {
-        (&*self.agent as &dyn Any).downcast_ref()
-    }
-
-    /// Returns the state as an `A` for writing, and copies it first if it is shared. Only for
-    /// built-in types, because a panic in `clone` is not caught.
-    fn agent_as_mut<A: AnyAgent>(&mut self) -> Option<&mut A> {
-        if Arc::strong_count(&self.agent) > 1 {
-            self.agent = self.agent_as::<A>()?.duplicate();
-        }
-        (self.agent_mut() as &mut dyn Any).downcast_mut()
-    }
-
-    /// Restores about `size` bytes of the agent's snapshot from offset `at`. Returns the next
-    /// offset, or `None` if the agent fails or makes no progress.
-    fn restore(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
-        let next = self.agent_mut().restore_part(snapshot, at, size)?;
-        (next == snapshot.len() || (at + 1..snapshot.len()).contains(&next)).then_some(next)
-    }
-
-    fn restore_whole(&mut self, snapshot: &[u8]) -> Option<()> {
-        let mut at = None;
-        while at != Some(snapshot.len()) {
-            at = Some(self.restore(snapshot, at.unwrap_or(0), usize::MAX)?);
-        }
-        Some(())
-    }
-
-    /// Returns the number of unacknowledged entries in the outbox.
-    fn waiting(&self) -> usize {
-        self.outbox
-            .values()
-            .map(|stream| stream.waiting.len())
-            .sum()
-    }
-}
-
 impl State {
     /// Returns whether the group is bootstrapped: its log has given it an epoch, which it needs to
     /// send messages.
@@ -323,6 +116,20 @@ impl State {
     /// Returns the agent's type at the current log position.
     pub(crate) fn kind<'a>(&self, scope: Scope<'a>) -> &'a AgentType {
         scope.kind(&self.settings.kind)
+    }
+
+    /// Returns which work the group holds off under a [`Bounds::high_water`].
+    pub(crate) fn pressure_at(&self, high_water: usize) -> Backpressure {
+        if self.limits_each_result() {
+            Backpressure::None
+        } else {
+            self.backlog.pressure(high_water)
+        }
+    }
+
+    /// Drops the state, except for what is too large to free at once.
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        garbage.extend(self.buckets.into_values().map(|bucket| bucket.agent));
     }
 
     /// Returns how many messages were handled.
@@ -602,93 +409,6 @@ impl State {
             self.waiting -= count;
         }
     }
-
-    /// Starts a point-in-time snapshot of the state, prefixed with `head`.
-    pub(crate) fn writer(&self, head: Vec<u8>) -> Writer {
-        let mut writer = Writer::after(head);
-        let out = &mut writer.frame;
-        for number in [self.now, self.epoch, self.timers_set, self.assigned_at] {
-            out.number(number);
-        }
-        self.settings.write(out);
-        self.assignment.write(out);
-        self.moves.write(out);
-        out.number(self.timers.len() as u64);
-        for ((at, order), (bucket, message)) in &self.timers {
-            out.number(*at);
-            out.number(*order);
-            out.number((*bucket).into());
-            out.bytes(message);
-        }
-        out.number(self.buckets.len() as u64);
-        for (id, bucket) in &self.buckets {
-            writer.frame.number((*id).into());
-            bucket.write(&mut writer);
-        }
-        if self.format > Format::V0 {
-            self.format.write(&mut writer.frame);
-            self.audit.write(&mut writer.frame);
-            self.rehash.write(&mut writer.frame);
-            writer
-                .frame
-                .list(&self.bounds, |out, bounds| bounds.write(out));
-            self.mailboxes.write(&mut writer.frame);
-        }
-        if self.format >= Format::V2 {
-            self.sessions.write(&mut writer.frame);
-            writer
-                .frame
-                .list(&self.restoration, |out, latest| latest.write(out));
-        }
-        writer
-    }
-
-    /// Reads the start of a snapshot's state, which needs none of the agent's code.
-    pub(crate) fn read_header(from: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            now: from.number()?,
-            epoch: from.number()?,
-            timers_set: from.number()?,
-            assigned_at: from.number()?,
-            settings: Arc::new(Settings::read(from)?),
-            assignment: Assignment::read(from)?,
-            ..Self::default()
-        })
-    }
-
-    /// Starts to restore a state from `end`, which must extend to the end of the snapshot. The
-    /// returned reader restores the agent's own data in chunks.
-    pub(crate) fn reader(scope: Scope<'_>, mut end: &[u8]) -> Option<Reader> {
-        let (from, mut agents) = (&mut end, VecDeque::new());
-        let mut state = Self::read_header(from)?;
-        state.moves = Moves::read(from)?;
-        for _ in 0..from.number()? {
-            let key = (from.number()?, from.number()?);
-            let message = (from.small()?, from.bytes()?.to_vec());
-            state.timers.insert(key, message);
-        }
-        for _ in 0..from.number()? {
-            let id = from.small().filter(|id| *id < BUCKETS)?;
-            let length = from.bytes()?.len();
-            agents.push_back((id, length, from.len()));
-            let bucket = Bucket::read(scope.directory.kind(&state.settings.kind)?, from)?;
-            state.waiting += bucket.waiting();
-            state.buckets.insert(id, bucket);
-        }
-        if !from.is_empty() {
-            state.format = Format::read(from)?;
-            state.audit = Audit::read(from)?;
-            state.rehash = Rehash::read(from)?;
-            state.bounds = from.list(Bounds::read)?.pop();
-            state.mailboxes = Mailboxes::read(from)?;
-        }
-        if state.format >= Format::V2 {
-            state.sessions = Sessions::read(from)?;
-            state.restoration = from.list(Restoration::read)?.pop();
-        }
-        state.count_backlog();
-        from.is_empty().then(|| Reader::new(state, agents))
-    }
 }
 
 /// Replaces a sender's position `before` with `now`, and evicts the least recently active epoch if
@@ -700,68 +420,6 @@ fn advance(epochs: &mut Vec<Position>, before: Position, now: Position) {
     }
     epochs.reserve_exact(1);
     epochs.push(now);
-}
-
-impl Bucket {
-    fn write(&self, writer: &mut Writer) {
-        writer.add(&self.agent);
-        let out = &mut writer.frame;
-        for number in [self.handled, self.epoch, self.offset] {
-            out.number(number);
-        }
-        out.number(self.inbox.len() as u64);
-        for (endpoint, epochs) in &self.inbox {
-            endpoint.write(out);
-            out.list(epochs, |out, position| position.write(out));
-        }
-        out.number(self.outbox.len() as u64);
-        for (endpoint, stream) in &self.outbox {
-            endpoint.write(out);
-            stream.last.write(out);
-            out.number(stream.waiting.len() as u64);
-            stream
-                .waiting
-                .iter()
-                .for_each(|outgoing| outgoing.write(out));
-        }
-    }
-
-    /// Reads the fields that follow the agent's snapshot. The agent is left in its default state,
-    /// for the caller to restore.
-    fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
-        let mut bucket = Self {
-            agent: (kind.new)().into(),
-            handled: from.number()?,
-            epoch: from.number()?,
-            offset: from.number()?,
-            inbox: BTreeMap::new(),
-            outbox: BTreeMap::new(),
-        };
-        for _ in 0..from.number()? {
-            bucket
-                .inbox
-                .insert(Endpoint::read(from)?, from.list(Position::read)?);
-        }
-        for _ in 0..from.number()? {
-            let endpoint = Endpoint::read(from)?;
-            let last = Position::read(from)?;
-            let outgoing = (0..from.number()?).map(|_| OutboxEntry::read(from));
-            let waiting = outgoing.collect::<Option<VecDeque<_>>>()?;
-            if waiting.len() as u64 > last.number {
-                return None;
-            }
-            bucket.outbox.insert(endpoint, Stream { last, waiting });
-        }
-        Some(bucket)
-    }
-}
-
-/// Returns the address of a bucket of this group's agent.
-pub(crate) const fn bucket_address(scope: Scope<'_>, bucket: u16) -> BucketAddress {
-    BucketAddress {
-        agent: scope.agent.id,
-        bucket,
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 
 mod table;
 
-pub use table::{Admission, Capacity, NO_SESSION, RequestId, Session, SessionTable, no_session};
+pub use table::{
+    Admission, Capacity, NO_SESSION, RequestId, Session, SessionTable, no_session, superseded,
+};
 
 use crate::escape::to_text;
 use crate::numbers::{number, push_number};

@@ -5,7 +5,7 @@ use super::Reference;
 use crate::agent::{Address, BucketAddress, Origin};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use chatroom_replica::sessions::{RequestId, no_session};
+use chatroom_replica::sessions::{RequestId, no_session, superseded};
 
 /// How many requests the model keeps the replies of.
 const MAX_REQUESTS: usize = 100_000;
@@ -50,8 +50,18 @@ impl Retries {
             .flatten()
             .any(|known| known == reply)
             || reply == no_session(key.1.session).as_bytes()
-            || reply.starts_with(b"error command ")
+            || is_superseded(key.1, reply)
     }
+}
+
+/// Returns whether `reply` is the one to a request that a later one of its session has overtaken.
+/// The model does not know which, so it accepts any higher number.
+fn is_superseded(request: RequestId, reply: &[u8]) -> bool {
+    let word = reply.rsplit(|byte| *byte == b' ').next();
+    let last = word.and_then(|word| str::from_utf8(word).ok()?.parse().ok());
+    last.is_some_and(|last| {
+        last > request.number && reply == superseded(request.number, last).as_bytes()
+    })
 }
 
 impl Reference {

@@ -97,7 +97,7 @@ fn payload(outgoing: &OutboxEntry) -> usize {
             text: Some(body), ..
         } => body.len(),
         OutboxEntry::Answer { text: None, .. } | OutboxEntry::OneWay { .. } => 0,
-        OutboxEntry::Full { reason, .. } => reason.len(),
+        OutboxEntry::Full { reason, .. } => reason.text().len(),
     }
 }
 

@@ -90,7 +90,7 @@ impl Replica {
         self.downloads.cancel(&mut self.garbage);
         self.uploads.cancel_all(&mut self.garbage);
         garbage.append(&mut self.garbage);
-        garbage.add_state(self.state);
+        self.state.discard(garbage);
     }
 
     /// Returns about how many bytes a snapshot would have.
@@ -191,7 +191,7 @@ impl Replica {
         size: usize,
     ) {
         let old = core::mem::replace(&mut self.state, state);
-        self.garbage.add_state(old);
+        old.discard(&mut self.garbage);
         (self.size, self.snapshots.last_size) = (size as u64, size);
         self.proposals.clock.set(env.now, self.state.now);
         self.skip_to(env, header.next, header.memberships);

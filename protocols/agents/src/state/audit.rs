@@ -9,11 +9,11 @@
 //! a [`Confirmation`], is committed too. A replica that computed something else, now or in a later
 //! replay, stops instead of releasing it.
 
+use super::effects::Batch;
 use super::{Effects, Scope, State, Stop};
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::message::{Confirmation, Endpoint, Entry, OutboxEntry, StateChecksum};
-use crate::reply::Reply;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use chatroom_consensus::ALPHA;
@@ -46,53 +46,6 @@ pub(crate) struct Audit {
     /// Whether only outputs are compared, until the states match again. Two builds may lay out the
     /// same state differently, which no repair would cure.
     pub(crate) ignores_state: bool,
-}
-
-/// The outputs of a user-defined agent for one log value, held back until the leader's checksum
-/// confirms them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Batch {
-    pub(crate) expected: Confirmation,
-    /// Whether the value started to move a bucket away. The bucket is not sent before the
-    /// confirmation.
-    pub(crate) moves_bucket: bool,
-    /// The held messages, as (sending bucket, receiver, entry).
-    pub(super) outgoing: Vec<(u16, Endpoint, OutboxEntry)>,
-    /// The held replies to this server's own clients. Snapshots don't include them.
-    pub(super) answers: Vec<(u64, u64, Reply)>,
-}
-
-impl Batch {
-    /// Adds an output to the checksum. `context` tells outputs with equal bytes apart.
-    pub(super) fn record(&mut self, context: u64, bytes: &[u8]) {
-        // Never 0, which stands for a value that ran no code of the user.
-        self.expected.outputs = add(self.expected.outputs ^ context, bytes).max(1);
-    }
-
-    pub(super) fn hold(&mut self, from: u16, to: Endpoint, outgoing: OutboxEntry) {
-        let mut bytes = Vec::new();
-        to.write(&mut bytes);
-        // Other entries' contents may differ between correct replicas: whether an address is copied
-        // may depend on what a server logs, and a refusal's wording on its release.
-        if matches!(
-            outgoing,
-            OutboxEntry::Message { .. } | OutboxEntry::Answer { text: Some(_), .. }
-        ) {
-            outgoing.write(&mut bytes);
-        }
-        self.record(from.into(), &bytes);
-        self.outgoing.push((from, to, outgoing));
-    }
-}
-
-impl Effects {
-    /// Makes the value need a confirmation, which can then carry a checksum of the state.
-    pub(super) fn request_comparison(&mut self) {
-        if let Some(batch) = &mut self.batch {
-            batch.record(0, &[]);
-            self.compares_state = true;
-        }
-    }
 }
 
 impl Audit {

@@ -7,7 +7,6 @@
 //!
 //! [`Bounds`]: crate::bounds::Bounds
 
-use super::{Bucket, State};
 use crate::bounds::Backpressure;
 use crate::message::{Endpoint, OutboxEntry};
 use alloc::collections::BTreeMap;
@@ -120,42 +119,5 @@ fn entry_size(outgoing: &OutboxEntry) -> usize {
         OutboxEntry::Answer { text: None, .. }
         | OutboxEntry::OneWay { .. }
         | OutboxEntry::Full { .. } => MIN_REPLY,
-    }
-}
-
-impl Bucket {
-    /// Returns all entries of the outbox, as (receiver, entry).
-    pub(super) fn outbox_entries(&self) -> impl Iterator<Item = (Endpoint, &OutboxEntry)> {
-        let streams = self.outbox.iter();
-        streams.flat_map(|(to, stream)| stream.waiting.iter().map(|outgoing| (*to, outgoing)))
-    }
-}
-
-impl State {
-    /// Returns which work the group holds off under a `Bounds::high_water`.
-    pub(crate) fn pressure_at(&self, high_water: usize) -> Backpressure {
-        if self.limits_each_result() {
-            Backpressure::None
-        } else {
-            self.backlog.pressure(high_water)
-        }
-    }
-
-    /// Computes the backlog's sizes after a restore, since snapshots don't store them.
-    pub(super) fn count_backlog(&mut self) {
-        let held = self
-            .audit
-            .unconfirmed
-            .iter()
-            .flat_map(|batch| &batch.outgoing);
-        let sent = self.buckets.values().flat_map(Bucket::outbox_entries);
-        for (to, outgoing) in sent.chain(held.map(|(_, to, outgoing)| (*to, outgoing))) {
-            self.backlog.add(to, outgoing);
-        }
-        self.backlog.timers = self
-            .timers
-            .values()
-            .map(|(_, message)| timer_size(message))
-            .sum();
     }
 }

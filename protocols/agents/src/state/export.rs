@@ -4,7 +4,7 @@
 //! agent's state with its timers and message streams. A *part* is a batch of records that is sent
 //! to the client at once.
 
-use super::audit::Batch;
+use super::effects::Batch;
 use super::{Effects, Garbage, Packed, Scope, State, Stop, bucket_address};
 use crate::agent::BucketAddress;
 use crate::agent_type::AnyAgent;
@@ -173,7 +173,7 @@ impl Export {
                 .and_then(|current| current.agent)
                 .map(|(agent, _)| agent),
         );
-        garbage.add_state(self.state);
+        self.state.discard(garbage);
     }
 
     fn open(&mut self, scope: Scope<'_>, id: u16) -> Result<Option<BucketExport>, Stop> {

@@ -1,7 +1,6 @@
 //! Frees large key-value stores a little at a time. Dropping a gigabyte at once would block the
 //! server for hundreds of milliseconds.
 
-use super::State;
 use crate::agent_type::AnyAgent;
 use crate::types::Store;
 use alloc::sync::Arc;
@@ -26,10 +25,6 @@ impl Garbage {
 
     pub(crate) fn append(&mut self, other: &mut Self) {
         self.0.append(&mut other.0);
-    }
-
-    pub(crate) fn add_state(&mut self, state: State) {
-        self.extend(state.buckets.into_values().map(|bucket| bucket.agent));
     }
 
     pub(crate) fn step(&mut self) {

@@ -6,14 +6,12 @@
 //! length-prefixed snapshot in which all buckets' states are empty. Those states follow in order,
 //! as length-prefixed parts. A byte after each part says whether it is the bucket's last.
 
-use super::{Garbage, State};
+use super::garbage::Garbage;
 use crate::agent_type::AnyAgent;
-use crate::codec::{LENGTH, Read, Write, fill_length};
-use crate::types::Store;
+use crate::codec::{LENGTH, Write, fill_length};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_store::KeyValue;
 
 /// An overlong varint. Other snapshots begin with a varint in its shortest form.
 pub(crate) const MAGIC: &[u8] = &[0x80, 0];
@@ -79,98 +77,5 @@ impl StreamWriter {
     pub(crate) fn discard(mut self, garbage: &mut Garbage) {
         garbage.append(&mut self.garbage);
         garbage.extend(self.agents);
-    }
-}
-
-/// Restores the buckets' states from the parts that follow a stream's outline.
-#[derive(Debug)]
-pub(crate) struct StreamReader {
-    state: State,
-    /// The buckets that remain to be restored.
-    buckets: VecDeque<u16>,
-    step: Step,
-}
-
-/// How far the first remaining bucket is restored.
-#[derive(Debug)]
-enum Step {
-    Start,
-    /// A key-value store restores each part as it comes.
-    Streaming,
-    /// [`restore_part`](crate::Agent::restore_part) needs all of a bucket's snapshot.
-    Collecting(Vec<u8>),
-    Restoring {
-        snapshot: Vec<u8>,
-        offset: usize,
-    },
-}
-
-impl StreamReader {
-    pub(super) fn new(state: State) -> Self {
-        Self {
-            buckets: state.buckets.keys().copied().collect(),
-            state,
-            step: Step::Start,
-        }
-    }
-
-    /// Consumes whole parts of `input`, and restores about `size` bytes. Returns whether it could
-    /// go on without more input, or `None` if the snapshot is invalid.
-    pub(crate) fn read(&mut self, input: &mut &[u8], mut size: usize) -> Option<bool> {
-        while let Some(id) = self.buckets.front() {
-            if size == 0 {
-                return Some(true);
-            }
-            let bucket = self.state.buckets.get_mut(id)?;
-            let is_restored = if let Step::Restoring { snapshot, offset } = &mut self.step {
-                let next = bucket.restore(snapshot, *offset, size)?;
-                size = size.saturating_sub(next - core::mem::replace(offset, next));
-                next == snapshot.len()
-            } else {
-                let mut rest = *input;
-                let Some((part, is_last)) = rest.bytes().zip(rest.flag()) else {
-                    return Some(false);
-                };
-                *input = rest;
-                let store = bucket.agent_as_mut::<Store>();
-                if let Step::Start = self.step {
-                    self.step = if store.is_some() && KeyValue::is_streamable(part) {
-                        Step::Streaming
-                    } else {
-                        Step::Collecting(Vec::new())
-                    };
-                }
-                if let Step::Collecting(snapshot) = &mut self.step {
-                    snapshot.extend_from_slice(part);
-                    if is_last {
-                        self.step = Step::Restoring {
-                            snapshot: core::mem::take(snapshot),
-                            offset: 0,
-                        };
-                    }
-                    continue;
-                }
-                if store?.key_value_mut().restore_blocks(part)? != (part.len(), is_last) {
-                    return None;
-                }
-                size = size.saturating_sub(part.len());
-                is_last
-            };
-            if is_restored {
-                self.buckets.pop_front();
-                self.step = Step::Start;
-            }
-        }
-        input.is_empty().then_some(false)
-    }
-
-    /// Returns the state, or `None` if the stream was incomplete.
-    pub(crate) fn finish(mut self) -> Option<State> {
-        self.state.find_next_expiry();
-        self.buckets.is_empty().then_some(self.state)
-    }
-
-    pub(crate) fn discard(self, garbage: &mut Garbage) {
-        garbage.add_state(self.state);
     }
 }

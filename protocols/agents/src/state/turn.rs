@@ -12,7 +12,7 @@ use crate::agent_type::{AnyAgent, Outcome};
 use crate::directory::Agent;
 use crate::event::Observed;
 use crate::format::Format;
-use crate::message::{Endpoint, OutboxEntry, RESTORING};
+use crate::message::{Endpoint, OutboxEntry, Refusal};
 use crate::probe::Probe;
 use crate::reply::Reply;
 use crate::settings::Settings;
@@ -318,9 +318,9 @@ impl State {
         } = client.0
         {
             let reason = if self.is_restoring() {
-                RESTORING.into()
+                Refusal::Restoring
             } else {
-                self.backlog.refusal(&scope.agent.name)
+                Refusal::Full(self.backlog.refusal(&scope.agent.name))
             };
             self.post(
                 from,

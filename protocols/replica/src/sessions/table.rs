@@ -32,6 +32,12 @@ impl RequestId {
     }
 }
 
+/// Returns the reply to the request `number` of a session that has gone on to `last`.
+#[must_use]
+pub fn superseded(number: u64, last: u64) -> String {
+    format!("error command {number} is older than the last one, {last}")
+}
+
 /// Returns the reply to a request in an unknown or evicted session.
 #[must_use]
 pub fn no_session(id: u64) -> String {
@@ -159,10 +165,7 @@ impl<R: AsRef<[u8]> + Default> SessionTable<R> {
         match number.cmp(&session.number) {
             Ordering::Greater => Admission::New,
             Ordering::Equal => Admission::Repeated(&session.reply),
-            Ordering::Less => Admission::Refused(format!(
-                "error command {number} is older than the last one, {}",
-                session.number
-            )),
+            Ordering::Less => Admission::Refused(superseded(number, session.number)),
         }
     }
 

@@ -1,0 +1,58 @@
+//! What a server tells a replica with each call.
+
+use super::outputs::Outputs;
+use crate::bounds::Bounds;
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::state::Scope;
+use crate::table::Chain;
+use alloc::string::String;
+use alloc::sync::Arc;
+use chatroom_machine::Instant;
+
+/// What a replica needs from its server for one call: its configuration, limits and the time.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplicaEnv<'a> {
+    pub(crate) scope: Scope<'a>,
+    /// The index of the group.
+    pub(crate) group: usize,
+    pub(crate) server: u32,
+    /// The number of servers in the grid. All replica ids are below it.
+    pub(crate) servers: u32,
+    pub(crate) incarnation: u64,
+    pub(crate) now: Instant,
+    /// The version of the format of records and messages that all servers of the grid support.
+    pub(crate) format: Format,
+    /// Whether all replicas of the group support format 1. From that format on, a group's epoch,
+    /// which identifies its history, encodes the number from which lock tokens, lease ids and
+    /// revisions count. Older releases ignore that number, and would hand out different ids.
+    pub(crate) replicas_are_current: bool,
+    pub(crate) observes: bool,
+    /// How many times the group is known to have restarted empty. Replicas ignore messages from
+    /// older generations. Always 0 for a durable group.
+    pub(crate) generation: u64,
+    /// How many bytes of committed values stay in memory for lagging replicas, at least.
+    pub(crate) kept: usize,
+    /// The limits on the group's pending timers and unacknowledged messages and replies, from this
+    /// server's options.
+    pub(crate) bounds: Bounds,
+    /// How many bytes of a snapshot are written or stored at a time.
+    pub(crate) chunk_size: usize,
+    /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
+    pub(crate) window: usize,
+    /// The group's chain, with chain replication. `None` on servers without disks, because the
+    /// chain's last member could not recover after a restart.
+    pub(crate) chain: Option<&'a Chain>,
+}
+
+impl ReplicaEnv<'_> {
+    pub(super) fn warn(&self, text: impl Into<String>, outputs: &mut Outputs) {
+        let (agent, text) = (Arc::clone(&self.scope.agent.name), text.into());
+        outputs.events.push(AgentsEvent::Warning { agent, text });
+    }
+
+    /// Returns this server's replica id in the group.
+    pub(super) fn own_id(&self) -> u32 {
+        self.scope.group.replica_id(self.server).unwrap_or_default()
+    }
+}
