@@ -64,14 +64,26 @@ TRANSIENT = (UnavailableError, UncertainError)
 # How a server of an earlier release, or a group with one, refuses a newer command.
 UNSUPPORTED = (InvalidError, RejectedError)
 _BY_CODE = {kind.code: kind for kind in Error.__subclasses__()}
+# Part of the protocol in every release: with the session's id, it begins the message for a session that is gone.
+_NO_SESSION = "no session"
 
 
 def parse(text: str, *, has_codes: bool) -> Error:
     """Parses what follows `error`. Servers of the first release send no codes, nor do agents."""
+    if not has_codes:
+        return _translate(text)
     code, _, message = text.partition(" ")
-    if has_codes:
-        return _BY_CODE[code](message) if code in _BY_CODE else RejectedError(text)
-    if text.startswith("no session"):
+    return _BY_CODE[code](message) if code in _BY_CODE else RejectedError(text)
+
+
+def is_loss_of(session: int, error: ExpiredError) -> bool:
+    """Returns whether the servers no longer have this session. A lease expires with the same code."""
+    return str(error).startswith(f"{_NO_SESSION} {session}")
+
+
+def _translate(text: str) -> Error:
+    """The one translation of English: finds the code for a message of the first release, whose words are fixed."""
+    if text.startswith(_NO_SESSION):
         return ExpiredError(text)
     if text.startswith(("no quorum", "the reply is lost")):
         return UncertainError(text)

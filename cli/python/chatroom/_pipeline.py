@@ -18,6 +18,7 @@ from ._errors import (
     RejectedError,
     TooLongError,
     UnavailableError,
+    is_loss_of,
 )
 from ._link import Call, Core, Link, Repeat
 from ._request import Kind, Request, Session
@@ -162,8 +163,7 @@ class Pipeline(Core):
             request.doubts -= 1
             request.finish(request.failure(error))
         except ExpiredError as error:
-            # A lease expires with the same code.
-            if session is None or not str(error).startswith(f"no session {session.id}"):
+            if session is None or not is_loss_of(session.id, error):
                 request.finish(error)
                 return
             # The idle ones were used even less recently.

@@ -14,11 +14,11 @@ import stat
 import sys
 import threading
 
+from ._entities import protocol
 from ._entities.application import format_exception, load
 from ._entities.pool import Pool
 from ._entities.process import exit_if_forked
 from ._entities.sources import Sources
-from ._entities.task import Task
 
 # How many logged calls are remembered, so that their retries are not logged again.
 _MAX_LOGGED = 4096
@@ -34,7 +34,7 @@ class _Log:
         # A garbage collection may report an error on the thread that holds the lock.
         self._lock = threading.RLock()
 
-    def report(self, task: Task, error: BaseException) -> None:
+    def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
         call = task.type, task.key, task.id, type(error)
         with self._lock:
@@ -60,7 +60,7 @@ def _take_socket() -> socket.socket:
 def _receive_sources(supervisor: socket.socket) -> Sources:
     # Nothing follows this line before the `hello`, so the buffer swallows no task.
     with supervisor.makefile(encoding="ascii") as lines:
-        return Sources(lines.readline().removeprefix("code\t"))
+        return Sources(lines.readline().removeprefix(f"{protocol.CODE}\t"))
 
 
 def main() -> None:
@@ -89,8 +89,8 @@ def main() -> None:
         simulated.serve(supervisor, types)
         return
     if exchange == "send" and (code := sources.dump()):
-        supervisor.sendall(f"code\t{code}\n".encode())
-    supervisor.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
+        supervisor.sendall(f"{protocol.CODE}\t{code}\n".encode())
+    supervisor.sendall(protocol.hello(types).encode() + b"\n")
     sys.setswitchinterval(_SWITCH_INTERVAL)
     Pool(supervisor, types, _Log().report).serve()
 

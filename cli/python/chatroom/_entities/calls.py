@@ -11,24 +11,25 @@ from time import monotonic
 from typing import Any
 
 from .._connection import Connection
-from .._errors import Error, InvalidError, UnavailableError
+from .._errors import Error, InvalidError, RejectedError, UnavailableError, UncertainError
 from .._link import Call, Core, Link, Repeat
 from .._request import Kind, Request
 from .._steps import Driver, Steps
 from .._turns import Turns
-from . import wire
+from . import protocol, wire
 from .exchange import Exchange, Reply
 from .proxy import Invocation
 
 # The most calls in flight, which is what one mailbox holds. Further ones wait.
-_MAX_IN_FLIGHT = 1024
+_MAX_IN_FLIGHT = protocol.MAX_MAILBOX
 # Servers keep an identity's results from its oldest open call onwards. So that one slow call pins at most
 # this many, a client has several identities, called lanes, and a call takes the first lane with room.
 _WINDOW = 1024
 # A write ends with the request that takes it beyond this many bytes.
 _MAX_WRITE = 256 << 10
+_CALL = protocol.CALL.encode()
 # These codes describe the call. Others describe one attempt, so an earlier attempt may have taken effect.
-_FINAL = ("refused", "failed", "invalid", "not-found", "rejected")
+_FINAL = (protocol.REFUSED, protocol.FAILED, protocol.INVALID, protocol.NOT_FOUND, RejectedError.code)
 
 
 class _CallRequest(Request):
@@ -146,21 +147,21 @@ class Calls(Core):
             request.awaited, self._sent[str(request.number)] = exchange, request
             key, client = request.idempotency_key, b"%b%d" % (self._client, request.lane)
             identity = (client, request.number, oldest) if key is None else (key.encode(), 0, 0)
-            messages.append(b"call\t%d\t%b\t%b\t%d\t%d" % (request.number, request.command, *identity))
+            messages.append(b"%b\t%d\t%b\t%b\t%d\t%d" % (_CALL, request.number, request.command, *identity))
             room -= len(request.command)
             if room < 0:
                 break
         return messages
 
     def _handle(self, request: _CallRequest, reply: Reply) -> None:
-        if reply.code == "ok":
+        if reply.code == protocol.OK:
             request.finish(reply.body.encode())
         elif reply.code in _FINAL:
             request.finish(reply.error())
-        elif reply.code == "pending":
+        elif reply.code == protocol.PENDING:
             request.awaited, request.hindrance = None, reply.body
-        elif reply.code in ("unavailable", "uncertain"):
-            if reply.code == "unavailable":
+        elif reply.code in (UnavailableError.code, UncertainError.code):
+            if reply.code == UnavailableError.code:
                 request.doubts -= 1
             self._leave_at = min(self._leave_at, monotonic() + self.link.call.patience)
             self._complaint = request.hindrance = reply.body

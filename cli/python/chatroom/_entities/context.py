@@ -7,13 +7,13 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from . import wire
+from . import protocol, wire
 from .codec import INFERRED, STRING
 from .definition import E, EntityType, type_of
 from .proxy import Invocation, Sender
 
-# The longest delay of a timer: a century, in seconds.
-_MAX_DELAY = 100 * 365 * 24 * 3600
+# The longest delay of a timer, in seconds.
+_MAX_DELAY = protocol.MAX_DELAY // 1000
 
 if TYPE_CHECKING:
     # Type checkers accept an instance of a subclass of Any for every return type.
@@ -60,7 +60,7 @@ class Context:
         self.now = now
         """The log time in seconds at which the call arrived. It stands still in an outage, so it is no date."""
         self._types, self._kind, self._instance = types, kind, instance
-        self._effects: list[str] = []
+        self._effects: list[protocol.Effect] = []
         self._is_deferred = False
         # The state at the call of `delete`, if there was one.
         self._final_state: dict[str, Any] | None = None
@@ -91,7 +91,7 @@ class Context:
             if call.signature is None and call.type in self._types:
                 # A call that the receiver does not understand would block its mailbox.
                 self._types[call.type].callable_handler(call.handler).check_arguments(call.arguments)
-            self._add("send", call.type, call.key, call.handler, call.arguments, *callback)
+            self._add(protocol.Send(call.type, call.key, call.handler, call.arguments, *callback))
 
         return Sender(entity, key, send)
 
@@ -104,10 +104,11 @@ class Context:
         context: Mapping[str, object] | None = None,
     ) -> None:
         """Sends a message to the agent at a route, exactly once. The callback `then` gets a `Result[str]`."""
-        if not STRING.encode(text, None) or "\t" in text or "\n" in text or "\r" in text:
+        STRING.encode(text, None)
+        if "\t" in text or "\n" in text or "\r" in text:
             raise wire.expected("a message without tabs and line breaks", text, "ctx.ask")
-        message = wire.bounded(text, wire.MAX_JSON, "ctx.ask")
-        self._add("ask", wire.name(route, "route"), message, *self._callback(then, context))
+        message = wire.bounded(text, protocol.MAX_PAYLOAD, "ctx.ask")
+        self._add(protocol.Ask(wire.name(route, "route"), message, *self._callback(then, context)))
 
     def after(self, seconds: float, name: str | None = None) -> Sender[Any]:
         """Sets a durable timer that calls a handler of this entity: `ctx.after(60).expire()`.
@@ -125,17 +126,17 @@ class Context:
                 raise wire.Mismatch("expected no timer after ctx.delete(), which would discard it", "ctx.after")
             with self._lock:
                 timer = f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
-                self._add("timer", timer, str(milliseconds), call.handler, call.arguments)
+                self._add(protocol.Timer(timer, str(milliseconds), call.handler, call.arguments))
 
         return Sender(self._kind.cls, self.key, set_timer)
 
     def cancel(self, name: str) -> None:
         """Cancels a timer, even one that is already due. Does nothing if there is none of that name."""
-        self._add("cancel", wire.name(name, "timer"))
+        self._add(protocol.Cancel(wire.name(name, "timer")))
 
     def publish(self, event: object) -> None:
         """Appends an event, such as a dict or a dataclass, to this entity's stream."""
-        self._add("event", wire.dumps(INFERRED.encode(event, None), "event"))
+        self._add(protocol.Event(wire.dumps(INFERRED.encode(event, None), "event")))
 
     def delete(self) -> None:
         """Removes the state and the timers when the handler ends, and fails the calls that still await a reply.
@@ -143,39 +144,41 @@ class Context:
         Changing the state or setting a timer afterwards fails the call.
         """
         with self._lock:
-            self._check_running("delete")
+            self._check_running(protocol.Delete)
             self._final_state = self._kind.fields.encode(self._instance, None)
 
     def defer(self) -> str:
         """Leaves the caller waiting, and returns a token for `reply` or `refuse` in a later call of this entity."""
         with self._lock:
-            self._check_running("defer")
+            self._check_running(protocol.Defer)
             self._is_deferred = True
         return self.id
 
     def reply(self, token: str, value: object = None) -> None:
         """Replies to a deferred call. Does nothing if that call has its reply."""
-        self._add("reply", wire.name(token, "token"), "ok", wire.dumps(INFERRED.encode(value, None), "reply"))
+        token = wire.name(token, "token")
+        self._add(protocol.Reply(token, protocol.OK, wire.dumps(INFERRED.encode(value, None), "reply")))
 
     def refuse(self, token: str, reason: str) -> None:
         """Answers a deferred call with `Refused`. The effects of the handler that deferred it remain."""
-        self._add("reply", wire.name(token, "token"), "refused", wire.reason(reason))
+        self._add(protocol.Reply(wire.name(token, "token"), protocol.REFUSED, wire.reason(reason)))
 
-    def _add(self, *fields: str) -> None:
+    def _add(self, effect: protocol.Effect) -> None:
         with self._lock:
-            self._check_running(fields[0])
-            self._effects.append("\t".join(fields))
+            self._check_running(type(effect))
+            self._effects.append(effect)
 
     def _end(self, report_late: Callable[[BaseException], None] | None) -> None:
         with self._lock:
             self._has_ended = True
             self._report_late = report_late
 
-    def _check_running(self, effect: str) -> None:
+    def _check_running(self, effect: type[protocol.Effect]) -> None:
         if not self._has_ended:
             return
+        verb = protocol.VERBS[effect]
         error = RuntimeError(
-            f"{self._kind.name}({self.key!r}): the effect `{effect}` came after its handler had ended, and is lost: "
+            f"{self._kind.name}({self.key!r}): the effect `{verb}` came after its handler had ended, and is lost: "
             "expected the handler to wait for the task or thread that uses its `ctx`"
         )
         # Nobody may ever look at the exception of a task in the background.
@@ -187,7 +190,7 @@ class Context:
         if then is None:
             if context:
                 raise TypeError("`context` without `then`: expected a callback that takes it")
-            return "", "{}"
+            return "", ""
         function = getattr(then, "__func__", then)
         handler = self._kind.handlers.get(getattr(then, "__name__", ""))
         if handler is None or handler.result is None or getattr(self._kind.cls, handler.name) is not function:
@@ -195,4 +198,4 @@ class Context:
                 f"then={getattr(then, '__qualname__', then)}: expected a handler of {self._kind.name} "
                 "with the parameters (self, ctx, result: chatroom.Result, ...)"
             )
-        return handler.name, handler.dump_arguments((), context or {}, wire.MAX_CONTEXT)
+        return handler.name, handler.dump_arguments((), context or {}, protocol.MAX_CONTEXT)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
-from . import shared, wire
+from . import protocol, shared, wire
 from .codec import ANY, INFERRED, NONE, Codec, Fields, Unknown, codec_for, default_of
 from .defaults import closure, is_constant
 from .results import Result
@@ -23,7 +23,7 @@ E = TypeVar("E")
 F = TypeVar("F", bound=Callable[..., Any])
 Upgrade = Callable[[dict[str, Any], int], dict[str, Any]]
 
-_TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,62}")
+_TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 # The attributes that the decorators set on a class and on a function.
 _TYPE, _INTERNAL = "__chatroom_entity__", "__chatroom_internal__"
 _VERSION = "$version"
@@ -124,7 +124,7 @@ class Handler:
             f"{self.place}: expected the parameters (self, ctx, ...) of a handler, or a name that begins with _"
         )
 
-    def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = wire.MAX_JSON) -> str:
+    def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = protocol.MAX_PAYLOAD) -> str:
         """Checks the arguments of a call, and returns their JSON. The receiver fills in defaults."""
         if len(args) > len(self._positional):
             raise wire.expected(f"at most {len(self._positional)} positional arguments", len(args), self.place)
@@ -202,8 +202,9 @@ class EntityType:
         if not isinstance(cls, type):
             raise TypeError(f"@chatroom.entity on {cls!r}: expected a class")
         self.cls, self.name, self.version, self._upgrade = cls, cls.__name__, version, upgrade
-        if not _TYPE_NAME.fullmatch(self.name):
-            raise TypeError(f"class {self.name}: expected a letter, then up to 62 ASCII letters, digits or _")
+        if not _TYPE_NAME.fullmatch(self.name) or len(self.name) > protocol.MAX_TYPE_NAME:
+            rest = f"up to {protocol.MAX_TYPE_NAME - 1} ASCII letters, digits or _"
+            raise TypeError(f"class {self.name}: expected a letter, then {rest}")
         lowest = 1 if upgrade is None else 2
         if type(version) is not int or version < lowest:
             raise TypeError(f"{self.name}: version {version!r}: expected an integer, at least {lowest}")

@@ -15,6 +15,7 @@ from .._steps import Steps
 from .._stream import StreamCore
 from . import wire
 from .exchange import Exchange
+from .protocol import EVENTS, INVALID, OK
 from .proxy import type_name
 
 _POSITION = re.compile(r"([0-9]{1,20})@([!-~]*)")
@@ -39,7 +40,7 @@ class SubscriptionCore(StreamCore[EntityEvent]):
             after = int(position[1])
             self._history = position[2]
         try:
-            self._head = f"events\tevents\t{type_name(entity)}\t{wire.name(key, 'key')}"
+            self._head = f"{EVENTS}\tevents\t{type_name(entity)}\t{wire.name(key, 'key')}"
             if after is not None and (type(after) is not int or after < 0):
                 raise wire.expected("an event's number, a subscription's position, 0 or None", after, "after")
         except wire.Mismatch as error:
@@ -94,14 +95,14 @@ class SubscriptionCore(StreamCore[EntityEvent]):
                     return
                 yield from exchange.receive(call.deadline if self._is_probing else ends, call)
             reply = exchange.replies.popleft()
-            if reply.code != "ok" and isinstance(error := reply.error(), TRANSIENT):
+            if reply.code != OK and isinstance(error := reply.error(), TRANSIENT):
                 self._is_probing = True
                 raise error
             if self._is_probing:
                 self._is_probing = False
-            elif reply.code == "invalid" and not self._is_plain:
+            elif reply.code == INVALID and not self._is_plain:
                 self._is_plain = True
-            elif reply.code != "ok":
+            elif reply.code != OK:
                 raise reply.error()
             elif self._accept(reply.body):
                 return

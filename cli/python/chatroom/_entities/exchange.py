@@ -12,10 +12,11 @@ from .._errors import Error, UnavailableError, unexpected
 from .._link import Call
 from .._steps import Steps
 from .._words import counted
+from .protocol import BYE, PING
 from .results import error_for
 
 SERVICE = Service(is_store=True, is_entities=True)
-_PING = "ping"
+_PING_TAG = "ping"
 # How long a sender with a full socket waits for replies before it tries again, in seconds.
 _SEND_INTERVAL = 0.001
 
@@ -59,7 +60,7 @@ class Exchange:
         if not self._is_sending:
             self._is_sending = True
             with contextlib.suppress(Error):
-                next(self.connection.channel.send(counted("bye\t0"), monotonic()), None)
+                next(self.connection.channel.send(counted(f"{BYE}\t0"), monotonic()), None)
 
     def receive(self, until: float, call: Call) -> Steps[None]:
         """Waits once for replies, and raises `UnavailableError` if the server hangs."""
@@ -68,7 +69,7 @@ class Exchange:
             return
         if self._pong_due is not None:
             raise UnavailableError("timed out")
-        yield from self._write(counted(f"ping\t{_PING}"), call)
+        yield from self._write(counted(f"{PING}\t{_PING_TAG}"), call)
         self._pong_due = monotonic() + call.patience
 
     def _write(self, frames: bytes, call: Call) -> Steps[None]:
@@ -86,7 +87,7 @@ class Exchange:
             if b"\t" not in self.connection.accept(frame):
                 raise unexpected(frame)
             reply = Reply(*frame.decode(errors="replace").split("\t", 2))
-            if reply.tag != _PING:
+            if reply.tag != _PING_TAG:
                 self.unanswered -= 1
                 self.replies.append(reply)
         return True

@@ -8,35 +8,22 @@ import json
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from .._errors import UncertainError
-from . import wire
+from . import protocol, wire
 from .codec import INFERRED
 from .definition import E, EntityType, type_of
+from .protocol import Task
 from .proxy import Invocation, Ref
 from .results import error_for
-from .task import Task, start
+from .task import start
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
 # After this many calls at one instant, the entities are taken to call each other forever.
 _MAX_CALLS = 100_000
-# The first and the longest pause after `Retry`, in milliseconds.
-_FIRST_PAUSE, _MAX_PAUSE = 100, 10_000
-_FIELD_COUNTS = {
-    "return": 2,
-    "defer": 0,
-    "reply": 3,
-    "state": 1,
-    "delete": 0,
-    "send": 6,
-    "ask": 4,
-    "timer": 4,
-    "cancel": 1,
-    "event": 1,
-}
 
 # An entity's type and key.
 _Address = tuple[str, str]
@@ -60,11 +47,11 @@ class Sent:
 
     def reply(self, value: object = None) -> None:
         """Runs the sender's callback, if it has one, with a value."""
-        self._answer("ok", wire.dumps(INFERRED.encode(value, None), "reply"))
+        self._answer(protocol.OK, wire.dumps(INFERRED.encode(value, None), "reply"))
 
     def refuse(self, reason: str) -> None:
         """Runs the sender's callback, if it has one, with the error `refused`."""
-        self._answer("refused", wire.reason(reason))
+        self._answer(protocol.REFUSED, wire.reason(reason))
 
     def _answer(self, code: str, result: str) -> None:
         caller, self._caller = self._caller, None
@@ -92,7 +79,7 @@ class _Call(NamedTuple):
     task: Task
     caller: _Caller
     timer: str = ""
-    pause: int = _FIRST_PAUSE
+    pause: int = protocol.MIN_BACKOFF
 
 
 class _Timer(NamedTuple):
@@ -200,12 +187,13 @@ class Harness:
         reply: Future[Any] = Future()
 
         def finish(code: str, result: str) -> None:
-            if code == "ok":
+            if code == protocol.OK:
                 reply.set_result(call.load_value(result))
             else:
                 reply.set_exception(error_for(code, result))
 
-        self._enqueue(_Call(self._task((call.type, call.key), "entity", call.handler, call.arguments), finish))
+        task = self._task((call.type, call.key), protocol.ENTITY, call.handler, call.arguments)
+        self._enqueue(_Call(task, finish))
         self._settle()
         return reply
 
@@ -242,9 +230,9 @@ class Harness:
         call = entity.mailbox[0]
         task = call.task._replace(state=entity.state)
         answer = start(self._types, task, lambda _, error: self._errors.append(error), is_test=True)
-        verb, _, *effects = (answer if isinstance(answer, str) else _await(answer)).split("\t")
-        if verb == "again":
-            entity.mailbox[0] = call._replace(pause=min(2 * call.pause, _MAX_PAUSE))
+        effects = protocol.effects_of(answer if isinstance(answer, str) else _await(answer))
+        if effects is None:
+            entity.mailbox[0] = call._replace(pause=min(2 * call.pause, protocol.MAX_BACKOFF))
             self._timers[address, ""] = _Timer(self._milliseconds + call.pause, lambda: self._ready.append(address))
         else:
             self._commit(address, call, effects)
@@ -252,38 +240,39 @@ class Harness:
             if entity.mailbox:
                 self._ready.append(address)
 
-    def _commit(self, address: _Address, call: _Call, effects: list[str]) -> None:
-        entity, remaining, is_deleted = self._entities[address], iter(effects), False
-        for effect in remaining:
-            fields = list(itertools.islice(remaining, _FIELD_COUNTS[effect]))
-            if effect == "return":
-                call.caller(*fields)
-            elif effect == "defer":
+    def _commit(self, address: _Address, call: _Call, effects: list[protocol.Effect]) -> None:
+        entity = self._entities[address]
+        for effect in effects:
+            if isinstance(effect, protocol.Return):
+                call.caller(effect.code, effect.result)
+            elif isinstance(effect, protocol.Defer):
                 entity.deferred[call.task.id] = call.caller
-            elif effect == "reply" and fields[0] in entity.deferred:
-                entity.deferred.pop(fields[0])(*fields[1:])
-            elif effect == "state":
-                entity.state = fields[0]
-            elif effect == "event":
-                entity.events.append(fields[0])
-            elif effect == "send":
-                self._send(self._callback(address, *fields[4:]), *fields[:4])
-            elif effect == "ask":
-                self._record(Sent(fields[0], text=fields[1]), self._callback(address, *fields[2:]))
-            elif effect == "timer":
-                self._set_timer(address, *fields)
-            elif effect == "cancel":
-                self._cancel(address, fields[0])
-            elif effect == "delete":
-                is_deleted = True
-        if is_deleted:
-            self._delete(address)
+            elif isinstance(effect, protocol.Reply):
+                if caller := entity.deferred.pop(effect.id, None):
+                    caller(effect.code, effect.result)
+            elif isinstance(effect, protocol.State):
+                entity.state = effect.state
+            elif isinstance(effect, protocol.Delete):
+                # It takes effect after all others, and a worker writes it last.
+                self._delete(address)
+            elif isinstance(effect, protocol.Send):
+                self._send(effect, self._callback(address, effect))
+            elif isinstance(effect, protocol.Ask):
+                self._record(Sent(effect.route, text=effect.message), self._callback(address, effect))
+            elif isinstance(effect, protocol.Timer):
+                self._set_timer(address, effect)
+            elif isinstance(effect, protocol.Cancel):
+                self._cancel(address, effect.name)
+            elif isinstance(effect, protocol.Event):
+                entity.events.append(effect.event)
+            else:
+                _unknown(effect)
 
     def _unheard(self, task: Task) -> _Caller:
         """Returns the caller of a call whose result nobody awaits."""
 
         def keep_error(code: str, error: str) -> None:
-            if code == "ok":
+            if code == protocol.OK:
                 return
             import logging
 
@@ -293,19 +282,19 @@ class Harness:
 
         return keep_error
 
-    def _callback(self, address: _Address, handler: str, context: str) -> _Caller | None:
+    def _callback(self, address: _Address, message: protocol.Send | protocol.Ask) -> _Caller | None:
         def call_back(code: str, result: str) -> None:
-            task = self._task(address, "callback", handler, context)._replace(code=code, result=result)
-            self._enqueue(_Call(task, self._unheard(task)))
+            task = self._task(address, protocol.CALLBACK, message.callback, message.context)
+            self._enqueue(_Call(task._replace(code=code, result=result), self._unheard(task)))
 
-        return call_back if handler else None
+        return call_back if message.callback else None
 
-    def _send(self, caller: _Caller | None, route: str, key: str, handler: str, arguments: str) -> None:
-        if route in self._types:
-            task = self._task((route, key), "entity", handler, arguments)
+    def _send(self, send: protocol.Send, caller: _Caller | None) -> None:
+        if send.route in self._types:
+            task = self._task((send.route, send.key), protocol.ENTITY, send.handler, send.arguments)
             self._enqueue(_Call(task, caller or self._unheard(task)))
         else:
-            self._record(Sent(route, key, handler, json.loads(arguments)), caller)
+            self._record(Sent(send.route, send.key, send.handler, json.loads(send.arguments)), caller)
 
     def _record(self, sent: Sent, caller: _Caller | None) -> None:
         def answer(code: str, result: str) -> None:
@@ -316,11 +305,11 @@ class Harness:
         sent._caller = answer
         self.sent.append(sent)
 
-    def _set_timer(self, address: _Address, name: str, delay: str, handler: str, arguments: str) -> None:
-        self._cancel(address, name)
-        task = self._task(address, "timer", handler, arguments)
-        call = _Call(task, self._unheard(task), timer=name)
-        self._timers[address, name] = _Timer(self._milliseconds + int(delay), functools.partial(self._enqueue, call))
+    def _set_timer(self, address: _Address, timer: protocol.Timer) -> None:
+        self._cancel(address, timer.name)
+        task = self._task(address, protocol.TIMER, timer.handler, timer.arguments)
+        fire = functools.partial(self._enqueue, _Call(task, self._unheard(task), timer=timer.name))
+        self._timers[address, timer.name] = _Timer(self._milliseconds + int(timer.milliseconds), fire)
 
     def _cancel(self, address: _Address, name: str) -> None:
         self._timers.pop((address, name), None)
@@ -335,8 +324,13 @@ class Harness:
         for name in due + [name for owner, name in self._timers if owner == address]:
             self._cancel(address, name)
         for caller in entity.deferred.values():
-            caller("failed", "the entity was deleted")
+            caller(protocol.FAILED, "the entity was deleted")
         entity.deferred.clear()
+
+
+def _unknown(effect: NoReturn) -> NoReturn:
+    """Its parameter's type makes a type checker name each effect that can get here."""
+    raise NotImplementedError(f"{effect!r}: expected an effect that Harness can apply")
 
 
 def _await(answer: Coroutine[Any, Any, str]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Generic, TypeVar
 
 from .. import _errors
+from .protocol import FAILED, NOT_FOUND, OK, REFUSED
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -12,19 +13,19 @@ T_co = TypeVar("T_co", covariant=True)
 class Refused(_errors.Error):
     """A handler raises this to refuse its call, which then has no effect. The client raises it in turn."""
 
-    code = "refused"
+    code = REFUSED
 
 
 class FailedError(_errors.Error):
     """The handler raised an exception or exceeded a limit, or an operator skipped the call."""
 
-    code = "failed"
+    code = FAILED
 
 
 class NotFoundError(_errors.Error):
     """There is no such entity type, or it has no such handler for clients."""
 
-    code = "not-found"
+    code = NOT_FOUND
 
 
 class Retry(Exception):
@@ -42,7 +43,7 @@ def error_for(code: str, reason: str) -> _errors.Error:
 class Result(Generic[T_co]):
     """The outcome of `Context.send` or `Context.ask`, as a callback receives it."""
 
-    def __init__(self, value: T_co, *, code: str = "ok", error: str = "") -> None:
+    def __init__(self, value: T_co, *, code: str = OK, error: str = "") -> None:
         self._value = value
         self.code = code
         """`ok`, or an error's code such as `refused` or `failed`."""
@@ -52,7 +53,7 @@ class Result(Generic[T_co]):
     @property
     def ok(self) -> bool:
         """Whether the call succeeded."""
-        return self.code == "ok"
+        return self.code == OK
 
     @property
     def value(self) -> T_co:

@@ -8,45 +8,23 @@ import functools
 import weakref
 from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
 from types import CoroutineType, coroutine
-from typing import Any, NamedTuple
+from typing import Any
 
-from . import shared, wire
+from . import protocol, shared, wire
 from .codec import Unknown
 from .context import LATER, Context
 from .definition import EntityType, Handler
+from .protocol import Effect, Task
 from .results import Refused, Result, Retry
 from .wire import Mismatch
 
 # For how many turns of the event loop a test lets a handler's tasks outlive it.
 _LINGERING_TURNS = 100
 
-
-class Task(NamedTuple):
-    """The fields of a `task` message. Only a callback has a `code`, with a value or reason as its `result`."""
-
-    number: str
-    type: str
-    key: str
-    id: str
-    time: str
-    crashes: str
-    origin: str
-    handler: str
-    arguments: str = ""
-    state: str = ""
-    code: str = ""
-    result: str = ""
-
-
 Types = Mapping[str, EntityType]
 # Is told of each exception that points to a bug in the application, unlike `Refused` and `Retry`.
 # That may happen after the task's answer, on any thread, and during a garbage collection.
 Report = Callable[[Task, BaseException], None]
-
-
-def parse(line: str) -> Task:
-    """Parses a `task` message without its line feed."""
-    return Task(*line.split("\t")[1 : 1 + len(Task._fields)])
 
 
 def start(types: Types, task: Task, report: Report, *, is_test: bool = False) -> str | Coroutine[Any, Any, str]:
@@ -74,7 +52,7 @@ def _abort(task: Task, error: BaseException, report: Report) -> str:
     """Fails a call for an exception before or after its handler, which may have come from `report` itself."""
     with contextlib.suppress(BaseException):
         report(task, error)
-    return _error(task, "failed", wire.describe(error))
+    return _error(task, protocol.FAILED, wire.describe(error))
 
 
 @coroutine
@@ -104,12 +82,12 @@ def _start(types: Types, task: Task, report: Report, is_test: bool) -> str | Cor
     if handler is None or not _is_reachable(handler, task.origin):
         known = [name for name, other in kind.handlers.items() if _is_reachable(other, task.origin)]
         problem = f"{kind.name} has no handler {task.handler!r}: expected {' or '.join(known) or 'no call'}"
-        return _reject(task, "not-found", Mismatch(problem), report)
+        return _reject(task, protocol.NOT_FOUND, Mismatch(problem), report)
     try:
         arguments = handler.parameters.decode(wire.loads(task.arguments or "{}", ""), None)
         results = _results(handler, task)
     except Mismatch as error:
-        return _reject(task, "invalid", error if error.path else error.within("arguments"), report)
+        return _reject(task, protocol.INVALID, error if error.path else error.within("arguments"), report)
     try:
         attempt = _Attempt(types, kind, handler, task, report)
     except BaseException as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
@@ -119,15 +97,15 @@ def _start(types: Types, task: Task, report: Report, is_test: bool) -> str | Cor
 
 
 def _is_reachable(handler: Handler, origin: str) -> bool:
-    if origin == "client":
+    if origin == protocol.CLIENT:
         return not handler.is_internal
-    return (origin == "callback") == (handler.result is not None)
+    return (origin == protocol.CALLBACK) == (handler.result is not None)
 
 
 def _results(handler: Handler, task: Task) -> tuple[Result[Any], ...]:
     if handler.result is None:
         return ()
-    if task.code != "ok":
+    if task.code != protocol.OK:
         return (Result(None, code=task.code, error=task.result),)
     try:
         return (Result(handler.result.decode(wire.loads(task.result, ""), {})),)
@@ -136,7 +114,7 @@ def _results(handler: Handler, task: Task) -> tuple[Result[Any], ...]:
 
 
 def _reject(task: Task, code: str, error: Mismatch, report: Report) -> str:
-    if task.origin == "client":
+    if task.origin == protocol.CLIENT:
         return _error(task, code, error)
     # Newer code may have sent this call, and nobody could repeat it.
     report(task, error)
@@ -144,11 +122,11 @@ def _reject(task: Task, code: str, error: Mismatch, report: Report) -> str:
 
 
 def _error(task: Task, code: str, cause: object) -> str:
-    return f"done\t{task.number}\treturn\t{code}\t{wire.reason(cause) or code}"
+    return protocol.done(task, protocol.encode_effects([protocol.Return(code, wire.reason(cause) or code)]))
 
 
 def _again(task: Task, cause: object) -> str:
-    return f"again\t{task.number}\t{wire.reason(cause) or 'the handler asked for a retry'}"
+    return protocol.again(task, wire.reason(cause) or "the handler asked for a retry")
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
@@ -245,29 +223,30 @@ class _Attempt:
         self._context._end(functools.partial(self._report, self._task))
         if error := self._reads.end():
             raise error
-        fields = ["done", self._task.number, self._reply(value)]
+        effects = [self._reply(value), *self._context._effects]
         if (final := self._context._final_state) is not None:
             for name, data in self._kind.fields.encode(self._instance, None).items():
                 if data != final[name]:
                     place = f"{self._kind.name}.{name}"
                     raise Mismatch("expected no change after ctx.delete(), which would discard it", place)
-            fields.append("delete")
+            effects.append(protocol.Delete())
         else:
             state = self._kind.dump(self._instance, self._unknown)
             self._after = self._kind.dump(self._instance) if self._unknown else state
             if state != self._before:
-                fields += ("state", state)
-        return wire.bounded("\t".join(fields + self._context._effects), wire.MAX_DONE, "the effects of the call")
+                effects.append(protocol.State(state))
+        text = wire.bounded(protocol.encode_effects(effects), protocol.MAX_REPORT, "the effects of the call")
+        return protocol.done(self._task, text)
 
-    def _reply(self, value: object) -> str:
+    def _reply(self, value: object) -> Effect:
         try:
             if self._context._is_deferred:
                 if value is not None and value is not LATER:
                     raise wire.expected("chatroom.LATER or None after ctx.defer()", value)
-                return "defer"
+                return protocol.Defer()
             if value is LATER:
                 raise Mismatch("expected a call of ctx.defer() before chatroom.LATER is returned")
-            return "return\tok\t" + wire.dumps(self._handler.returns.encode(value, None), "")
+            return protocol.Return(protocol.OK, wire.dumps(self._handler.returns.encode(value, None), ""))
         except Mismatch as error:
             raise error.within(f"the result of {self._handler.place}()") from None
 
@@ -281,8 +260,8 @@ class _Attempt:
         if shared_change := self._reads.end():
             self._report(self._task, shared_change)
         if bugs:
-            return _error(self._task, "failed", wire.describe(bugs[0]))
+            return _error(self._task, protocol.FAILED, wire.describe(bugs[0]))
         # A retry loses nothing: if the refusal stands, the next run repeats it.
         if retries := [cause for cause in causes if isinstance(cause, Retry)]:
             return _again(self._task, retries[0])
-        return _error(self._task, "refused", causes[0])
+        return _error(self._task, protocol.REFUSED, causes[0])

@@ -9,11 +9,13 @@ from collections.abc import Callable
 from queue import Empty, SimpleQueue
 
 from .process import crash
+from .protocol import MAX_WINDOW
 
 # A thread without work ends after this many seconds.
 _IDLE = 30.0
-# One for each task of a supervisor's largest window, and the worker's own.
-_MAX_THREADS, _MIN_THREADS = 4096 + 4, 4
+# The worker's own threads, and at most one more for each task of a supervisor's window.
+_MIN_THREADS = 4
+_MAX_THREADS = _MIN_THREADS + MAX_WINDOW
 # The size of a stack in bytes, if no limit sets it.
 _STACK = 8 << 20
 

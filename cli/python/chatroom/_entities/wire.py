@@ -1,4 +1,4 @@
-"""The tab-separated fields of the entity protocol, and their limits."""
+"""Turns values into fields of the entity protocol and back, within its limits."""
 
 from __future__ import annotations
 
@@ -7,15 +7,7 @@ import re
 import reprlib
 from typing import Any
 
-# Sizes are in bytes of UTF-8.
-MAX_NAME = 256
-MAX_JSON = 256 << 10
-MAX_CONTEXT = 4 << 10
-MAX_DONE = 1 << 20
-# A longer reason is cut to this many characters.
-MAX_REASON = 2000
-# The deepest nesting of arrays and objects. Every worker can read this much without exhausting its stack.
-MAX_DEPTH = 64
+from .protocol import MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON
 
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":")).encode
@@ -76,7 +68,7 @@ def bounded(text: str, limit: int, place: str) -> str:
     return text
 
 
-def dumps(data: object, place: str, limit: int = MAX_JSON) -> str:
+def dumps(data: object, place: str, limit: int = MAX_PAYLOAD) -> str:
     """Returns compact JSON."""
     text = str(data) if type(data) is int else _encode(data)
     if len(text) > MAX_DEPTH:

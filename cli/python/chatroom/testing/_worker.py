@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Iterator
 from importlib.machinery import PathFinder
 from pathlib import Path
 
+from .._entities import protocol, wire
 from .._entities import task as tasks
-from .._entities import wire
 from .._entities.application import format_exception
 from .._entities.process import exit_if_forked
 from ._discovery import EXPECTED, overlooked, test_files
@@ -45,7 +45,7 @@ def serve(simulator: socket.socket, types: tasks.Types) -> None:
         sys.path.append(str(package_root(application)))
         for file in test_files(application):
             import_file(file)
-        simulator.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
+        simulator.sendall(protocol.hello(types).encode() + b"\n")
         lines = (received.decode().removesuffix("\n") for received in simulator.makefile("rb"))
         for answer in _answers(application, types, lines):
             exit_if_forked()
@@ -104,8 +104,8 @@ class _Run:
 
     def answer(self, line: str) -> str:
         kind, *fields = line.split("\t")
-        if kind == "task":
-            return self._run_task(tasks.parse(line))
+        if kind == protocol.TASK:
+            return self._run_task(protocol.parse_task(line))
         if kind == "check":
             return self._violation or self._check_entity(*fields)
         if kind == "rest":
@@ -114,11 +114,11 @@ class _Run:
             seed(f"workload {fields[0]}")
             calls = make_calls(self._types, SUITE.workloads, int(fields[1]))
             return "calls\t" + json.dumps(calls, ensure_ascii=False, separators=(",", ":"))
-        if kind == "ping":
-            return "pong"
+        if kind == protocol.PING:
+            return protocol.PONG
         raise wire.expected("task, reset, workload, check, rest or ping", kind, "the simulator's message")
 
-    def _run_task(self, task: tasks.Task) -> str:
+    def _run_task(self, task: protocol.Task) -> str:
         # Randomness that depended on other calls, as the id does, would change when the shrinker removes them.
         call = f"{task.type}\t{task.key}\t{task.handler}\t{task.arguments}"
         self._attempts[call] += 1
@@ -133,7 +133,7 @@ class _Run:
 
         return complete(answer)
 
-    def _report(self, task: tasks.Task, error: BaseException) -> None:
+    def _report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
         if self._violation is None:
             name = "no-network" if isinstance(error, NetworkUse) else "no-exception"

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
 from .._entities.definition import Handler, type_of
+from .._entities.protocol import OK
 
 T = TypeVar("T")
 
@@ -30,7 +31,7 @@ class Call:
     @property
     def ok(self) -> bool:
         """Whether the call has succeeded."""
-        return self.code == "ok"
+        return self.code == OK
 
 
 class World:
@@ -69,5 +70,5 @@ class World:
 
 def _decode(call: Mapping[str, Any], signature: Handler) -> Call:
     arguments = signature.parameters.decode(call["arguments"], {})
-    value = signature.load_value(json.dumps(call.get("value"))) if call["code"] == "ok" else None
+    value = signature.load_value(json.dumps(call.get("value"))) if call["code"] == OK else None
     return Call(call["key"], call["handler"], arguments, call["code"], value, call.get("reason", ""))

@@ -1,0 +1,178 @@
+"""The entity protocol: its limits, its codes, and the messages of clients and workers.
+
+docs/entities/ENTITY-PROTOCOL.md describes it. cli/entity/tests/cases.txt binds this copy to the one in Rust.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from typing import NamedTuple, Union, get_args
+
+VERSION = 1
+
+# Sizes are in bytes of UTF-8.
+MAX_TYPE_NAME = 63
+MAX_NAME = 256
+MAX_PAYLOAD = 256 << 10
+MAX_CONTEXT = 4 << 10
+MAX_REPORT = 1 << 20
+# A longer reason is cut to this many characters.
+MAX_REASON = 2000
+# The deepest nesting of arrays and objects. Every worker can read this much without exhausting its stack.
+MAX_DEPTH = 64
+# How many calls a mailbox holds, and how many tasks a supervisor has at a time.
+MAX_MAILBOX = 1024
+MAX_WINDOW = 4096
+# In milliseconds: the longest delay of a timer, which is a century, and the first and longest pause after `again`.
+MAX_DELAY = 100 * 365 * 86_400_000
+MIN_BACKOFF = 100
+MAX_BACKOFF = 10_000
+
+# The codes of a result. Those of a server are in `_errors.py`, except for `PENDING`, which no caller sees.
+OK = "ok"
+REFUSED = "refused"
+FAILED = "failed"
+INVALID = "invalid"
+NOT_FOUND = "not-found"
+PENDING = "pending"
+
+# The origins of a call.
+CLIENT = "client"
+ENTITY = "entity"
+TIMER = "timer"
+CALLBACK = "callback"
+
+# The verbs of the messages that have no class or function here.
+CALL = "call"
+EVENTS = "events"
+BYE = "bye"
+PING = "ping"
+PONG = "pong"
+CODE = "code"
+TASK = "task"
+
+
+def hello(types: Iterable[str]) -> str:
+    """Returns a worker's first message."""
+    return "\t".join(["hello", str(VERSION), *types])
+
+
+class Task(NamedTuple):
+    """The fields of a `task` message. Only a callback has a `code`, with a value or reason as its `result`."""
+
+    number: str
+    type: str
+    key: str
+    id: str
+    time: str
+    crashes: str
+    origin: str
+    handler: str
+    arguments: str = ""
+    state: str = ""
+    code: str = ""
+    result: str = ""
+
+
+def parse_task(line: str) -> Task:
+    """Parses a `task` message without its line feed."""
+    verb, *fields = line.split("\t")
+    if verb != TASK:
+        raise ValueError(f"the supervisor sent {line[:40]!r}: expected `{TASK}` or `{PING}`")
+    return Task(*fields[: len(Task._fields)])
+
+
+# An effect's verb is the name of its class in lower case, and its fields follow in this order.
+
+
+class Return(NamedTuple):
+    code: str
+    result: str
+
+
+class Defer(NamedTuple):
+    pass
+
+
+class Reply(NamedTuple):
+    id: str
+    code: str
+    result: str
+
+
+class State(NamedTuple):
+    state: str
+
+
+class Delete(NamedTuple):
+    pass
+
+
+class Send(NamedTuple):
+    route: str
+    key: str
+    handler: str
+    arguments: str
+    callback: str
+    context: str
+
+
+class Ask(NamedTuple):
+    route: str
+    message: str
+    callback: str
+    context: str
+
+
+class Timer(NamedTuple):
+    name: str
+    milliseconds: str
+    handler: str
+    arguments: str
+
+
+class Cancel(NamedTuple):
+    name: str
+
+
+class Event(NamedTuple):
+    event: str
+
+
+Effect = Union[Return, Defer, Reply, State, Delete, Send, Ask, Timer, Cancel, Event]
+VERBS: dict[type[Effect], str] = {kind: kind.__name__.lower() for kind in get_args(Effect)}
+_EFFECTS = {verb: kind for kind, verb in VERBS.items()}
+
+
+def encode_effects(effects: Iterable[Effect]) -> str:
+    """Returns the fields that follow `done TASK`."""
+    return "\t".join([field for effect in effects for field in (VERBS[type(effect)], *effect)])
+
+
+def parse_effects(text: str) -> list[Effect]:
+    """Reverses `encode_effects`."""
+    fields = iter(text.split("\t"))
+    kinds = (_EFFECTS[verb] for verb in fields)
+    return [kind(*itertools.islice(fields, len(kind._fields))) for kind in kinds]
+
+
+def done(task: Task, effects: str) -> str:
+    """Returns the answer for a handler that has ended."""
+    return f"done\t{task.number}\t{effects}"
+
+
+def again(task: Task, reason: str) -> str:
+    """Returns the answer for a call that can't run now."""
+    return f"again\t{task.number}\t{reason}"
+
+
+def declined(task: Task) -> str:
+    """Returns the answer for a task that the worker has not begun, and that the supervisor should keep."""
+    return again(task, "the worker can start no further thread\tfull")
+
+
+def effects_of(answer: str) -> list[Effect] | None:
+    """Returns the effects of a `done`, or None for an `again`."""
+    verb, _, rest = answer.split("\t", 2)
+    return parse_effects(rest) if verb == "done" else None
