@@ -4,9 +4,8 @@ use crate::task::{Type, Types};
 use crate::testing::simulation::Simulation;
 use crate::testing::{Random, Workload, World};
 use crate::{Entity, Error, Result, Service, defaults, names, worker};
-
-/// Maximum bytes of a type's name.
-const MAX_TYPE_NAME: usize = 63;
+use chatroom_entity_protocol::is_type_name;
+use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
 
 /// An application: its entity types, and what `chatroom test` checks.
 ///
@@ -95,9 +94,8 @@ impl App {
 #[track_caller]
 pub(crate) fn check_declaration<E: Entity>() {
     let name = E::NAME;
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     assert!(
-        (1..=MAX_TYPE_NAME).contains(&name.len()) && name.bytes().all(is_allowed),
+        is_type_name(name),
         "the type name {name:?} must have 1 to {MAX_TYPE_NAME} letters, digits, `_` or `-`"
     );
     assert!(E::VERSION > 0, "{name}::VERSION must be at least 1");

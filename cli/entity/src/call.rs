@@ -2,6 +2,7 @@
 
 use crate::json::{Json, Object, to_json};
 use crate::{Entity, Error, ErrorKind, Result, Value, names};
+use chatroom_entity_protocol::Invocation;
 use serde::Deserialize;
 use serde_ignored::Path;
 
@@ -16,6 +17,21 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    pub(crate) fn parse(invocation: Invocation<'_>) -> Result<Self> {
+        let arguments = match invocation.arguments {
+            "" => "{}",
+            arguments => arguments,
+        };
+        let arguments = serde_json::from_str(arguments).map_err(|error| {
+            Error::new(
+                ErrorKind::Invalid,
+                format!("the arguments are not JSON: {error}"),
+            )
+        })?;
+        let handler = invocation.handler.to_owned();
+        Ok(Self { handler, arguments })
+    }
+
     /// Encodes a call, and checks that none of its arguments turns into another value.
     pub(crate) fn encode<E: Entity>(call: &E::Call) -> Result<Self> {
         let call = Self::of::<E>(call)?;

@@ -2,11 +2,12 @@
 
 use crate::call::{Call, RESULT};
 use crate::deletion::Rerun;
-use crate::effect::Effect;
+use crate::effect::{self, Effects};
 use crate::json::{Json, NULL, to_json};
-use crate::task::{Task, Types};
+use crate::task::{Attempt, Types};
 use crate::testing::mocks::Mocks;
 use crate::{Entity, Error, Reply, Result};
+use chatroom_entity_protocol::{Effect, Task};
 use serde::Serialize;
 use std::any::type_name;
 use std::fmt::Display;
@@ -20,11 +21,15 @@ use std::time::Duration;
 /// key, fails the call when the handler returns.
 pub struct Context<'a, E> {
     task: &'a Task<'a>,
+    now: Duration,
     types: &'a Types,
     mocks: Option<&'a mut Mocks>,
-    effects: Vec<Result<Effect>>,
+    /// Each is encoded, or says why it is invalid.
+    effects: Vec<Result<String>>,
+    exact_delays: Vec<Duration>,
     deferred: bool,
-    pub(crate) deleted: bool,
+    /// How often the handler has called `delete`.
+    pub(crate) deletions: usize,
     pub(crate) rerun: Option<Rerun>,
     entity: PhantomData<fn(E)>,
 }
@@ -42,14 +47,17 @@ pub trait Service: 'static {
 }
 
 impl<'a, E: Entity> Context<'a, E> {
-    pub(crate) fn new(task: &'a Task<'a>, types: &'a Types, mocks: Option<&'a mut Mocks>) -> Self {
+    pub(crate) fn new(attempt: Attempt<'a>, mocks: Option<&'a mut Mocks>) -> Self {
+        let Attempt { task, now, types } = attempt;
         Self {
             task,
+            now,
             types,
             mocks,
             effects: Vec::new(),
+            exact_delays: Vec::new(),
             deferred: false,
-            deleted: false,
+            deletions: 0,
             rerun: None,
             entity: PhantomData,
         }
@@ -72,7 +80,7 @@ impl<'a, E: Entity> Context<'a, E> {
     /// clock stands still during an outage, so it does not tell the time of day.
     #[must_use]
     pub fn now(&self) -> Duration {
-        self.task.time
+        self.now
     }
 
     /// Calls an entity of type `To` exactly once, after this call has committed.
@@ -86,22 +94,13 @@ impl<'a, E: Entity> Context<'a, E> {
             ))),
             _ => Call::encode_checked::<To>(&call),
         };
-        self.sent(call.map(|call| Effect::Send {
-            route: To::NAME,
-            key: key.to_owned(),
-            call,
-            callback: None,
-        }))
+        self.sent(call.and_then(|call| effect::send(To::NAME, key, &call)))
     }
 
     /// Sends one line of text along a route of the grid's file to an agent, such as a key-value
     /// store. A callback gets the agent's reply as a `Result<String>`.
     pub fn ask(&mut self, route: &str, message: &str) -> Sent<'_, E> {
-        self.sent(Ok(Effect::Ask {
-            route: route.to_owned(),
-            message: message.to_owned(),
-            callback: None,
-        }))
+        self.sent(effect::ask(route, message))
     }
 
     /// Calls this entity after `delay`, and returns a unique name for [`Context::cancel`].
@@ -113,8 +112,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Calls this entity after `delay`, replacing any timer with this name.
     pub fn set_timer(&mut self, name: &str, delay: Duration, call: E::Call) {
-        let name = name.to_owned();
-        let call = if self.deleted {
+        let call = if self.deletions > 0 {
             Err(Error::failed(
                 "expected no timer after ctx.delete(), which would discard it",
             ))
@@ -122,18 +120,20 @@ impl<'a, E: Entity> Context<'a, E> {
             Call::encode_checked::<E>(&call)
         };
         self.effects
-            .push(call.map(|call| Effect::Timer { name, delay, call }));
+            .push(call.and_then(|call| effect::timer(name, delay, &call)));
+        self.exact_delays.push(delay);
     }
 
     /// Cancels the timer with this name, if there is one, even if it is already due.
     pub fn cancel(&mut self, name: &str) {
-        self.effects.push(Ok(Effect::Cancel(name.to_owned())));
+        self.effects.push(effect::cancel(name));
     }
 
     /// Appends an event to this entity's stream, to which clients can subscribe.
     pub fn publish(&mut self, event: impl Serialize) {
+        let event = to_json("the event", event);
         self.effects
-            .push(to_json("the event", event).map(Effect::Event));
+            .push(event.and_then(|event| effect::event(&event)));
     }
 
     /// Removes this entity's state and timers when the call ends, and fails the deferred calls
@@ -142,8 +142,8 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Setting a timer afterwards fails the call. Changing the state afterwards fails it in tests,
     /// which find that by running the handler again. Under a server, the worker logs a warning.
     pub fn delete(&mut self) {
-        self.deleted = true;
-        if self.rerun == Some(Rerun::UntilDelete) {
+        self.deletions += 1;
+        if self.rerun == Some(Rerun::UntilDelete(self.deletions)) {
             resume_unwind(Box::new(()));
         }
     }
@@ -158,16 +158,15 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Replies to a deferred call of this entity, unless it already has a reply.
     pub fn reply(&mut self, token: &str, value: impl Serialize) {
-        let token = token.to_owned();
-        let result = to_json("the reply", value).map(Ok);
+        let value = to_json("the reply", value);
         self.effects
-            .push(result.map(|result| Effect::Reply { token, result }));
+            .push(value.and_then(|value| effect::reply(token, &value)));
     }
 
     /// Refuses a deferred call of this entity, unless it already has a reply.
     pub fn refuse(&mut self, token: &str, reason: impl Display) {
-        let (token, result) = (token.to_owned(), Err(Error::refused(reason)));
-        self.effects.push(Ok(Effect::Reply { token, result }));
+        self.effects
+            .push(effect::refusal(token, &reason.to_string()));
     }
 
     /// Calls an outside service at once, or its mock in a test. Unlike an effect, the request
@@ -189,7 +188,7 @@ impl<'a, E: Entity> Context<'a, E> {
         }
     }
 
-    fn sent(&mut self, effect: Result<Effect>) -> Sent<'_, E> {
+    fn sent(&mut self, effect: Result<String>) -> Sent<'_, E> {
         let index = self.effects.len();
         self.effects.push(effect);
         Sent {
@@ -201,34 +200,34 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Returns all effects of a successful handler. `save` gives the state if it has changed.
     pub(crate) fn finish(
         self,
-        reply: Reply,
+        reply: &Reply,
         save: impl FnOnce() -> Result<Option<Json>>,
-    ) -> Result<Vec<Effect>> {
+    ) -> Result<Effects> {
         let ending = if !self.deferred {
-            Effect::Return(Ok(reply.0))
+            effect::ending(&reply.0)
         } else if reply.0 == NULL || reply.0 == Json::SomeNull {
-            Effect::Defer
+            Ok(Effect::Defer.to_string())
         } else {
             return Err(Error::failed(
                 "a handler that calls `defer` must end with `reply(())`",
             ));
         };
-        let state = if self.deleted {
-            Some(Effect::Delete)
+        let state = if self.deletions > 0 {
+            Some(Ok(Effect::Delete.to_string()))
         } else {
-            save()?.map(Effect::State)
+            save()?.map(|state| effect::state(&state))
         };
-        [Ok(ending)]
-            .into_iter()
-            .chain(self.effects)
-            .chain(state.map(Ok))
-            .collect()
+        let effects = [ending].into_iter().chain(self.effects).chain(state);
+        Ok(Effects {
+            text: effect::join(&effects.collect::<Result<Vec<_>>>()?)?,
+            exact_delays: self.exact_delays,
+        })
     }
 }
 
 /// A message from an entity of type `E`. Its result is discarded unless you call [`Sent::then`].
 pub struct Sent<'a, E> {
-    effect: &'a mut Result<Effect>,
+    effect: &'a mut Result<String>,
     entity: PhantomData<fn(E)>,
 }
 
@@ -240,11 +239,9 @@ impl<E: Entity> Sent<'_, E> {
     /// other fields, up to 4 KiB of JSON, are stored until the result arrives.
     pub fn then<T>(self, callback: impl FnOnce(Result<T>) -> E::Call) {
         let call = callback(Err(Error::failed("the result has not arrived yet")));
-        if let Ok(Effect::Send { callback, .. } | Effect::Ask { callback, .. }) = self.effect {
-            match encode_callback::<E>(&call) {
-                Ok(call) => *callback = Some(call),
-                Err(error) => *self.effect = Err(error),
-            }
+        if let Ok(message) = self.effect {
+            *self.effect =
+                encode_callback::<E>(&call).and_then(|call| effect::with_callback(message, &call));
         }
     }
 }

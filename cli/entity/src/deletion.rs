@@ -2,14 +2,15 @@
 //!
 //! A change before `delete` is ordinary, as when the last use of a voucher is counted. But the
 //! handler has borrowed the state, so `delete` can't look at it, and one run does not show which
-//! came first. A test therefore runs the handler again, stops it at `delete`, and fails the call if
-//! the state is not yet the final one. Under a server that would repeat the handler's I/O, so the
-//! worker logs what is discarded instead.
+//! came first. A test therefore runs the handler again, stops it at its last `delete`, and fails
+//! the call if the state is not yet the final one. Under a server that would repeat the handler's
+//! I/O, so the worker logs what is discarded instead.
 
 use crate::json::Object;
 use crate::state::{self, Original};
-use crate::task::{Task, Types};
+use crate::task::{self, Attempt};
 use crate::{Context, Entity, Error, Result, panics};
+use chatroom_entity_protocol::Task;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
@@ -20,14 +21,15 @@ static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 /// How far a handler is run again. It is also stopped at a `Service`, whose mock would notice.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Rerun {
-    UntilDelete,
+    /// Until it has called `delete` so many times.
+    UntilDelete(usize),
     UntilEnd,
 }
 
 /// Checks the state that a handler which called `delete` has left in `entity`.
 pub(crate) fn check<E: Entity>(
-    task: &Task<'_>,
-    types: &Types,
+    attempt: Attempt<'_>,
+    deletions: usize,
     original: &Original,
     entity: &E,
     is_test: bool,
@@ -44,12 +46,12 @@ pub(crate) fn check<E: Entity>(
     }));
     if is_test
         && !discarded.is_empty()
-        && let Some(at_delete) = rerun::<E>(task, types, Rerun::UntilDelete)
+        && let Some(at_delete) = rerun::<E>(attempt, Rerun::UntilDelete(deletions))
     {
         discarded.retain(|name| at_delete.get(*name) != last.get(*name));
         // A field that differs from run to run, such as a time, proves nothing.
         if !discarded.is_empty()
-            && let Some(again) = rerun::<E>(task, types, Rerun::UntilEnd)
+            && let Some(again) = rerun::<E>(attempt, Rerun::UntilEnd)
             && let Some(name) = discarded
                 .iter()
                 .find(|name| again.get(**name) == last.get(**name))
@@ -61,28 +63,31 @@ pub(crate) fn check<E: Entity>(
         }
     }
     if let Some(name) = discarded.first() {
-        warn(task, name);
+        warn(attempt.task, name);
     }
     Ok(())
 }
 
 /// Returns the state at the given point, if the handler gets there.
-fn rerun<E: Entity>(task: &Task<'_>, types: &Types, until: Rerun) -> Option<Object> {
+fn rerun<E: Entity>(attempt: Attempt<'_>, until: Rerun) -> Option<Object> {
     // A handler is stopped by unwinding.
     if !cfg!(panic = "unwind") {
         return None;
     }
-    let call = task.call::<E>().ok()?;
-    let (mut entity, _) = state::load::<E>(task.state).ok()?;
-    let mut context = Context::new(task, types, None);
+    let call = task::call::<E>(attempt.task).ok()?;
+    let (mut entity, _) = state::load::<E>(attempt.task.state).ok()?;
+    let mut context = Context::new(attempt, None);
     context.rerun = Some(until);
     let has_ended = panics::catch(|| entity.handle(&mut context, call)).is_ok();
-    let has_arrived = context.deleted && has_ended == (until == Rerun::UntilEnd);
+    let has_arrived = match until {
+        Rerun::UntilDelete(deletions) => !has_ended && context.deletions == deletions,
+        Rerun::UntilEnd => has_ended && context.deletions > 0,
+    };
     state::to_object(&entity).ok().filter(|_| has_arrived)
 }
 
 fn warn(task: &Task<'_>, field: &str) {
-    let handler = format!("{}.{}", task.entity_type, task.handler);
+    let handler = format!("{}.{}", task.entity_type, task.invocation.handler);
     let message = format!(
         "warning: {handler}, key {:?}: ctx.delete() discards the change of `{field}`, even if the \
          change comes after it; if that is meant, end with `*self = Self::default()`\n",

@@ -1,69 +1,153 @@
-//! The effects of a call, and their encoding as tab-separated fields.
+//! Checks what a handler asks for, and encodes it as the protocol's effects.
 //!
 //! Servers check the limits too. Checking them here lets unit tests and the log name the cause.
 
 use crate::call::Call;
 use crate::json::Json;
 use crate::{Error, Result};
+use chatroom_entity_protocol::limits::{
+    MAX_CONTEXT, MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON, MAX_REPORT,
+};
+use chatroom_entity_protocol::{Code, Effect, Fields, Invocation, Outcome, is_name};
 use std::time::Duration;
 
-/// Maximum bytes of a key, or of the name of a route, handler or timer.
-const MAX_NAME: usize = 256;
-/// Maximum bytes of a state, a value, an event or a call's arguments.
-const MAX_VALUE: usize = 256 << 10;
-/// Maximum bytes of a callback's arguments.
-const MAX_CONTEXT: usize = 4 << 10;
-/// Maximum bytes of a call's effects, which leaves room for `done TASK` in 1 MiB.
-const MAX_EFFECTS: usize = (1 << 20) - 32;
-/// Longer reasons are cut to this many characters.
-const MAX_REASON: usize = 2000;
-/// Maximum nesting of JSON. Python's workers and clients read no more.
-const MAX_DEPTH: usize = 64;
-
-#[derive(Debug)]
-pub(crate) enum Effect {
-    Return(Result<Json>),
-    Defer,
-    Reply {
-        token: String,
-        result: Result<Json>,
-    },
-    State(Json),
-    Delete,
-    Send {
-        route: &'static str,
-        key: String,
-        call: Call,
-        callback: Option<Call>,
-    },
-    Ask {
-        route: String,
-        message: String,
-        callback: Option<Call>,
-    },
-    Timer {
-        name: String,
-        delay: Duration,
-        call: Call,
-    },
-    Cancel(String),
-    Event(Json),
+/// What a successful handler has done.
+pub(crate) struct Effects {
+    /// The fields of its `done`.
+    pub(crate) text: String,
+    /// The delay of each timer before it was rounded. A test may advance its clock by just that.
+    pub(crate) exact_delays: Vec<Duration>,
 }
 
-/// Returns the fields of the effects, each preceded by a tab.
-pub(crate) fn encode(effects: &[Effect]) -> Result<String> {
-    let mut fields = Fields(String::new());
-    for effect in effects {
-        fields.effect(effect)?;
+pub(crate) fn join(effects: &[String]) -> Result<String> {
+    let text = effects.join("\t");
+    check_size("the sum of the effects", &text, MAX_REPORT)?;
+    Ok(text)
+}
+
+pub(crate) fn ending(value: &Json) -> Result<String> {
+    let value = json("the reply", value, MAX_PAYLOAD)?;
+    Ok(Effect::Return(Outcome::Ok(&value)).to_string())
+}
+
+pub(crate) fn reply(token: &str, value: &Json) -> Result<String> {
+    let id = name("the token", token)?;
+    let value = json("the reply", value, MAX_PAYLOAD)?;
+    let result = Outcome::Ok(&value);
+    Ok(Effect::Reply { id, result }.to_string())
+}
+
+pub(crate) fn refusal(token: &str, reason: &str) -> Result<String> {
+    let id = name("the token", token)?;
+    let reason = plain(reason);
+    let result = Outcome::Error(Code::Refused, &reason);
+    Ok(Effect::Reply { id, result }.to_string())
+}
+
+pub(crate) fn state(state: &Json) -> Result<String> {
+    Ok(Effect::State(&json("the state", state, MAX_PAYLOAD)?).to_string())
+}
+
+pub(crate) fn send(entity_type: &str, key: &str, call: &Call) -> Result<String> {
+    let effect = Effect::Send {
+        route: name("the type", entity_type)?,
+        key: name("the key", key)?,
+        invocation: Invocation {
+            handler: name("the handler", &call.handler)?,
+            arguments: &arguments(call, MAX_PAYLOAD)?,
+        },
+        callback: None,
+    };
+    Ok(effect.to_string())
+}
+
+pub(crate) fn ask(route: &str, message: &str) -> Result<String> {
+    let route = name("the route", route)?;
+    check_size("the message", message, MAX_PAYLOAD)?;
+    if message.contains(['\t', '\n', '\r']) {
+        return Err(Error::failed(format!(
+            "the message {message:?} must not contain tabs or line breaks"
+        )));
     }
-    check_size("the sum of the effects", &fields.0, MAX_EFFECTS)?;
-    Ok(fields.0)
+    let effect = Effect::Ask {
+        route,
+        message,
+        callback: None,
+    };
+    Ok(effect.to_string())
+}
+
+/// Adds a callback to what [`send`] or [`ask`] has returned.
+pub(crate) fn with_callback(message: &str, call: &Call) -> Result<String> {
+    let invocation = Invocation {
+        handler: name("the handler", &call.handler)?,
+        arguments: &arguments(call, MAX_CONTEXT)?,
+    };
+    let mut effect = Effect::parse(&mut Fields::new(message)).expect("it was encoded here");
+    let (Effect::Send { callback, .. } | Effect::Ask { callback, .. }) = &mut effect else {
+        unreachable!("only a message has a callback");
+    };
+    *callback = Some(invocation);
+    Ok(effect.to_string())
+}
+
+pub(crate) fn timer(timer: &str, delay: Duration, call: &Call) -> Result<String> {
+    // Rounding up keeps a timer from firing early.
+    let millis = delay.as_nanos().div_ceil(1_000_000);
+    let effect = Effect::Timer {
+        name: name("the timer", timer)?,
+        millis: millis.try_into().unwrap_or(u64::MAX),
+        invocation: Invocation {
+            handler: name("the handler", &call.handler)?,
+            arguments: &arguments(call, MAX_PAYLOAD)?,
+        },
+    };
+    Ok(effect.to_string())
+}
+
+pub(crate) fn cancel(timer: &str) -> Result<String> {
+    Ok(Effect::Cancel(name("the timer", timer)?).to_string())
+}
+
+pub(crate) fn event(event: &Json) -> Result<String> {
+    Ok(Effect::Event(&json("the event", event, MAX_PAYLOAD)?).to_string())
 }
 
 /// Makes any text fit into one field.
 pub(crate) fn plain(text: &str) -> String {
     let text: String = text.chars().take(MAX_REASON).collect();
     text.replace(char::is_control, " ")
+}
+
+fn name<'a>(what: &str, name: &'a str) -> Result<&'a str> {
+    check_size(what, name, MAX_NAME)?;
+    if !is_name(name) {
+        return Err(Error::failed(format!(
+            "{what} {name:?} must not be empty or contain control characters"
+        )));
+    }
+    Ok(name)
+}
+
+fn arguments(call: &Call, limit: usize) -> Result<String> {
+    let what = format!("the call of `{}`", call.handler);
+    json(&what, &call.arguments, limit)
+}
+
+fn json(what: &str, value: &Json, limit: usize) -> Result<String> {
+    if depth(value) > MAX_DEPTH {
+        return Err(Error::failed(format!(
+            "{what} is nested deeper than {MAX_DEPTH} levels"
+        )));
+    }
+    let text = serde_json::to_string(value)?;
+    check_size(what, &text, limit)?;
+    Ok(text)
+}
+
+fn depth(json: &Json) -> usize {
+    let is_nested = matches!(json, Json::Array(_) | Json::Object(_));
+    usize::from(is_nested) + json.children().map(depth).max().unwrap_or(0)
 }
 
 fn check_size(what: &str, text: &str, limit: usize) -> Result<()> {
@@ -74,112 +158,4 @@ fn check_size(what: &str, text: &str, limit: usize) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-fn depth(json: &Json) -> usize {
-    let is_nested = matches!(json, Json::Array(_) | Json::Object(_));
-    usize::from(is_nested) + json.children().map(depth).max().unwrap_or(0)
-}
-
-struct Fields(String);
-
-impl Fields {
-    fn effect(&mut self, effect: &Effect) -> Result<&mut Self> {
-        match effect {
-            Effect::Return(result) => self.push("return").result(result),
-            Effect::Defer => Ok(self.push("defer")),
-            Effect::Reply { token, result } => {
-                self.push("reply").name("the token", token)?.result(result)
-            }
-            Effect::State(state) => self.push("state").json("the state", state, MAX_VALUE),
-            Effect::Delete => Ok(self.push("delete")),
-            Effect::Send {
-                route,
-                key,
-                call,
-                callback,
-            } => self
-                .push("send")
-                .name("the type", route)?
-                .name("the key", key)?
-                .call(call, MAX_VALUE)?
-                .callback(callback.as_ref()),
-            Effect::Ask {
-                route,
-                message,
-                callback,
-            } => self
-                .push("ask")
-                .name("the route", route)?
-                .message(message)?
-                .callback(callback.as_ref()),
-            Effect::Timer { name, delay, call } => {
-                // Rounding up keeps a timer from firing early.
-                let milliseconds = delay.as_nanos().div_ceil(1_000_000).min(u64::MAX.into());
-                self.push("timer")
-                    .name("the timer", name)?
-                    .push(&milliseconds.to_string())
-                    .call(call, MAX_VALUE)
-            }
-            Effect::Cancel(name) => self.push("cancel").name("the timer", name),
-            Effect::Event(event) => self.push("event").json("the event", event, MAX_VALUE),
-        }
-    }
-
-    fn push(&mut self, field: &str) -> &mut Self {
-        self.0.push('\t');
-        self.0.push_str(field);
-        self
-    }
-
-    fn name(&mut self, what: &str, name: &str) -> Result<&mut Self> {
-        check_size(what, name, MAX_NAME)?;
-        if name.is_empty() || name.contains(char::is_control) {
-            return Err(Error::failed(format!(
-                "{what} {name:?} must not be empty or contain control characters"
-            )));
-        }
-        Ok(self.push(name))
-    }
-
-    fn message(&mut self, message: &str) -> Result<&mut Self> {
-        check_size("the message", message, MAX_VALUE)?;
-        if message.contains(['\t', '\n', '\r']) {
-            return Err(Error::failed(format!(
-                "the message {message:?} must not contain tabs or line breaks"
-            )));
-        }
-        Ok(self.push(message))
-    }
-
-    fn json(&mut self, what: &str, value: &Json, limit: usize) -> Result<&mut Self> {
-        if depth(value) > MAX_DEPTH {
-            return Err(Error::failed(format!(
-                "{what} is nested deeper than {MAX_DEPTH} levels"
-            )));
-        }
-        let text = serde_json::to_string(value)?;
-        check_size(what, &text, limit)?;
-        Ok(self.push(&text))
-    }
-
-    fn result(&mut self, result: &Result<Json>) -> Result<&mut Self> {
-        match result {
-            Ok(value) => self.push("ok").json("the reply", value, MAX_VALUE),
-            Err(error) => Ok(self.push(error.kind().code()).push(&plain(error.reason()))),
-        }
-    }
-
-    fn call(&mut self, call: &Call, limit: usize) -> Result<&mut Self> {
-        let what = format!("the call of `{}`", call.handler);
-        self.name("the handler", &call.handler)?
-            .json(&what, &call.arguments, limit)
-    }
-
-    fn callback(&mut self, callback: Option<&Call>) -> Result<&mut Self> {
-        match callback {
-            Some(call) => self.call(call, MAX_CONTEXT),
-            None => Ok(self.push("").push("")),
-        }
-    }
 }

@@ -1,5 +1,7 @@
 //! Why a call has no result.
 
+use chatroom_entity_protocol::{Code, Outcome};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Display};
 
@@ -34,22 +36,33 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    pub(crate) fn code(self) -> &'static str {
+    /// Returns the code with which a call ends, unless it is retried.
+    pub(crate) const fn code(self) -> Option<Code> {
         match self {
-            Self::Refused => "refused",
-            Self::Failed => "failed",
-            Self::Invalid => "invalid",
-            Self::NotFound => "not-found",
-            Self::Retry => "retry",
+            Self::Refused => Some(Code::Refused),
+            Self::Failed => Some(Code::Failed),
+            Self::Invalid => Some(Code::Invalid),
+            Self::NotFound => Some(Code::NotFound),
+            Self::Retry => None,
         }
     }
 
-    /// Counts the codes that a newer server may add as failures.
-    pub(crate) fn from_code(code: &str) -> Self {
+    /// Counts the codes that no handler returns as failures.
+    pub(crate) fn from_code(code: Code) -> Self {
         [Self::Refused, Self::Invalid, Self::NotFound]
             .into_iter()
-            .find(|kind| kind.code() == code)
+            .find(|kind| kind.code() == Some(code))
             .unwrap_or(Self::Failed)
+    }
+}
+
+/// Reads a result of the protocol.
+pub(crate) fn from_outcome<T: DeserializeOwned>(
+    outcome: Outcome<'_>,
+) -> serde_json::Result<Result<T>> {
+    match outcome {
+        Outcome::Ok(value) => serde_json::from_str(value).map(Ok),
+        Outcome::Error(code, reason) => Ok(Err(Error::new(ErrorKind::from_code(code), reason))),
     }
 }
 
@@ -94,7 +107,8 @@ impl Error {
 
 impl Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.kind.code(), self.reason)
+        let code = self.kind.code().map_or("retry", Code::name);
+        write!(formatter, "{code}: {}", self.reason)
     }
 }
 

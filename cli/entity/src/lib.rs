@@ -39,6 +39,7 @@
 //! [`testing`] has unit tests and simulations. The default feature `client` adds the module
 //! `client`, through which other programs call entities.
 
+mod aliases;
 mod app;
 mod call;
 #[cfg(feature = "client")]

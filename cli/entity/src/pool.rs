@@ -4,6 +4,7 @@
 //! of jobs that run at once, and a burst of short jobs needs few threads. If it can't start one, it
 //! declines the job, which would otherwise make the next ones wait.
 
+use chatroom_entity_protocol::limits::MAX_WINDOW;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,8 +12,6 @@ use std::{io, thread};
 
 /// A thread exits after this long without a job, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of queued jobs. A server hands out no more at a time.
-pub(crate) const MAX_JOBS: usize = 4096;
 
 pub(crate) struct Pool<Job> {
     run: Box<dyn Fn(Job) + Send + Sync>,
@@ -51,10 +50,10 @@ impl<Job: Send + 'static> Pool<Job> {
         Ok(pool)
     }
 
-    /// Queues a job, or declines it if the queue is full.
+    /// Queues a job, or declines it if the queue has as many as a server hands out at a time.
     pub(crate) fn submit(&self, job: Job) {
         let mut state = self.lock();
-        if state.queue.len() >= MAX_JOBS {
+        if state.queue.len() >= MAX_WINDOW {
             drop(state);
             return (self.decline)(job);
         }

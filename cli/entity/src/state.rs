@@ -4,7 +4,7 @@
 //! Such fields are copied into the new state.
 
 use crate::json::{self, Json, Object};
-use crate::{Entity, Error, Map, Result, Value, defaults, names};
+use crate::{Entity, Error, Map, Result, Value, aliases, defaults, names};
 use std::collections::{BTreeMap, VecDeque};
 
 const VERSION: &str = "$version";
@@ -138,16 +138,13 @@ fn read<E: Entity>(stored: &Object) -> Result<E> {
     let mut defaults = to_object(&E::default())?;
     defaults.retain(|name, _| !stored.contains_key(name));
     loop {
-        let state = stored.clone().into_iter().chain(defaults.clone());
-        let error = match Json::Object(state.collect()).read(|_| {}) {
+        let state = Json::Object(stored.clone().into_iter().chain(defaults.clone()).collect());
+        let error = match state.read(|_| {}) {
             Ok(entity) => return Ok(entity),
-            Err(error) => error.to_string(),
+            Err(error) => error,
         };
-        // A field that is stored under its alias needs no default. Only the text of serde's error
-        // tells which field an alias belongs to.
-        let duplicate = error
-            .strip_prefix("duplicate field `")
-            .and_then(|rest| rest.strip_suffix('`'));
+        // A field that is stored under its alias needs no default.
+        let duplicate = state.as_object().and_then(aliases::duplicate_field::<E>);
         if duplicate
             .and_then(|name| defaults.shift_remove(name))
             .is_none()

@@ -1,15 +1,15 @@
 //! The connection to `chatroom run` or `chatroom test`, which started this process.
 
-use crate::pool::{MAX_JOBS, Pool};
-use crate::task::{Failure, Task, Types, fields};
+use crate::pool::Pool;
+use crate::task::{self, Failure, Types};
 use crate::testing::simulation::Simulation;
 use crate::{Error, Result, panics};
+use chatroom_entity_protocol::limits::MAX_WINDOW;
+use chatroom_entity_protocol::{Assignment, Fields, FromWorker, Hello, ToWorker, WORKER_VERSION};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{env, process};
-
-const PROTOCOL_VERSION: u32 = 1;
 
 /// Answers messages until the socket closes.
 pub(crate) fn run(types: Types, mut simulation: Simulation) -> Result<()> {
@@ -24,8 +24,10 @@ pub(crate) fn run(types: Types, mut simulation: Simulation) -> Result<()> {
     let socket = take_socket()?;
     let output = Arc::new(Output(Mutex::new(socket.try_clone()?)));
     panics::install_hook();
-    let names = Vec::from_iter(types.keys().copied()).join("\t");
-    output.send(format!("hello\t{PROTOCOL_VERSION}\t{names}"));
+    let hello = Hello {
+        types: types.keys().copied().collect(),
+    };
+    output.send(hello.to_string());
     if mode == "serve" {
         return serve(types, lines(socket), &output);
     }
@@ -46,9 +48,9 @@ pub(crate) fn exit(result: Result<()>) -> ! {
 fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>) -> Result<()> {
     let answers = Arc::clone(output);
     let worker = process::id();
-    let run = move |line: String| {
-        let task = Task::parse(&line).unwrap_or_else(|error| exit(Err(error)));
-        let (answer, failure) = task.answer(&types, None);
+    let run = move |Assignment { id, task }: Assignment<String>| {
+        let answer = task::answer(Assignment { id, task: &task }, &types, None);
+        let (answer, failure) = answer.unwrap_or_else(|error| exit(Err(error)));
         let has_failed = failure.is_some();
         if let Some(Failure { summary, backtrace }) = failure {
             let backtrace = backtrace.map(|backtrace| backtrace.to_string());
@@ -61,17 +63,18 @@ fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>
         answers.send(answer);
     };
     let refusals = Arc::clone(output);
-    let decline = move |line: String| {
-        let [_, number] = fields(&line);
+    let decline = move |Assignment { id: task, .. }| {
         let reason = "the worker can start no further thread";
-        refusals.send(format!("again\t{number}\t{reason}\tfull"));
+        refusals.send(FromWorker::Declined { task, reason }.to_string());
     };
     let pool = Pool::start(thread_limit(), run, decline)?;
     for line in lines {
-        match fields(&line) {
-            ["ping"] => output.send("pong".to_owned()),
-            ["task"] => pool.submit(line),
-            [name] => return Err(unknown_message(name)),
+        match ToWorker::parse(&line).ok_or_else(|| unknown_message(&line))? {
+            ToWorker::Ping => output.send(FromWorker::Pong.to_string()),
+            ToWorker::Task(Assignment { id, task }) => {
+                let task = task.to_owned();
+                pool.submit(Assignment { id, task });
+            }
         }
     }
     Ok(())
@@ -90,17 +93,18 @@ fn thread_limit() -> usize {
     let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
     let memory = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
     let count = memory / 3 / stack.unwrap_or(DEFAULT_STACK).max(1);
-    count.clamp(1, MAX_JOBS as u64) as usize
+    count.clamp(1, MAX_WINDOW as u64) as usize
 }
 
 #[cfg(not(unix))]
 const fn thread_limit() -> usize {
-    MAX_JOBS
+    MAX_WINDOW
 }
 
-pub(crate) fn unknown_message(name: &str) -> Error {
+pub(crate) fn unknown_message(line: &str) -> Error {
+    let name = Fields::new(line).text();
     Error::failed(format!(
-        "version {PROTOCOL_VERSION} of the worker protocol has no message {name:?}"
+        "version {WORKER_VERSION} of the worker protocol has no message {name:?}"
     ))
 }
 

@@ -1,19 +1,23 @@
 //! A non-blocking connection on which a server hands out tasks.
 
 use crate::buffer::{self, Input, if_ready};
-use crate::task::{Task, first_field};
+use crate::task::Task;
 use chatroom_client::Tls;
+use chatroom_entity_protocol::limits::MAX_WINDOW;
+use chatroom_entity_protocol::reply::OK;
+use chatroom_entity_protocol::{ACCEPTED, Assignment, GREETING_FRAMES, Reply, Request, TaskId};
 use chatroom_tls::rustls::ClientConnection;
 use rustix::event::{PollFd, PollFlags};
 use std::collections::VecDeque;
-use std::fmt::{self, Write as _};
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How many tasks a server may hand out at a time: the protocol's maximum, so that slow calls
-/// leave room for others.
-const WINDOW: usize = 4096;
+/// The tags of the two requests, by which their replies are told apart.
+const WORK_TAG: &str = "work";
+const PING_TAG: &str = "ping";
+/// A server's answer to the first of the [`GREETING_FRAMES`].
+const CODES: &str = "codes";
 /// A server expects a message every second.
 const PING_INTERVAL: Duration = Duration::from_millis(700);
 /// The timeout for connecting, and how long a server may be silent.
@@ -30,7 +34,6 @@ pub(crate) struct Connection {
     input: Input,
     /// Has at most one answer for each task of the window.
     output: VecDeque<u8>,
-    scratch: String,
     /// The window and the types of the last `work`.
     offer: (usize, Vec<String>),
     unanswered: usize,
@@ -53,8 +56,7 @@ impl Connection {
             socket,
             tls: handshake.map(|(session, _)| session),
             input: Input::default(),
-            output: VecDeque::from(*b"5-codes14-@grid entities"),
-            scratch: String::new(),
+            output: GREETING_FRAMES.to_vec().into(),
             offer: (0, Vec::new()),
             unanswered: 0,
             is_attached: false,
@@ -71,25 +73,25 @@ impl Connection {
     }
 
     /// Queues a message for the next [`flush`](Self::flush).
-    pub(crate) fn send(&mut self, message: fmt::Arguments<'_>) {
-        self.scratch.clear();
-        self.scratch.write_fmt(message).expect("writes to memory");
-        write!(self.output, "{}-{}", self.scratch.len(), self.scratch).expect("writes to memory");
+    pub(crate) fn send(&mut self, message: &str) {
+        write!(self.output, "{}-{message}", message.len()).expect("writes to memory");
     }
 
     /// Tells the server the types, and whether to hand out tasks, if either has changed.
     pub(crate) fn offer(&mut self, types: &[String], takes_tasks: bool) {
-        let window = if takes_tasks { WINDOW } else { 0 };
+        // The largest window lets slow calls leave room for others.
+        let window = if takes_tasks { MAX_WINDOW } else { 0 };
         if self.offer.0 != window || self.offer.1 != types {
             self.offer = (window, types.to_vec());
             self.unanswered += 1;
-            self.send(format_args!("work\twork\t{window}\t{}", types.join("\t")));
+            let types = types.iter().map(String::as_str).collect();
+            self.send(&Request::Work { window, types }.encode(WORK_TAG));
         }
     }
 
     pub(crate) fn ping(&mut self) {
         self.unanswered += 1;
-        self.send(format_args!("ping\tping"));
+        self.send(&Request::Ping.encode(PING_TAG));
     }
 
     /// Returns whether the server has read everything up to the last ping or offer.
@@ -98,7 +100,7 @@ impl Connection {
     }
 
     /// Reads from the socket, and appends the tasks that have arrived, with their numbers.
-    pub(crate) fn receive(&mut self, tasks: &mut Vec<(u64, Task)>) -> io::Result<()> {
+    pub(crate) fn receive(&mut self, tasks: &mut Vec<(TaskId, Task)>) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             if_ready(tls.read_tls(&mut self.socket))?;
             tls.process_new_packets().map_err(io::Error::other)?;
@@ -112,14 +114,16 @@ impl Connection {
                 let message = message.replace('\t', " ");
                 io::Error::other(format!("it sent \"{message:.200}\": {hint}"))
             };
-            match first_field(message) {
-                ("task", rest) => {
-                    let task = Task::parse(rest);
-                    tasks.push(task.ok_or_else(|| unexpected("expected a task's fields"))?);
-                }
-                ("codes" | "entities", "") => {}
-                (tag @ ("work" | "ping"), "ok") => {
-                    self.is_attached |= tag == "work";
+            if let Some(Assignment { id, task }) = Assignment::parse(message) {
+                let task = Task::parse(task).ok_or_else(|| unexpected("expected a task's fields"));
+                tasks.push((id, task?));
+                continue;
+            }
+            let Reply { tag, result } = Reply::parse(message);
+            match (tag, result) {
+                (CODES | ACCEPTED, "") => {}
+                (WORK_TAG | PING_TAG, OK) => {
+                    self.is_attached |= tag == WORK_TAG;
                     self.unanswered = self.unanswered.saturating_sub(1);
                 }
                 _ => {

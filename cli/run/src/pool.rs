@@ -23,12 +23,16 @@ mod claims;
 mod worker;
 
 use crate::connection::ConnectionId;
-use crate::task::{Overrun, Task, first_field};
+use crate::task::{Overrun, Task};
+use chatroom_entity_protocol::limits::{MAX_CRASHES, MAX_REPORT};
+use chatroom_entity_protocol::{
+    Code, Effect, FromWorker, Hello, Outcome, Report, TaskId, ToWorker,
+};
 pub(crate) use claims::Claim;
 use claims::Claims;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::time::Duration;
-use std::{fmt, mem};
 use tracing::{error, info, warn};
 use worker::{Role, Worker};
 
@@ -48,10 +52,6 @@ const MAX_DRAINING_WORKERS: usize = 4;
 /// Further ones are handed back, so that they can't fill a server's window of tasks.
 const MAX_WAITING_CULPRITS: usize = 256;
 const MAX_LAGGARDS: usize = 2048;
-/// The size in bytes of the largest answer that a server accepts.
-const MAX_ANSWER: usize = 1 << 20;
-/// After this many `crashed` reports, a server parks the key.
-const MAX_CRASHES: u32 = 3;
 
 pub(crate) type WorkerId = u64;
 
@@ -74,8 +74,8 @@ pub(crate) trait Io {
     fn end(&mut self, worker: WorkerId);
     /// Ends a worker and its handlers at once, unless it has already exited.
     fn kill(&mut self, worker: WorkerId);
-    fn tell_worker(&mut self, worker: WorkerId, message: fmt::Arguments<'_>);
-    fn tell_server(&mut self, connection: ConnectionId, message: fmt::Arguments<'_>);
+    fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>);
+    fn tell_server(&mut self, claim: Claim, report: Report<'_>);
 }
 
 /// The workers of one application, and their tasks. The servers' windows bound all its queues.
@@ -215,56 +215,65 @@ impl Pool {
         }
     }
 
-    fn try_message(
-        &mut self,
-        io: &mut impl Io,
-        id: WorkerId,
-        message: &str,
-    ) -> Result<(), &'static str> {
+    /// Returns what was expected, if the line is something else.
+    fn try_message(&mut self, io: &mut impl Io, id: WorkerId, line: &str) -> Result<(), String> {
         let Some(worker) = self.workers.get_mut(&id) else {
             return Ok(());
         };
-        let (word, rest) = first_field(message);
         if worker.heard.is_none() {
-            let types = parse_hello(message)?;
+            let types = parse_hello(line)?;
             worker.heard = Some(self.now);
             if worker.role == Role::Successor {
                 self.promote(io, id, types);
             }
-        } else if word == "pong" {
-            worker.note_pong();
-        } else {
-            let (number, rest) = first_field(rest);
-            let ("done" | "again", Ok(number)) = (word, number.parse()) else {
-                return Err("`done TASK`, `again TASK` or `pong`");
-            };
-            let Some(task) = worker.take(number, self.now) else {
-                return Ok(());
-            };
-            let ends_head_start = number == worker.last_number && !worker.unsent.is_empty();
-            if word == "again" && first_field(rest).1 == "full" {
-                self.handle_declined(io, id, task);
-                return Ok(());
+            self.send_next(io, id);
+            return Ok(());
+        }
+        match FromWorker::parse(line).ok_or(FromWorker::EXPECTED)? {
+            FromWorker::Done { task, effects } => {
+                self.handle_answer(io, id, task, Report::Done { effects });
             }
-            self.pass_on(io, task, word, rest);
-            if !ends_head_start {
-                return Ok(());
+            FromWorker::Again { task, reason } => {
+                self.handle_answer(io, id, task, Report::Again { reason });
+            }
+            FromWorker::Declined { task, .. } => {
+                if let Some(task) = worker.take(task.0, self.now) {
+                    self.handle_declined(io, id, task);
+                }
+            }
+            FromWorker::Pong => {
+                worker.note_pong();
+                self.send_next(io, id);
             }
         }
-        self.send_next(io, id);
         Ok(())
     }
 
     /// Passes a worker's answer on to the servers.
-    fn pass_on(&mut self, io: &mut impl Io, mut task: Task, word: &str, rest: &str) {
+    fn handle_answer(
+        &mut self,
+        io: &mut impl Io,
+        id: WorkerId,
+        TaskId(number): TaskId,
+        report: Report<'_>,
+    ) {
+        let worker = self.workers.get_mut(&id).expect("it has just answered");
+        let Some(mut task) = worker.take(number, self.now) else {
+            return;
+        };
+        let ends_head_start = number == worker.last_number && !worker.unsent.is_empty();
         task.overrun = None;
-        let size = rest.len();
-        if size <= MAX_ANSWER {
-            return self.claims.close(io, task, word, rest);
+        let size = report.rest().len();
+        if size <= MAX_REPORT {
+            self.claims.close(io, task, report);
+        } else {
+            let why = format!("the effects have {size} bytes: expected at most {MAX_REPORT}");
+            let effects = &Effect::Return(Outcome::Error(Code::Failed, &why)).to_string();
+            self.claims.close(io, task, Report::Done { effects });
         }
-        let why = format!("the effects have {size} bytes: expected at most {MAX_ANSWER}");
-        let effects = format!("return\tfailed\t{why}");
-        self.claims.close(io, task, "done", &effects);
+        if ends_head_start {
+            self.send_next(io, id);
+        }
     }
 
     /// Lets a task wait again for which its worker had no thread.
@@ -438,8 +447,8 @@ impl Pool {
                  `chatroom entity retry {options}{separator} {kind} {key}`, or use `skip` to fail the call"
             );
         }
-        let why = format!("the worker {what}");
-        self.claims.close(io, task, "crashed", &why);
+        let reason = &format!("the worker {what}");
+        self.claims.close(io, task, Report::Crashed { reason });
     }
 
     /// Enforces deadlines, starts and ends workers, and sends them tasks. Call it after each batch
@@ -482,7 +491,7 @@ impl Pool {
                 let [kind, key, handler] = task.names();
                 warn!("{kind} {}: in {handler}, {why}", shell_quoted(key));
                 overdue.insert([kind, handler].map(str::to_owned));
-                self.claims.report(io, task, "again", &why);
+                self.claims.report(io, task, Report::Again { reason: &why });
                 has_abandoned = true;
             }
             if has_abandoned && worker.role == Role::Main {
@@ -491,7 +500,7 @@ impl Pool {
         }
         // Their other calls may hang too, and would then take the room of all others again.
         for names in overdue {
-            self.fresh.make_contiguous().sort_by_key(|task| {
+            self.fresh.make_contiguous().sort_by_cached_key(|task| {
                 let [kind, _, handler] = task.names();
                 names == [kind, handler]
             });
@@ -589,19 +598,9 @@ impl Pool {
 }
 
 /// Returns the types in a worker's first message, or what was expected instead.
-fn parse_hello(message: &str) -> Result<Vec<String>, &'static str> {
-    let types = message.strip_prefix("hello\t1\t");
-    let types = types.ok_or("`hello 1` and at least one entity type")?;
-    let mut types: Vec<_> = types.split('\t').map(str::to_owned).collect();
-    types.sort();
-    types.dedup();
-    // The names become keys in a grid file.
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-    let is_name = |name: &String| (1..=63).contains(&name.len()) && name.bytes().all(is_allowed);
-    if !types.iter().all(is_name) {
-        return Err("type names of 1 to 63 ASCII letters, digits, `_` or `-`");
-    }
-    Ok(types)
+fn parse_hello(message: &str) -> Result<Vec<String>, String> {
+    let types = BTreeSet::from_iter(Hello::parse(message)?.types);
+    Ok(types.into_iter().map(str::to_owned).collect())
 }
 
 /// Quotes a word for a command that an operator may paste into a shell.

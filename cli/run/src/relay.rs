@@ -8,15 +8,16 @@ use crate::children::{Children, Session};
 use crate::connection::{Connection, ConnectionId};
 use crate::pool::{Claim, Io, Pool, Source, WorkerId};
 use crate::program::{Code, Mode, Program};
+use chatroom_entity_protocol::{Report, SOURCES, ToWorker};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
+use std::mem;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
-use std::{fmt, mem};
 
 /// How long a worker may take to exit after its socket has closed, before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -175,7 +176,7 @@ impl Relay {
         let mut input = mem::take(&mut worker.input);
         loop {
             match input.line(MAX_LINE) {
-                Ok(Some(line)) if line.starts_with("code\t") && self.program.python.is_some() => {
+                Ok(Some(line)) if line.starts_with(SOURCES) && self.program.python.is_some() => {
                     if let Some(worker) = self.workers.get_mut(&id) {
                         worker.code = Some(Code::Sources(line.to_owned()));
                     }
@@ -280,15 +281,15 @@ impl Io for Relay {
         }
     }
 
-    fn tell_worker(&mut self, worker: WorkerId, message: fmt::Arguments<'_>) {
+    fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>) {
         if let Some(process) = self.workers.get_mut(&worker) {
             writeln!(process.output, "{message}").expect("writes to memory");
         }
     }
 
-    fn tell_server(&mut self, connection: ConnectionId, message: fmt::Arguments<'_>) {
-        if let Some(connection) = self.connections.get_mut(&connection) {
-            connection.send(message);
+    fn tell_server(&mut self, claim: Claim, report: Report<'_>) {
+        if let Some(connection) = self.connections.get_mut(&claim.connection) {
+            connection.send(&report.encode(claim.number));
         }
     }
 }

@@ -38,7 +38,8 @@ impl<'a> Report<'a> {
     }
 
     /// Returns the fields after the task or ticket.
-    pub(crate) const fn rest(self) -> &'a str {
+    #[must_use]
+    pub const fn rest(self) -> &'a str {
         match self {
             Self::Done { effects } => effects,
             Self::Again { reason } | Self::Crashed { reason } => reason,

@@ -3,10 +3,12 @@
 use super::Random;
 use super::mocks::Mocks;
 use crate::call::Call;
-use crate::effect::{self, Effect};
-use crate::json::{self, Json};
-use crate::task::{self, Task, Type, Types};
+use crate::effect::Effects;
+use crate::error::from_outcome;
+use crate::json;
+use crate::task::{self, Attempt, Type, Types};
 use crate::{Entity, Error, ErrorKind, Result, Service, Value, app, state};
+use chatroom_entity_protocol::{Effect, Invocation, Origin, Task};
 use std::marker::PhantomData;
 use std::mem;
 use std::time::Duration;
@@ -26,7 +28,7 @@ pub struct Harness<E: Entity> {
     /// The tokens of the calls that wait for a reply.
     deferred: Vec<String>,
     replies: Vec<Result<Value>>,
-    sends: Vec<(&'static str, String, Call)>,
+    sends: Vec<(String, String, Call)>,
     asks: Vec<(String, String)>,
     events: Vec<Value>,
     entity: PhantomData<E>,
@@ -180,33 +182,43 @@ impl<E: Entity> Harness<E> {
 
     fn run(&mut self, call: &Call) -> Result<Value> {
         let id = format!("call-{}", self.finished_calls + 1);
-        let task = Task {
+        let task = &Task {
             entity_type: E::NAME,
             key: &self.key,
             id: &id,
-            time: self.now,
-            origin: "entity",
-            handler: &call.handler,
-            arguments: &call.arguments.to_string(),
+            time: self.now.as_millis().try_into().unwrap_or(u64::MAX),
+            crashes: 0,
+            origin: Origin::Entity,
+            invocation: Invocation {
+                handler: &call.handler,
+                arguments: &call.arguments.to_string(),
+            },
             state: &self.state,
-            ..Task::default()
         };
-        let types = Types::from([(E::NAME, Type::of::<E>())]);
-        let effects = task::run::<E>(&task, &types, Some(&mut self.mocks));
+        let types = &Types::from([(E::NAME, Type::of::<E>())]);
+        let now = self.now;
+        let effects = task::run::<E>(Attempt { task, now, types }, Some(&mut self.mocks));
         self.finished_calls += u64::from(!is_retry(&effects));
-        let effects = effects?;
-        effect::encode(&effects)?;
-        let to_value = |json: Json| json.to_value();
+        self.commit(&id, effects?)
+    }
+
+    /// Applies the effects of the call `id` as a server does, and returns its reply.
+    fn commit(&mut self, id: &str, effects: Effects) -> Result<Value> {
+        let parsed = Effect::parse_all(&effects.text);
+        let mut delays = effects.exact_delays.into_iter();
         let mut reply = Ok(Value::Null);
-        for effect in effects {
+        for effect in parsed.map_err(|failure| Error::failed(failure.reason))? {
             match effect {
-                Effect::Return(result) => reply = result.map(to_value),
-                Effect::Defer => self.deferred.push(id.clone()),
-                Effect::Reply { token, result } => {
-                    let waiting = self.deferred.extract_if(.., |id| *id == token).next();
-                    self.replies.extend(waiting.map(|_| result.map(to_value)));
+                Effect::Return(result) => reply = from_outcome(result)?,
+                Effect::Defer => self.deferred.push(id.to_owned()),
+                Effect::Reply { id, result } => {
+                    if let Some(index) = self.deferred.iter().position(|token| token == id) {
+                        self.deferred.remove(index);
+                        self.replies.push(from_outcome(result)?);
+                    }
                 }
-                Effect::State(state) => self.state = state.to_string(),
+                Effect::State(state) => state.clone_into(&mut self.state),
+                // It takes effect after all others, and a worker writes it last.
                 Effect::Delete => {
                     self.state.clear();
                     self.timers.clear();
@@ -214,17 +226,31 @@ impl<E: Entity> Harness<E> {
                     self.replies.extend(self.deferred.drain(..).map(failure));
                 }
                 Effect::Send {
-                    route, key, call, ..
-                } => self.sends.push((route, key, call)),
-                Effect::Ask { route, message, .. } => self.asks.push((route, message)),
-                Effect::Timer { name, delay, call } => {
+                    route,
+                    key,
+                    invocation,
+                    ..
+                } => {
+                    let call = Call::parse(invocation)?;
+                    self.sends.push((route.to_owned(), key.to_owned(), call));
+                }
+                Effect::Ask { route, message, .. } => {
+                    self.asks.push((route.to_owned(), message.to_owned()));
+                }
+                Effect::Timer {
+                    name, invocation, ..
+                } => {
+                    let delay = delays.next().expect("each timer has one");
                     self.timers.retain(|timer| timer.name != name);
-                    let due = self.now.saturating_add(delay);
-                    self.timers.push(Timer { name, due, call });
+                    self.timers.push(Timer {
+                        name: name.to_owned(),
+                        due: self.now.saturating_add(delay),
+                        call: Call::parse(invocation)?,
+                    });
                     self.timers.sort_by_key(|timer| timer.due);
                 }
                 Effect::Cancel(name) => self.timers.retain(|timer| timer.name != name),
-                Effect::Event(event) => self.events.push(event.to_value()),
+                Effect::Event(event) => self.events.push(serde_json::from_str(event)?),
             }
         }
         reply

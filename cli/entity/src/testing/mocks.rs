@@ -1,8 +1,8 @@
 //! The replacements of outside services, and what they remember.
 
 use super::Random;
-use crate::task::Task;
 use crate::{Result, Service};
+use chatroom_entity_protocol::Task;
 use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
 
@@ -62,8 +62,8 @@ impl Mocks {
             &self.seed,
             task.entity_type,
             task.key,
-            task.handler,
-            task.arguments,
+            task.invocation.handler,
+            task.invocation.arguments,
         ]
         .join("\t");
         let random = self

@@ -4,8 +4,10 @@ use super::mocks::Mocks;
 use super::{Random, Workload, World};
 use crate::effect::plain;
 use crate::json::Json;
-use crate::task::{Task, Types, fields};
+use crate::task::{self, Types};
 use crate::{Entity, Error, Result, json, panics, state, worker};
+use chatroom_entity_protocol::testing::{Answer, Question};
+use chatroom_entity_protocol::{FromWorker, ToWorker};
 
 /// A workload ends early after this many steps that add no call.
 const MAX_EMPTY_STEPS: usize = 10_000;
@@ -39,13 +41,13 @@ impl<Check> Invariant<Check> {
         let panic = panics::catch(|| run(&self.check)).err()?;
         // The message of `assert_eq!` has several indented lines.
         let message = Vec::from_iter(panic.message.lines().map(str::trim)).join(", ");
-        Some(format!(
-            "violated\t{}\t{}{}",
-            plain(&self.name),
-            plain(&message),
-            plain(&panic.location)
-        ))
+        let reason = plain(&message) + &plain(&panic.location);
+        Some(violated(&plain(&self.name), &reason))
     }
+}
+
+fn violated(name: &str, reason: &str) -> String {
+    Answer::Violated { name, reason }.to_string()
 }
 
 #[derive(Default)]
@@ -84,35 +86,55 @@ impl Simulation {
     }
 
     pub(crate) fn answer(&mut self, types: &Types, line: &str) -> Result<String> {
-        Ok(match fields::<4>(line) {
-            ["ping", ..] => "pong".to_owned(),
-            ["reset", seed, ..] => {
-                self.mocks.reset(seed);
-                self.failure = None;
-                for (_, invariant) in &mut self.invariants {
-                    invariant.evaluations = 0;
-                }
-                for invariant in &mut self.at_rest {
-                    invariant.evaluations = 0;
-                }
-                "ready".to_owned()
-            }
-            ["task", ..] => {
-                let (answer, failure) = Task::parse(line)?.answer(types, Some(&mut self.mocks));
+        match ToWorker::parse(line) {
+            Some(ToWorker::Ping) => Ok(FromWorker::Pong.to_string()),
+            Some(ToWorker::Task(assignment)) => {
+                let (answer, failure) = task::answer(assignment, types, Some(&mut self.mocks))?;
                 if let Some(failure) = failure {
                     self.failure.get_or_insert(failure.summary);
                 }
-                answer
+                Ok(answer)
             }
-            ["workload", seed, count, _] => format!("calls\t{}", self.calls(seed, count.parse()?)?),
-            ["check" | "rest", ..] if self.failure.is_some() => {
-                let failure = self.failure.as_deref().unwrap_or_default();
-                format!("violated\t{NO_EXCEPTION}\t{}", plain(failure))
+            None => {
+                let question = Question::parse(line).ok_or_else(|| worker::unknown_message(line));
+                self.answer_question(question?)
             }
-            ["check", entity_type, key, state] => self.check_entity(entity_type, key, state),
-            ["rest", json, ..] => self.check_world(serde_json::from_str(json)?),
-            [name, ..] => return Err(worker::unknown_message(name)),
+        }
+    }
+
+    fn answer_question(&mut self, question: Question<'_>) -> Result<String> {
+        Ok(match (question, &self.failure) {
+            (Question::Reset { seed }, _) => {
+                self.reset(seed);
+                Answer::Ready.to_string()
+            }
+            (Question::Workload { seed, count }, _) => {
+                Answer::Calls(&self.calls(seed, count)?).to_string()
+            }
+            (Question::Check { .. } | Question::Rest { .. }, Some(failure)) => {
+                violated(NO_EXCEPTION, &plain(failure))
+            }
+            (
+                Question::Check {
+                    entity_type,
+                    key,
+                    state,
+                },
+                None,
+            ) => self.check_entity(entity_type, key, state),
+            (Question::Rest { world }, None) => self.check_world(serde_json::from_str(world)?),
         })
+    }
+
+    fn reset(&mut self, seed: &str) {
+        self.mocks.reset(seed);
+        self.failure = None;
+        for (_, invariant) in &mut self.invariants {
+            invariant.evaluations = 0;
+        }
+        for invariant in &mut self.at_rest {
+            invariant.evaluations = 0;
+        }
     }
 
     fn calls(&self, seed: &str, count: usize) -> Result<String> {
@@ -146,7 +168,7 @@ impl Simulation {
             .iter_mut()
             .filter(|(name, _)| *name == entity_type && !state.is_empty())
             .find_map(|(_, invariant)| invariant.evaluate(|check| check(key, state)))
-            .unwrap_or_else(|| "holds".to_owned())
+            .unwrap_or_else(|| Answer::Holds(None).to_string())
     }
 
     fn check_world(&mut self, json: Json) -> String {
@@ -169,6 +191,6 @@ impl Simulation {
             "invariants": Vec::from_iter(of_entities.chain(of_world)),
             "warnings": self.warning.as_slice(),
         });
-        format!("holds\t{report}")
+        Answer::Holds(Some(&report.to_string())).to_string()
     }
 }

@@ -4,6 +4,8 @@ use super::mocks::Mocks;
 use crate::call::Call;
 use crate::json::Json;
 use crate::{Entity, Error, ErrorKind, Result, Value, state};
+use chatroom_entity_protocol::Code;
+use chatroom_entity_protocol::reply::OK;
 use std::collections::BTreeMap;
 
 /// All entities and calls of a simulated run, once no call is pending.
@@ -83,8 +85,11 @@ fn completed<E: Entity>(json: &Json) -> Completed<E> {
         key: text("key").to_owned(),
         call: call.decode::<E>().expect("unreadable call"),
         result: match text("code") {
-            "ok" => Ok(json["value"].clone()),
-            code => Err(Error::new(ErrorKind::from_code(code), text("reason"))),
+            OK => Ok(json["value"].clone()),
+            code => {
+                let kind = Code::parse(code).map_or(ErrorKind::Failed, ErrorKind::from_code);
+                Err(Error::new(kind, text("reason")))
+            }
         },
     }
 }

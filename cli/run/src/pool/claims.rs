@@ -7,6 +7,7 @@
 use super::Io;
 use crate::connection::ConnectionId;
 use crate::task::{Overrun, Task};
+use chatroom_entity_protocol::{Report, TaskId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -20,14 +21,7 @@ pub(crate) struct Claim {
     pub(crate) connection: ConnectionId,
     /// The server's number for the task. Workers get another, because the numbers of different
     /// connections may be equal.
-    pub(crate) number: u64,
-}
-
-impl Claim {
-    fn answer(self, io: &mut impl Io, word: &str, rest: &str) {
-        let number = self.number;
-        io.tell_server(self.connection, format_args!("{word}\t{number}\t{rest}"));
-    }
+    pub(crate) number: TaskId,
 }
 
 #[derive(Debug)]
@@ -64,7 +58,7 @@ impl Claims {
             self.notes_size -= note.size(&task.fields);
             match note {
                 Note::Done(effects) => {
-                    claim.answer(io, "done", &effects);
+                    io.tell_server(claim, Report::Done { effects: &effects });
                     return None;
                 }
                 Note::Overran(how) => task.overrun = Some(how),
@@ -88,29 +82,31 @@ impl Claims {
     }
 
     /// Answers the present claims on a task that stays in the pool.
-    pub(super) fn report(&mut self, io: &mut impl Io, task: &Task, word: &str, rest: &str) {
+    pub(super) fn report(&mut self, io: &mut impl Io, task: &Task, report: Report<'_>) {
         let claims = self.open.get_mut(&task.fields).expect("it is in the pool");
         for claim in claims.drain(..) {
-            claim.answer(io, word, rest);
+            io.tell_server(claim, report);
         }
     }
 
     /// Answers the claims on a task that leaves the pool.
-    pub(super) fn close(&mut self, io: &mut impl Io, task: Task, word: &str, rest: &str) {
+    pub(super) fn close(&mut self, io: &mut impl Io, task: Task, report: Report<'_>) {
         let claims = self.open.remove(&task.fields).expect("it is in the pool");
         for claim in &claims {
-            claim.answer(io, word, rest);
+            io.tell_server(*claim, report);
         }
-        if word == "done" && claims.is_empty() {
-            self.note(task, Note::Done(rest.to_owned()));
+        if let Report::Done { effects } = report
+            && claims.is_empty()
+        {
+            self.note(task, Note::Done(effects.to_owned()));
         } else if let Some(how) = task.overrun {
             self.note(task, Note::Overran(how));
         }
     }
 
     /// Lets the server retry a task later, without counting that against its call.
-    pub(super) fn hand_back(&mut self, io: &mut impl Io, task: Task, why: &str) {
-        self.close(io, task, "again", why);
+    pub(super) fn hand_back(&mut self, io: &mut impl Io, task: Task, reason: &str) {
+        self.close(io, task, Report::Again { reason });
     }
 
     /// Returns the tasks for which a server waits. The others leave the pool.

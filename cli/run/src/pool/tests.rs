@@ -7,6 +7,10 @@ const LOAD_TIME: Duration = Duration::from_millis(100);
 const CONCURRENCY: usize = 4096;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+fn first_field(message: &str) -> (&str, &str) {
+    message.split_once('\t').unwrap_or((message, ""))
+}
+
 #[derive(Default)]
 struct Process {
     /// What it will say, and when. `exit` ends it.
@@ -59,7 +63,7 @@ impl Io for Model {
         self.processes.remove(&worker).unwrap();
     }
 
-    fn tell_worker(&mut self, worker: WorkerId, message: fmt::Arguments<'_>) {
+    fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>) {
         let (process, message) = (
             self.processes.get_mut(&worker).unwrap(),
             message.to_string(),
@@ -90,14 +94,14 @@ impl Io for Model {
         process.script.insert(index, (time, line));
     }
 
-    fn tell_server(&mut self, _: ConnectionId, message: fmt::Arguments<'_>) {
-        self.answers.push(message.to_string());
+    fn tell_server(&mut self, claim: Claim, report: Report<'_>) {
+        self.answers.push(report.encode(claim.number));
     }
 }
 
 struct Call {
     handler: &'static str,
-    crashes: u32,
+    crashes: u64,
     overruns: u32,
     /// The `done` that it got, or an `again` that says that the code does not start.
     answer: String,
@@ -148,7 +152,9 @@ impl World {
     }
 
     fn offer(&mut self, connection: ConnectionId, fields: &str) {
-        let (number, task) = Task::parse(fields).unwrap();
+        let (number, fields) = first_field(fields);
+        let number = TaskId(number.parse().unwrap());
+        let task = Task::parse(fields).unwrap();
         let claim = Claim { connection, number };
         self.pool.handle_task(&mut self.model, claim, task);
     }
@@ -545,7 +551,7 @@ fn an_oversized_answer_fails_its_call() {
     let mut world = World::new();
     world.call(1, "wait 1");
     world.pool.tick(&mut world.model);
-    let done = format!("done\t1\treturn\tok\t{}", "1".repeat(MAX_ANSWER));
+    let done = format!("done\t1\treturn\tok\t{}", "1".repeat(MAX_REPORT));
     world.pool.handle_message(&mut world.model, 1, &done);
     assert!(world.model.answers[0].starts_with("done\t0\treturn\tfailed\tthe effects have"));
 }

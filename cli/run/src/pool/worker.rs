@@ -2,6 +2,7 @@
 
 use super::{Io, Source, TICK, WorkerId};
 use crate::task::{Overrun, Task};
+use chatroom_entity_protocol::{Assignment, TaskId, ToWorker};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -109,7 +110,11 @@ impl Worker {
     pub(super) fn run(&mut self, io: &mut impl Io, task: Task, deadline: Duration) {
         self.last_number += 1;
         let number = self.last_number;
-        io.tell_worker(self.id, format_args!("task\t{number}\t{}", task.fields));
+        let assignment = Assignment {
+            id: TaskId(number),
+            task: &*task.fields,
+        };
+        io.tell_worker(self.id, ToWorker::Task(assignment));
         self.running.insert(number, (task, deadline));
     }
 
@@ -157,7 +162,7 @@ impl Worker {
                 since: now,
                 behind: self.last_number,
             });
-            io.tell_worker(self.id, format_args!("ping"));
+            io.tell_worker(self.id, ToWorker::Ping);
         }
     }
 
