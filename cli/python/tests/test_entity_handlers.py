@@ -53,10 +53,6 @@ class Effects(unittest.TestCase):
     def test_keys_do_not_share_a_mutable_default(self):
         self.assertEqual([self.harness.get(Notes, key).add(key) for key in "aba"], [["a"], ["b"], ["a", "a"]])
 
-    def test_reading_a_new_entity_stores_nothing(self):
-        self.assertEqual(self.act(lambda entity, ctx: (ctx.key, entity.notes)).result(0), ["a", []])
-        self.assertIsNone(self.notes())
-
     def test_a_mistake_fails_its_own_call_without_any_effect(self):
         for message, mistake in {
             r"Notes.notes\[0\]: expected a string": lambda entity, ctx: entity.notes.append(1),
@@ -178,13 +174,6 @@ class Effects(unittest.TestCase):
         self.harness.sent[1].refuse("no")
         self.harness.sent[0].reply("yes")
         self.assertEqual(self.notes(), ["2no", "1yes"])
-
-    def test_deleting_ends_timers_and_deferred_calls(self):
-        waiting = self.act(lambda entity, ctx: entity.notes.append(ctx.defer()) or ctx.after(1).add("late"))
-        self.act(lambda entity, ctx: entity.notes.clear() or ctx.delete())
-        self.harness.advance(2)
-        self.assertIsNone(self.notes())
-        self.assertIsInstance(waiting.exception(0), chatroom.FailedError)
 
     def test_a_retry_keeps_its_id_and_its_place(self):
         attempts = []

@@ -164,17 +164,7 @@ impl Worker {
                 .at_rest("no rolls", |world| assert_eq!(*world.memory::<u32>(), 0))
                 .run();
         }
-        let (ours, theirs) = UnixStream::pair().unwrap();
-        ours.set_read_timeout(Some(SECOND * 120)).unwrap();
-        let child = rerun("serving::effects_are_encoded")
-            .env("CHATROOM_WORKER", mode)
-            .stdin(OwnedFd::from(theirs))
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let socket = BufReader::new(ours);
-        let mut worker = Self { child, socket };
+        let mut worker = Self::spawn("serving::effects_are_encoded", mode);
         let types = if mode == "serve" {
             "Board|Till"
         } else {
@@ -182,6 +172,21 @@ impl Worker {
         };
         assert_eq!(worker.receive(), format!("hello|1|{types}"));
         worker
+    }
+
+    /// Starts this executable again, with a test that becomes a worker if `CHATROOM_WORKER` is set.
+    pub(crate) fn spawn(test: &str, mode: &str) -> Self {
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        ours.set_read_timeout(Some(SECOND * 120)).unwrap();
+        let child = rerun(test)
+            .env("CHATROOM_WORKER", mode)
+            .stdin(OwnedFd::from(theirs))
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let socket = BufReader::new(ours);
+        Self { child, socket }
     }
 
     /// Sends a message. In all tests, `|` stands for a tab.

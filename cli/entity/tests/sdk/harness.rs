@@ -2,7 +2,7 @@
 
 use crate::fixture::{Call, SECOND, Till, assert_contains, roll};
 use chatroom_entity::testing::Harness;
-use chatroom_entity::{App, Context, Entity, ErrorKind, Reply, Result, json, reply};
+use chatroom_entity::{App, Context, Entity, ErrorKind, Reply, Result, reply};
 use serde::{Deserialize, Serialize};
 
 fn act(action: &str) -> Call {
@@ -36,18 +36,6 @@ fn timers_fire_in_order_unless_replaced_or_cancelled() -> Result<()> {
     till.call(act("cancel"))?;
     till.advance(SECOND * 9)?;
     assert_eq!(till.take_events(), [1, 2, 2, 3]);
-    Ok(())
-}
-
-#[test]
-fn a_deferred_call_gets_one_reply() -> Result<()> {
-    let mut till = Harness::<Till>::new("ann");
-    till.call(forward("bob"))?;
-    assert_eq!(till.take_sends::<Till>(), [("bob".to_owned(), Call::Get)]);
-    for result in [Ok(1), Ok(5)] {
-        till.call(Call::Forwarded { result, bonus: 1 })?;
-    }
-    assert_eq!(till.take_replies(), [Ok(json!(2))]);
     Ok(())
 }
 

@@ -1,8 +1,10 @@
 //! Tests of the SDK through its public interface and the worker protocol.
 #![cfg(unix)]
 
+mod cases;
 mod fixture;
 mod harness;
+mod puppet;
 mod serving;
 mod simulation;
 mod states;

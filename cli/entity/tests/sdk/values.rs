@@ -211,22 +211,6 @@ fn a_send_reaches_no_other_type_of_the_same_name() {
 }
 
 #[test]
-fn what_follows_a_deletion_fails_the_call() {
-    for (action, reason) in [
-        (
-            "delete, lap",
-            "Race.laps: expected no change after ctx.delete()",
-        ),
-        ("lap, delete, lap", "Race.laps: expected no change"),
-        ("delete, timer", "expected no timer after ctx.delete()"),
-    ] {
-        let (result, stored) = act(action);
-        assert_contains(result.unwrap_err(), reason);
-        assert_eq!(stored, Some(json!({"laps": 5})));
-    }
-}
-
-#[test]
 fn what_precedes_a_deletion_is_deleted() {
     for action in [
         "lap, timer, delete",
