@@ -6,9 +6,9 @@
 //! 3. A server sends the call and the key's state to a worker, and logs the result with the ticket.
 //! 4. The result applies only if the ticket is still valid. So one of a handler's runs takes effect.
 //!
-//! States, arguments and results are opaque text. docs/entities/ENTITY-PROTOCOL.md describes their
-//! syntax. Servers validate a request before they log it. Logs are replayed, so a change to what a
-//! message does here needs a new [`Format`](crate::format::Format).
+//! States, arguments and results are opaque text, and [`chatroom_entity_protocol`] parses the messages
+//! that carry them. Servers validate a request before they log it. Logs are replayed, so a change to
+//! what a message does here needs a new [`Format`](crate::format::Format).
 
 mod dead_letters;
 mod effects;
@@ -18,20 +18,20 @@ mod idempotency;
 mod injected_bugs;
 mod inspect;
 mod mailbox;
+mod ports;
 pub(crate) mod quota;
 mod records;
 mod repair;
 mod retries;
 mod sends;
-pub(crate) mod syntax;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod timers;
 
-pub(crate) use events::Position;
 pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub use injected_bugs::ENTITY_BUGS;
-pub(crate) use inspect::FILTERS;
+pub(crate) use inspect::list_prefix;
 
 use crate::agent::{Agent, Key, Origin, Turn};
 use crate::agent_type::AgentType;
@@ -39,10 +39,13 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::{
+    AgentCall, Command, Failure, Operation, Report, Syntax, Wakeup, reply,
+};
 use injected_bugs::Bug;
+use mailbox::Setback;
 use records::Records;
 use repair::Bulk;
-use syntax::{Failure, Fields};
 
 const SNAPSHOT_VERSION: u8 = 1;
 
@@ -53,6 +56,15 @@ const SNAPSHOT_VERSION: u8 = 1;
 #[must_use]
 pub const fn entity_type() -> AgentType {
     AgentType::of::<Entities>("entity").built_in()
+}
+
+impl From<Format> for Syntax {
+    fn from(format: Format) -> Self {
+        match format {
+            Format::V0 | Format::V1 | Format::V2 => Self::V2,
+            Format::V3 => Self::V3,
+        }
+    }
 }
 
 /// The entities of one type whose keys hash to the same bucket, or all of them without sharding.
@@ -80,53 +92,65 @@ impl Entities {
         self.last_number
     }
 
-    /// Handles a request that a server has logged for a client or a worker.
-    fn handle_request(&mut self, turn: &mut Turn<'_>, message: &[u8]) -> Result<(), Failure> {
-        let mut fields = Fields::parse(message)?;
-        let (verb, key) = (fields.next(), fields.name("key")?);
-        let is_v3 = turn.format >= Format::V3;
-        match verb {
-            "call" => return self.admit_call(turn, key, fields),
-            "events" => return self.poll_events(turn, key, fields),
-            "show" => {
-                turn.reply(self.show(turn.epoch, key));
-                return Ok(());
+    /// Parses a message as its sender's kind requires, and handles it.
+    fn receive(&mut self, turn: &mut Turn<'_>, message: &[u8]) -> Result<(), Failure> {
+        match &turn.sender.0 {
+            Origin::Client { .. } => {
+                let command = Command::parse(message, turn.format.into())?;
+                self.handle_command(turn, command)?;
             }
-            "retry" => self.retry(key)?,
-            "skip" => self.skip(turn, key)?,
-            "done" | "again" | "crashed" => self.handle_report(turn, key, verb, fields)?,
-            "full" if is_v3 => self.handle_report(turn, key, verb, fields)?,
-            "dead" if is_v3 => {
-                turn.reply(self.list_dead_letters(turn, key, fields.number("dead letter")?));
-                return Ok(());
+            Origin::Agent(_, reply_port) if reply_port.is_empty() => {
+                self.receive_reply(turn, message);
             }
-            "redrive" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Redrive, fields),
-            "drop" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Drop, fields),
-            "purge" if is_v3 => return self.repair_in_bulk(turn, key, Bulk::Purge, fields),
-            // This concerns the whole bucket, and has a client in place of the key.
-            "forget" if is_v3 => self.forget_client(key),
-            _ => return Err(Failure::unexpected("request", verb, "one for entities")),
+            Origin::Agent(..) => self.receive_call(turn, AgentCall::parse(message)?),
+            Origin::Timer => match Wakeup::parse(message)? {
+                Wakeup::Alarm => self.handle_alarm(turn),
+                Wakeup::Retention => self.follow_retention(turn),
+                Wakeup::Abandon { route, last, cause } => {
+                    self.abandon_route(turn, route, last, cause);
+                }
+            },
         }
-        turn.reply("ok");
         Ok(())
     }
 
-    /// Handles the outcome of a run of a handler, unless its ticket is void.
-    fn handle_report(
+    /// Handles what a server has logged for a client or a supervisor.
+    fn handle_command(&mut self, turn: &mut Turn<'_>, command: Command<'_>) -> Result<(), Failure> {
+        match command {
+            Command::Client { key, operation } => return self.operate(turn, key, operation),
+            Command::Report { key, ticket, .. } | Command::NoRoom { key, ticket, .. }
+                if !self.holds_ticket(turn, key, ticket) => {}
+            Command::Report { key, report, .. } => match report {
+                Report::Done { effects } => self.commit(turn, key, effects),
+                Report::Again { reason } => self.back_off(turn, key, Setback::Postponed, reason),
+                Report::Crashed { reason } => self.back_off(turn, key, Setback::Crashed, reason),
+            },
+            Command::NoRoom { key, reason, .. } => self.hold_off(turn, key, reason),
+            Command::Forget { client } => self.forget_client(client),
+        }
+        turn.reply(reply::OK);
+        Ok(())
+    }
+
+    /// Handles a client's request. A call and a poll may get their reply in a later turn.
+    fn operate(
         &mut self,
         turn: &mut Turn<'_>,
         key: &str,
-        verb: &str,
-        mut fields: Fields<'_>,
+        operation: Operation<'_>,
     ) -> Result<(), Failure> {
-        let (epoch, ticket) = (fields.number("epoch")?, fields.number("ticket")?);
-        if epoch == turn.epoch && self.holds_ticket(key, ticket) {
-            match verb {
-                "done" => self.commit(turn, key, fields),
-                "full" => self.hold_off(turn, key, fields.next()),
-                _ => self.back_off(turn, key, verb == "crashed", fields.next()),
-            }
-        }
+        let result = match operation {
+            Operation::Call(call) => return self.admit_call(turn, key, call),
+            Operation::Events(position) => return self.poll_events(turn, key, position),
+            Operation::Show => self.show(turn.epoch, key),
+            Operation::Dead { after } => self.list_dead_letters(turn, key, after),
+            Operation::Retry => self.retry(key).map(|()| reply::OK.into())?,
+            Operation::Skip => self.skip(turn, key).map(|()| reply::OK.into())?,
+            Operation::Redrive(numbers) => self.repair_in_bulk(turn, key, Bulk::Redrive, numbers),
+            Operation::Drop(numbers) => self.repair_in_bulk(turn, key, Bulk::Drop, numbers),
+            Operation::Purge(numbers) => self.repair_in_bulk(turn, key, Bulk::Purge, numbers),
+        };
+        turn.reply(result);
         Ok(())
     }
 }
@@ -137,26 +161,7 @@ impl Agent for Entities {
     const ATTRIBUTES: &'static [&'static str] = &[Store::QUOTA, events::HISTORY, RETENTION];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        let handled = match &turn.sender.0 {
-            Origin::Client { .. } => self.handle_request(turn, message),
-            Origin::Agent(_, reply_port) if reply_port.is_empty() => {
-                self.receive_reply(turn, message);
-                Ok(())
-            }
-            Origin::Agent(..) => self.receive_call(turn, message),
-            Origin::Timer if message.starts_with(sends::ABANDON.as_bytes()) => {
-                self.abandon_route(turn, message)
-            }
-            Origin::Timer if message == RETENTION.as_bytes() => {
-                self.follow_retention(turn);
-                Ok(())
-            }
-            Origin::Timer => {
-                self.handle_alarm(turn);
-                Ok(())
-            }
-        };
-        if let Err(failure) = handled {
+        if let Err(failure) = self.receive(turn, message) {
             turn.reply(failure.to_result());
         }
         self.set_alarm(turn);
@@ -198,7 +203,6 @@ impl Agent for Entities {
     }
 
     fn key(message: &[u8]) -> Key<'_> {
-        let mut fields = message.split(|byte| *byte == b'\t');
-        Key::One(fields.nth(1).unwrap_or_default())
+        Key::One(Command::routing_key(message))
     }
 }

@@ -15,6 +15,7 @@
 //! | supervisor | server | [`Report`], read as an [`Inbound`] |
 //! | server | log | [`Command`] |
 //! | entity or agent | entity | [`AgentCall`] |
+//! | an agent's timer | its bucket of entities | [`Wakeup`] |
 //!
 //! Parsed messages borrow their text, so no state or argument is copied. Encoders check nothing:
 //! a sender validates what an application gives it, and can then name the cause.
@@ -38,6 +39,7 @@ mod report;
 mod request;
 mod task;
 pub mod testing;
+mod wakeup;
 mod words;
 mod worker;
 
@@ -53,4 +55,5 @@ pub use reply::Reply;
 pub use report::{Report, ReportKind};
 pub use request::{ACCEPTED, Access, Filter, GREETING, GREETING_FRAMES, Request, Verb};
 pub use task::{Assignment, Origin, OriginKind, Task, TaskId};
+pub use wakeup::Wakeup;
 pub use worker::{FromWorker, Hello, SOURCES, ToWorker, WORKER_VERSION, is_type_name};

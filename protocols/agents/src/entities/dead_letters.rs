@@ -5,9 +5,8 @@
 //! All are kept while the shard is less than half full. From then on, a bucket that has more than
 //! its share evicts about as many bytes as it adds.
 
-use super::mailbox::{Call, Caller, MAX_REASON};
+use super::mailbox::{Call, Caller, MAX_KEPT_REASON};
 use super::records::{Counter, Kind, number_of, text};
-use super::syntax::{Body, Outgoing};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
@@ -17,6 +16,7 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::{EffectKind, Fields, Invocation, Outcome, reply};
 
 /// The size in bytes at which a listing takes no more letters.
 const PAGE: usize = 32 << 10;
@@ -31,16 +31,18 @@ pub(super) enum Work<'a> {
     Ask { route: &'a str, message: &'a str },
 }
 
-impl Work<'_> {
-    /// Returns the origin, the handler and the arguments that a listing shows.
-    fn describe(&self) -> [&str; 3] {
+impl<'a> Work<'a> {
+    /// Returns the origin and the call that a listing shows.
+    const fn describe(&self) -> (&'static str, Invocation<'a>) {
         match self {
-            Self::Call(call) => [
-                call.caller.origin(),
-                call.invocation.handler,
-                call.invocation.arguments,
-            ],
-            Self::Ask { route, message } => ["ask", route, message],
+            Self::Call(call) => (call.caller.origin().kind().name(), call.invocation),
+            Self::Ask { route, message } => {
+                let invocation = Invocation {
+                    handler: route,
+                    arguments: message,
+                };
+                (EffectKind::Ask.name(), invocation)
+            }
         }
     }
 }
@@ -48,7 +50,7 @@ impl Work<'_> {
 struct DeadLetter<'a> {
     /// The log time of the failure, in microseconds.
     time: u64,
-    /// A code and a reason, as two fields.
+    /// An encoded [`Outcome`].
     error: &'a str,
     work: Work<'a>,
 }
@@ -97,16 +99,18 @@ impl Entities {
         turn: &mut Turn<'_>,
         key: &str,
         work: Work<'_>,
-        error: &str,
+        error: Outcome<'_>,
     ) {
         if turn.format < Format::V3 {
             return;
         }
-        let error = String::from_iter(error.chars().take(MAX_REASON));
-        let [origin, handler, _] = work.describe();
-        if origin == "timer" && self.injected_bug == Some(Bug::DropsDeadLetter) {
+        if self.injected_bug == Some(Bug::DropsDeadLetter)
+            && matches!(&work, Work::Call(call) if matches!(call.caller, Caller::Timer { .. }))
+        {
             return;
         }
+        let error = String::from_iter(error.encode().chars().take(MAX_KEPT_REASON));
+        let (origin, Invocation { handler, .. }) = work.describe();
         let mut warning = format!(
             "the key {key:?} has a dead letter, {handler} ({origin}), {}. `chatroom entity dead-letters` lists it",
             error.replacen('\t', ": ", 1)
@@ -180,30 +184,28 @@ impl Entities {
                 let number = self.next_number();
                 self.append(key, number, &call);
             }
-            Work::Ask { route, message } => {
-                let outgoing = Outgoing {
-                    route,
-                    body: Body::ToAgent(message),
-                    callback: None,
-                };
-                self.send(turn, key, outgoing);
-            }
+            Work::Ask { route, message } => self.ask(turn, key, route, message, None),
         }
     }
 
     /// Returns the reply to the request `dead`: the next letters of `key` above the number `after`.
     pub(super) fn list_dead_letters(&self, turn: &Turn<'_>, key: &str, after: u64) -> String {
         let numbers = after.saturating_add(1)..=u64::MAX;
-        let mut page = String::from("ok");
-        for (number, letter) in self.records.numbered(Kind::Dead, key, numbers) {
-            if page.len() >= PAGE {
-                break;
-            }
+        let letters = self.records.numbered(Kind::Dead, key, numbers);
+        let letters = letters.map(|(number, letter)| {
             let DeadLetter { time, error, work } = DeadLetter::decode(letter);
-            let age = turn.now().as_micros().saturating_sub(time) / 1_000;
-            page += &format!("\t{number}\t{age}\t{}\t{error}", work.describe().join("\t"));
-        }
-        page
+            let (origin, invocation) = work.describe();
+            let mut error = Fields::new(error);
+            reply::DeadLetter {
+                number,
+                age: turn.now().as_micros().saturating_sub(time) / 1_000,
+                origin,
+                invocation,
+                code: error.text(),
+                reason: error.rest(),
+            }
+        });
+        reply::DeadLetter::encode_page(letters, PAGE)
     }
 
     pub(crate) fn count_dead_letters(&self) -> usize {

@@ -4,35 +4,48 @@ use super::Entities;
 use super::dead_letters::Work;
 use super::mailbox::{Call, Caller};
 use super::records::Kind;
-use super::syntax::{Effect, Failure, Fields};
 use super::timers::due_time;
 use crate::agent::Turn;
 use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
-
-/// How many timers an entity may have, and how many replies it may owe. A call that would exceed
-/// either limit fails.
-const MAX_PENDING: usize = 1_024;
+use chatroom_entity_protocol::limits::MAX_PENDING;
+use chatroom_entity_protocol::{AgentCall, Code, Effect, Failure, Outcome};
 
 impl Entities {
-    /// Ends the oldest call of `key` with the effects in `fields`, and starts the next one.
-    pub(super) fn commit(&mut self, turn: &mut Turn<'_>, key: &str, fields: Fields<'_>) {
+    /// Ends the oldest call of `key` with these encoded effects, and starts the next one.
+    pub(super) fn commit(&mut self, turn: &mut Turn<'_>, key: &str, effects: &str) {
+        match Effect::parse_all(effects) {
+            Ok(effects) => self.end_oldest(turn, key, &effects),
+            Err(failure) => self.fail_oldest(turn, key, failure.code, &failure.plain_reason()),
+        }
+    }
+
+    pub(super) fn fail_oldest(&mut self, turn: &mut Turn<'_>, key: &str, code: Code, reason: &str) {
+        self.end_oldest(turn, key, &[Effect::Return(Outcome::Error(code, reason))]);
+    }
+
+    fn end_oldest(&mut self, turn: &mut Turn<'_>, key: &str, effects: &[Effect<'_>]) {
         let call = self.take_call(&Kind::Call.key(key));
         let call = Call::decode(&call);
-        match Effect::parse_all(fields).as_deref() {
-            Ok([Effect::Return(result)]) => self.finish(turn, key, call, result),
-            Ok(effects) => self.apply(turn, key, &call, effects),
-            Err(failure) => self.finish(turn, key, call, &failure.to_result()),
+        if let [Effect::Return(result)] = effects {
+            self.finish(turn, key, call, *result);
+        } else {
+            self.apply(turn, key, &call, effects);
         }
         self.start_oldest(key);
     }
 
     /// Ends a call that has no effect beside its result, as any that fails.
-    pub(super) fn finish(&mut self, turn: &mut Turn<'_>, key: &str, call: Call<'_>, result: &str) {
-        if call.caller.listens() || result.starts_with("ok") {
+    pub(super) fn finish(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &str,
+        call: Call<'_>,
+        result: Outcome<'_>,
+    ) {
+        if call.caller.listens() || matches!(result, Outcome::Ok(_)) {
             self.answer(turn, &call.caller, result);
         } else {
             self.keep_dead_letter(turn, key, Work::Call(call), result);
@@ -64,7 +77,8 @@ impl Entities {
             Effect::Return(_)
             | Effect::State(_)
             | Effect::Delete
-            | Effect::Send(_)
+            | Effect::Send { .. }
+            | Effect::Ask { .. }
             | Effect::Event(_) => None,
         }));
         for (what, kind) in [
@@ -79,7 +93,7 @@ impl Entities {
             if count > MAX_PENDING {
                 let reason =
                     format!("the entity would have {count} {what}: expected at most {MAX_PENDING}");
-                return Err(Failure::new(ErrorCode::Full, reason));
+                return Err(Failure::new(Code::Full, reason));
             }
         }
         Ok(())
@@ -90,10 +104,11 @@ impl Entities {
         if effects.iter().any(|effect| matches!(effect, Effect::Defer)) {
             self.defer(turn, key, call);
         }
-        let (mut events, mut is_deleted) = (Vec::new(), false);
+        let mut events = Vec::new();
+        let mut is_deleted = false;
         let mut earlier_timers = 0;
         for effect in effects {
-            match effect {
+            match *effect {
                 Effect::Return(result) => self.answer(turn, &call.caller, result),
                 Effect::Defer => {}
                 Effect::Reply { id, result } => {
@@ -103,18 +118,35 @@ impl Entities {
                 Effect::State("") => self.records.remove(&Kind::State.key(key)),
                 Effect::State(state) => self.records.put(&Kind::State.key(key), state.as_bytes()),
                 Effect::Delete => is_deleted = true,
-                Effect::Send(outgoing) => self.send(turn, key, *outgoing),
+                Effect::Send {
+                    route,
+                    key: receiver,
+                    invocation,
+                    callback,
+                } => {
+                    let call = AgentCall {
+                        key: receiver,
+                        invocation,
+                        wants_reply: callback.is_some(),
+                    };
+                    self.send(turn, key, route, call, callback);
+                }
+                Effect::Ask {
+                    route,
+                    message,
+                    callback,
+                } => self.ask(turn, key, route, message, callback),
                 Effect::Timer {
                     name,
                     millis,
                     invocation,
                 } => {
-                    let due = due_time(turn, *millis, earlier_timers);
-                    self.set_timer(&Kind::Timer.with(key, name), due, *invocation);
+                    let due = due_time(turn, millis, earlier_timers);
+                    self.set_timer(&Kind::Timer.with(key, name), due, invocation);
                     earlier_timers += 1;
                 }
                 Effect::Cancel(name) => self.cancel_timer(&Kind::Timer.with(key, name)),
-                Effect::Event(event) => events.push(*event),
+                Effect::Event(event) => events.push(event),
             }
         }
         if !events.is_empty() {
@@ -125,10 +157,10 @@ impl Entities {
         }
     }
 
-    fn answer(&mut self, turn: &mut Turn<'_>, caller: &Caller<'_>, result: &str) {
+    fn answer(&mut self, turn: &mut Turn<'_>, caller: &Caller<'_>, result: Outcome<'_>) {
         match caller {
             Caller::Client { record, .. } => self.answer_client(turn, record, result),
-            Caller::Entity(Some(address)) => turn.answer(address, result),
+            Caller::Entity(Some(address)) => turn.answer(address, result.encode()),
             Caller::Entity(None) | Caller::Timer { .. } | Caller::Callback { .. } => {}
         }
     }
@@ -150,14 +182,20 @@ impl Entities {
     }
 
     /// Ends a deferred call whose result nobody receives, if there is one under the key `record`.
-    fn finish_unheard(&mut self, turn: &mut Turn<'_>, key: &str, record: &[u8], result: &str) {
+    fn finish_unheard(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &str,
+        record: &[u8],
+        result: Outcome<'_>,
+    ) {
         if let Some(call) = self.records.get(record).map(Vec::from) {
             self.records.remove(record);
             self.finish(turn, key, Call::decode(&call), result);
         }
     }
 
-    fn answer_deferred(&mut self, turn: &mut Turn<'_>, record: &[u8], result: &str) {
+    fn answer_deferred(&mut self, turn: &mut Turn<'_>, record: &[u8], result: Outcome<'_>) {
         if let Some(caller) = self.records.get(record).map(Vec::from) {
             self.records.remove(record);
             let caller = Caller::read(&mut &*caller).expect("the caller was encoded here");
@@ -170,7 +208,7 @@ impl Entities {
         while let Some(timer) = self.records.first(&Kind::Timer.key(key)) {
             self.cancel_timer(&Vec::from(timer.key));
         }
-        let result = "failed\tthe entity deleted itself before it replied";
+        let result = Outcome::Error(Code::Failed, "the entity deleted itself before it replied");
         while let Some(deferred) = self.records.first(&Kind::Deferred.key(key)) {
             self.answer_deferred(turn, &Vec::from(deferred.key), result);
         }

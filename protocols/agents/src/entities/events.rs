@@ -12,8 +12,7 @@
 mod tests;
 
 use super::records::{Kind, owner_of, text};
-use super::syntax::{Failure, Fields};
-use super::timers::coarse_deadline;
+use super::timers::{HOUR, MINUTE, coarse_deadline};
 use super::{Bug, Entities};
 use crate::agent::{Address, Origin, Turn};
 use crate::codec::{Read, Write};
@@ -22,7 +21,8 @@ use crate::format::Format;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::reply::Events;
+use chatroom_entity_protocol::{After, Code, Failure, Position};
 use chatroom_machine::Duration;
 use chatroom_replica::usage::parse_size;
 
@@ -33,40 +33,12 @@ const DEFAULT_HISTORY: usize = 1 << 20;
 const OVERHEAD: usize = 32;
 /// The size in bytes at which a reply takes no more events.
 const PAGE: usize = 32 << 10;
-const MINUTE: Duration = Duration::from_millis(60_000);
 /// How long a poll is kept. Its server gives it up sooner, and polls again if it has subscribers.
 const POLL_LIFE: Duration = MINUTE;
 /// How long the events of a deleted entity remain, so that its subscribers get the last ones.
-const LINGER: Duration = MINUTE.times(60);
+const LINGER: Duration = HOUR;
 /// The unit of the time in the name of a history. See [`history_name`].
 const PERIOD: Duration = MINUTE.times(10);
-
-/// Where a subscriber continues: `now` or a number, and optionally `@` and the name of a history.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
-    /// The number of the last event that it has, or `None` for `now`.
-    pub(crate) after: Option<u64>,
-    /// Empty if the subscriber asks for the name.
-    history: Option<String>,
-}
-
-impl Position {
-    pub(crate) fn parse(mut fields: Fields<'_>, format: Format) -> Result<Self, Failure> {
-        let named = { fields }.next().split_once('@');
-        let mut history = None;
-        if let Some((number, name)) = named.filter(|_| format >= Format::V3) {
-            fields = Fields(number);
-            if !name.is_empty() {
-                Fields(name).name("history")?;
-            }
-            history = Some(name.into());
-        }
-        Ok(Self {
-            after: fields.position()?,
-            history,
-        })
-    }
-}
 
 fn period(turn: &Turn<'_>) -> u64 {
     turn.now().as_micros() / PERIOD.as_micros()
@@ -81,27 +53,6 @@ fn history_name(turn: &Turn<'_>, after: u64) -> String {
         format!("{:x}.{}", turn.epoch, period(turn))
     } else {
         format!("{:x}", turn.epoch)
-    }
-}
-
-/// The next events of a subscriber.
-struct Page {
-    /// The number after which it continues.
-    last: u64,
-    /// The events, each after a tab.
-    events: String,
-}
-
-impl Page {
-    const fn empty(last: u64) -> Self {
-        Self {
-            last,
-            events: String::new(),
-        }
-    }
-
-    fn to_reply(&self) -> String {
-        format!("ok\t{}{}", self.last, self.events)
     }
 }
 
@@ -187,7 +138,7 @@ impl Entities {
         while let Some((_, poll)) = self.records.pop_first(&Kind::Poll.key(key)) {
             let address = Address::from_bytes(&poll).expect("the address was encoded here");
             let page = self.page(turn.epoch, key, event_base(turn.epoch) + before);
-            turn.answer(&address, page.expect("they are retained").to_reply());
+            turn.answer(&address, page.expect("they are retained").encode());
         }
     }
 
@@ -201,7 +152,7 @@ impl Entities {
 
     /// Returns the events that follow the number `after`, or the oldest ones for 0. Returns `None`
     /// if the next event is not retained or has not happened yet.
-    fn page(&self, epoch: u64, key: &str, after: u64) -> Option<Page> {
+    fn page(&self, epoch: u64, key: &str, after: u64) -> Option<Events<'_>> {
         let stream = self.stream(key)?;
         let base = event_base(epoch);
         let mut last = if after == 0 {
@@ -218,47 +169,59 @@ impl Entities {
         let mut records = self
             .records
             .starting_at(&Kind::Event.numbered(key, last + 1));
-        let mut events = String::new();
-        while last < stream.last && events.len() < PAGE {
-            events.extend(["\t", text(records.next()?.value)]);
+        let mut events = Vec::new();
+        let mut size = 0;
+        while last < stream.last && size < PAGE {
+            let event = text(records.next()?.value);
+            events.push(event);
+            size += 1 + event.len();
             last += 1;
         }
-        Some(Page {
+        Some(Events {
             last: base + last,
+            history: None,
             events,
         })
     }
 
     /// Returns the reply to a poll, if a replica that may lag can give it.
-    pub(crate) fn read_events(&self, epoch: u64, key: &str, position: &Position) -> Option<String> {
-        let after = position.after?;
-        if let Some(history) = &position.history
-            && (after == 0 || *history != format!("{epoch:x}"))
+    pub(crate) fn read_events(
+        &self,
+        epoch: u64,
+        key: &str,
+        position: Position<'_>,
+    ) -> Option<String> {
+        let After::Event(after) = position.after else {
+            return None;
+        };
+        if let Some(history) = position.history
+            && (after == 0 || history != format!("{epoch:x}"))
         {
             return None;
         }
-        Some(self.page(epoch, key, after)?.to_reply())
+        Some(self.page(epoch, key, after)?.encode())
     }
 
     pub(super) fn poll_events(
         &mut self,
         turn: &mut Turn<'_>,
         key: &str,
-        fields: Fields<'_>,
+        position: Position<'_>,
     ) -> Result<(), Failure> {
-        let Position { after, history } = Position::parse(fields, turn.format)?;
-        let page = match after {
-            Some(after) => {
-                self.check_history(turn, key, after, history.as_deref().unwrap_or_default())?;
+        let Position { after, history } = position;
+        let mut page = match after {
+            After::Event(after) => {
+                self.check_history(turn, key, after, history.unwrap_or_default())?;
                 self.next_page(turn.epoch, key, after)?
             }
-            None => Page::empty(self.last_event(turn.epoch, key)),
+            After::Now => Events::none(self.last_event(turn.epoch, key)),
         };
         let name = history_name(turn, page.last);
-        if history.as_ref().is_some_and(|history| *history != name) {
-            turn.reply(format!("ok\t{}@{name}{}", page.last, page.events));
-        } else if after.is_none() || !page.events.is_empty() {
-            turn.reply(page.to_reply());
+        if history.is_some_and(|history| history != name) {
+            page.history = Some(&name);
+        }
+        if page.history.is_some() || after == After::Now || !page.events.is_empty() {
+            turn.reply(page.encode());
         } else if let Origin::Client { server, .. } = turn.sender.0 {
             // A server shares a poll only between equal positions.
             let mut record = Kind::Poll.numbered(key, server.into());
@@ -295,14 +258,14 @@ impl Entities {
             return Ok(());
         };
         let reason = format!("can't continue the key {key:?} after {after}@{history}: {reason}");
-        Err(Failure::new(ErrorCode::Expired, reason))
+        Err(Failure::new(Code::Expired, reason))
     }
 
     /// Returns the events after the number `after`, which are none if that is the last one.
-    fn next_page(&self, epoch: u64, key: &str, after: u64) -> Result<Page, Failure> {
+    fn next_page(&self, epoch: u64, key: &str, after: u64) -> Result<Events<'_>, Failure> {
         let last = self.last_event(epoch, key);
         if after == last {
-            return Ok(Page::empty(last));
+            return Ok(Events::none(last));
         }
         self.page(epoch, key, after).ok_or_else(|| {
             let retained = match self.stream(key) {
@@ -314,7 +277,7 @@ impl Entities {
             };
             let reason =
                 format!("can't continue after event {after}: the key {key:?} has {retained}");
-            Failure::new(ErrorCode::Expired, reason)
+            Failure::new(Code::Expired, reason)
         })
     }
 

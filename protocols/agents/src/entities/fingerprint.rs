@@ -4,9 +4,7 @@
 use crate::keys::{hash, mix};
 use alloc::string::String;
 use alloc::vec::Vec;
-
-/// Deeper values are no valid arguments, and must not exhaust the stack.
-const MAX_DEPTH: usize = 64;
+use chatroom_entity_protocol::limits::MAX_DEPTH;
 
 /// Returns the hash of a JSON value, or that of the text if it is none.
 pub(super) fn hash_json(text: &str) -> u64 {
@@ -24,6 +22,7 @@ fn skip(rest: &mut &str, symbol: char) -> bool {
 }
 
 fn value(rest: &mut &str, depth: usize) -> Option<u64> {
+    // Deeper values are no valid arguments, and must not exhaust the stack.
     if depth > MAX_DEPTH {
         None
     } else if skip(rest, '{') {

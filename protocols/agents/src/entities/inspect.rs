@@ -3,45 +3,43 @@
 use super::Entities;
 use super::mailbox::Head;
 use super::records::{Kind, owner_of};
-use alloc::format;
 use alloc::string::{String, ToString};
+use chatroom_entity_protocol::Filter;
+use chatroom_entity_protocol::reply::{Status, Summary};
 use chatroom_store::{Scan, ScanPage};
 
-/// The filters of a listing of keys, each with the prefix of the records that it lists.
-pub(crate) const FILTERS: [(&str, u8); 4] = [
-    ("all", Kind::State as u8),
-    ("busy", Kind::Head as u8),
-    ("stuck", Kind::Stuck as u8),
-    ("dead", Kind::Dead as u8),
-];
+/// Returns the prefix of the records that a listing of keys with this filter reads.
+pub(crate) const fn list_prefix(filter: Filter) -> u8 {
+    let kind = match filter {
+        Filter::All => Kind::State,
+        Filter::Busy => Kind::Head,
+        Filter::Stuck => Kind::Stuck,
+        Filter::Dead => Kind::Dead,
+    };
+    kind as u8
+}
 
 impl Entities {
     /// Returns the reply to the request `show`.
     pub(super) fn show(&self, epoch: u64, key: &str) -> String {
         let head = self.head(key);
-        let status = head.as_ref().map_or("idle", Head::status);
-        let [calls, timers, deferred] =
-            [Kind::Call, Kind::Timer, Kind::Deferred].map(|kind| self.records.count(kind.key(key)));
-        let (handler, arguments) = self.oldest_call(key).map_or(("", ""), |call| {
-            (call.invocation.handler, call.invocation.arguments)
-        });
-        let (state, last, reason) = (
-            self.state(key),
-            self.last_event(epoch, key),
-            head.unwrap_or_default().reason,
-        );
-        let mut reply = format!(
-            "ok\t{state}\t{status}\t{calls}\t{timers}\t{deferred}\t{last}\t{handler}\t{arguments}\t{reason}"
-        );
-        let dead_letters = self.records.count(Kind::Dead.key(key));
-        if dead_letters > 0 {
-            reply += &format!("\t{dead_letters}");
-        }
-        reply
+        let count = |kind: Kind| self.records.count(kind.key(key)) as u64;
+        let summary = Summary {
+            state: self.state(key),
+            status: head.as_ref().map_or(Status::Idle, Head::status).name(),
+            calls: count(Kind::Call),
+            timers: count(Kind::Timer),
+            deferred: count(Kind::Deferred),
+            last_event: self.last_event(epoch, key),
+            oldest: self.oldest_call(key).map(|call| call.invocation),
+            reason: head.as_ref().map_or("", |head| &head.reason),
+            dead_letters: count(Kind::Dead),
+        };
+        summary.encode()
     }
 
     /// Adds the keys above `scan.after` to a page, each with its state, its status or its number of
-    /// dead letters. `scan.prefix` is that of one of the [`FILTERS`].
+    /// dead letters. `scan.prefix` is a [`list_prefix`].
     pub(crate) fn list(&self, scan: &Scan, page: &mut ScanPage) {
         let [kind] = *scan.prefix else {
             return;
@@ -57,7 +55,11 @@ impl Entities {
                     .to_string()
                     .into_bytes()
             } else {
-                self.head(key).unwrap_or_default().status().as_bytes()
+                self.head(key)
+                    .unwrap_or_default()
+                    .status()
+                    .name()
+                    .as_bytes()
             };
             if !page.insert(key.as_bytes(), detail) {
                 break;

@@ -4,26 +4,29 @@
 //! the ticket, and the call gets a new one after a backoff. A *parked* call gets none until an
 //! operator retries it.
 
-use super::quota::size_of_call;
 use super::records::{Counter, Kind, number_of, text};
-use super::syntax::Invocation;
+use super::sizes::size_of_call;
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_CRASHES, MIN_BACKOFF};
+use chatroom_entity_protocol::reply::Status;
+use chatroom_entity_protocol::{Invocation, Origin, Outcome, Task, Ticket};
 use chatroom_machine::Duration;
+use core::num::NonZeroU64;
 
-/// The number of calls in a mailbox at which those of clients are refused.
-pub(super) const MAX_MAILBOX: usize = 1_024;
-/// How many workers a call may crash before it is parked.
-const MAX_CRASHES: u64 = 3;
-/// The pause after a call's first failed attempt. It doubles with each further one.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_millis(10_000);
 /// How many characters are kept of the reason for a failure.
-pub(super) const MAX_REASON: usize = 1_000;
+pub(super) const MAX_KEPT_REASON: usize = 1_000;
+
+/// How an attempt has ended without a result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setback {
+    Postponed,
+    Crashed,
+}
 
 /// Who has made a call, and so gets its result.
 #[derive(Clone, Debug)]
@@ -39,7 +42,7 @@ pub(super) enum Caller<'a> {
     /// The timer that is stored under the key `record`.
     Timer { record: &'a [u8] },
     /// The arrival of `result`, which answers a message that this entity has sent.
-    Callback { result: &'a str },
+    Callback { result: Outcome<'a> },
 }
 
 impl<'a> Caller<'a> {
@@ -48,12 +51,12 @@ impl<'a> Caller<'a> {
         matches!(self, Self::Client { .. } | Self::Entity(Some(_)))
     }
 
-    pub(super) const fn origin(&self) -> &'static str {
+    pub(super) const fn origin(&self) -> Origin<'a> {
         match self {
-            Self::Client { .. } => "client",
-            Self::Entity(_) => "entity",
-            Self::Timer { .. } => "timer",
-            Self::Callback { .. } => "callback",
+            Self::Client { .. } => Origin::Client,
+            Self::Entity(_) => Origin::Entity,
+            Self::Timer { .. } => Origin::Timer,
+            Self::Callback { result } => Origin::Callback(*result),
         }
     }
 
@@ -76,7 +79,7 @@ impl<'a> Caller<'a> {
             }
             Self::Callback { result } => {
                 out.push(3);
-                out.bytes(result.as_bytes());
+                out.bytes(result.encode().as_bytes());
             }
         }
     }
@@ -92,7 +95,7 @@ impl<'a> Caller<'a> {
                 record: from.bytes()?,
             },
             3 => Self::Callback {
-                result: from.text()?,
+                result: Outcome::parse(from.text()?).ok()?,
             },
             _ => return None,
         })
@@ -142,8 +145,8 @@ impl<'a> Call<'a> {
 /// The attempts at the oldest call of a mailbox.
 #[derive(Debug, Default)]
 pub(super) struct Head {
-    /// The valid ticket, or 0 during a backoff and while the call is parked.
-    ticket: u64,
+    /// The number of the valid ticket. There is none during a backoff and while the call is parked.
+    ticket: Option<NonZeroU64>,
     failures: u64,
     /// How many of the failures were crashes of a worker.
     crashes: u64,
@@ -156,19 +159,20 @@ impl Head {
         self.failures > 0
     }
 
-    pub(super) const fn status(&self) -> &'static str {
+    pub(super) const fn status(&self) -> Status {
         if self.crashes >= MAX_CRASHES {
-            "parked"
+            Status::Parked
         } else if self.is_stuck() {
-            "retrying"
+            Status::Retrying
         } else {
-            "busy"
+            Status::Busy
         }
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for number in [self.ticket, self.failures, self.crashes] {
+        let ticket = self.ticket.map_or(0, NonZeroU64::get);
+        for number in [ticket, self.failures, self.crashes] {
             out.number(number);
         }
         out.bytes(self.reason.as_bytes());
@@ -180,7 +184,7 @@ impl Entities {
     pub(super) fn head(&self, key: &str) -> Option<Head> {
         self.records.read(&Kind::Head.key(key), |from| {
             Some(Head {
-                ticket: from.number()?,
+                ticket: NonZeroU64::new(from.number()?),
                 failures: from.number()?,
                 crashes: from.number()?,
                 reason: from.text()?.into(),
@@ -206,7 +210,8 @@ impl Entities {
         invocation: Invocation<'_>,
         caller: Caller<'_>,
     ) -> u64 {
-        let (number, address) = (self.next_number(), turn.address);
+        let number = self.next_number();
+        let address = turn.address;
         let call = Call {
             // The epoch keeps ids distinct if a restore from backup takes the numbers back.
             id: &format!(
@@ -261,17 +266,19 @@ impl Entities {
     }
 
     pub(super) fn issue_ticket(&mut self, key: &str, mut head: Head) {
-        head.ticket = self.next_number();
+        let ticket = self.next_number();
+        head.ticket = NonZeroU64::new(ticket);
         self.records
-            .put(&Kind::Ready.numbered("", head.ticket), key.as_bytes());
+            .put(&Kind::Ready.numbered("", ticket), key.as_bytes());
         self.records.put(&Kind::Head.key(key), &head.encode());
     }
 
     /// Voids the ticket of a key, and returns the attempts so far.
     fn void_ticket(&mut self, key: &str) -> Head {
         let mut head = self.head(key).unwrap_or_default();
-        let ticket = core::mem::take(&mut head.ticket);
-        self.records.remove(&Kind::Ready.numbered("", ticket));
+        if let Some(ticket) = head.ticket.take() {
+            self.records.remove(&Kind::Ready.numbered("", ticket.get()));
+        }
         head
     }
 
@@ -281,10 +288,12 @@ impl Entities {
             .is_some()
     }
 
-    pub(super) fn holds_ticket(&self, key: &str, ticket: u64) -> bool {
-        self.head(key).is_some_and(|head| {
-            head.ticket == ticket || self.injected_bug == Some(Bug::StaleResult)
-        })
+    pub(super) fn holds_ticket(&self, turn: &Turn<'_>, key: &str, ticket: Ticket) -> bool {
+        ticket.epoch == turn.epoch
+            && self.head(key).is_some_and(|head| {
+                head.ticket == NonZeroU64::new(ticket.number)
+                    || self.injected_bug == Some(Bug::StaleResult)
+            })
     }
 
     /// Returns the ticket and the key of each call that may run, oldest first.
@@ -295,26 +304,19 @@ impl Entities {
             .map(|pair| (number_of(pair.key), text(pair.value)))
     }
 
-    /// Returns what a worker needs to run the oldest call of a key: the fields of the message
-    /// `task`, from the key on.
-    pub(crate) fn task(&self, key: &str) -> Option<String> {
-        let Call {
-            id,
-            time,
-            invocation,
-            caller,
-            ..
-        } = self.oldest_call(key)?;
-        let Invocation { handler, arguments } = invocation;
-        let origin = caller.origin();
-        let result = match caller {
-            Caller::Client { .. } | Caller::Entity(_) | Caller::Timer { .. } => "\t",
-            Caller::Callback { result } => result,
-        };
-        let (crashes, state) = (self.head(key)?.crashes, self.state(key));
-        Some(format!(
-            "{key}\t{id}\t{time}\t{crashes}\t{origin}\t{handler}\t{arguments}\t{state}\t{result}"
-        ))
+    /// Returns what a worker needs to run the oldest call of a key.
+    pub(crate) fn task<'a>(&'a self, entity_type: &'a str, key: &'a str) -> Option<Task<'a>> {
+        let call = self.oldest_call(key)?;
+        Some(Task {
+            entity_type,
+            key,
+            id: call.id,
+            time: call.time,
+            crashes: self.head(key)?.crashes,
+            origin: call.caller.origin(),
+            invocation: call.invocation,
+            state: self.state(key),
+        })
     }
 
     /// Forgets the attempts at a key, and lets its oldest call run, if it has one.
@@ -330,14 +332,13 @@ impl Entities {
     }
 
     /// Records a failed attempt, and schedules the next one or parks the call.
-    pub(super) fn back_off(&mut self, turn: &Turn<'_>, key: &str, is_crash: bool, reason: &str) {
+    pub(super) fn back_off(&mut self, turn: &Turn<'_>, key: &str, setback: Setback, reason: &str) {
         let mut head = self.void_ticket(key);
-        let pause = MIN_BACKOFF
-            .times(1 << head.failures.min(16))
-            .min(MAX_BACKOFF);
+        let pause = MAX_BACKOFF.min(MIN_BACKOFF * (1 << head.failures.min(16)));
+        let pause = Duration::from_micros(pause.as_micros() as u64);
         head.failures += 1;
-        head.crashes += u64::from(is_crash);
-        head.reason = reason.chars().take(MAX_REASON).collect();
+        head.crashes += u64::from(setback == Setback::Crashed);
+        head.reason = reason.chars().take(MAX_KEPT_REASON).collect();
         let record = Kind::Head.key(key);
         if head.crashes < MAX_CRASHES {
             self.records

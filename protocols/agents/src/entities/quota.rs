@@ -5,9 +5,9 @@
 //! the server that runs a handler judges the result before it logs it. The calls themselves, and
 //! the results that are kept for their retries, come out of a bounded *reserve*.
 
-use super::mailbox::{Call, Caller, MAX_MAILBOX};
+use super::mailbox::{Call, Caller, Setback};
 use super::records::{Counter, Kind, number_of};
-use super::syntax::{Body, Effect, Failure, Invocation};
+use super::sizes::{OVERHEAD, size_of_call, size_of_text};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::bounds::Backpressure;
@@ -17,7 +17,8 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::limits::MAX_MAILBOX;
+use chatroom_entity_protocol::{Code, Effect, Failure};
 
 /// The multiples of its quota up to which a shard lets each kind of work grow it. Clients' calls to a
 /// full shard stop first, so that earlier ones, timers and deletions have room to finish. Calls
@@ -30,9 +31,6 @@ pub(crate) const MESSAGE_LIMIT: usize = 2;
 /// The smallest reserve of a bucket in bytes, which holds a few of the largest results.
 const MIN_RESERVE: usize = 1 << 20;
 const MIN_KEYED_RESERVE: usize = 64 << 10;
-/// About how many bytes a call, message, timer, event or result takes beside its text. All count
-/// alike, so that a call which only sets a timer or passes a message on does not grow the shard.
-const OVERHEAD: usize = 64;
 
 /// By how much a result would grow its shard.
 #[derive(Clone, Copy, Debug)]
@@ -51,12 +49,15 @@ pub(crate) fn no_room(used: usize, quota: usize) -> String {
     )
 }
 
-pub(super) const fn size_of_text(text: &str) -> usize {
-    OVERHEAD + text.len()
-}
-
-pub(super) const fn size_of_call(invocation: Invocation<'_>) -> usize {
-    size_of_text(invocation.arguments) + invocation.handler.len()
+/// What the caller of a call means for its growth.
+struct Allowance {
+    /// The bytes that the end of the call frees.
+    freed: usize,
+    /// Whether its result takes room.
+    keeps_result: bool,
+    limit: usize,
+    /// These are in the same order as the limits.
+    held_at: Backpressure,
 }
 
 impl Entities {
@@ -90,53 +91,81 @@ impl Entities {
         } else {
             return Ok(());
         };
-        Err(Failure::new(ErrorCode::Full, reason))
+        Err(Failure::new(Code::Full, reason))
+    }
+
+    fn allowance(&self, call: &Call<'_>, deletes: bool, quota: usize) -> Option<Allowance> {
+        let size = size_of_call(call.invocation);
+        let between_entities = |freed| Allowance {
+            freed,
+            keeps_result: call.caller.listens(),
+            limit: CALL_LIMIT,
+            held_at: Backpressure::Timers,
+        };
+        Some(match call.caller {
+            Caller::Client {
+                record,
+                uses_reserve,
+            } => Allowance {
+                freed: 0,
+                keeps_result: !self.has_reserve_for(record, quota),
+                limit: if uses_reserve && !deletes {
+                    NEW_WORK_LIMIT
+                } else {
+                    ACCEPTED_LIMIT
+                },
+                held_at: Backpressure::Clients,
+            },
+            Caller::Timer { .. } if self.injected_bug == Some(Bug::TimersIgnoreQuota) => {
+                return None;
+            }
+            Caller::Timer { .. } => Allowance {
+                freed: size,
+                keeps_result: false,
+                limit: ACCEPTED_LIMIT,
+                held_at: Backpressure::Agents,
+            },
+            Caller::Entity(_) => between_entities(size),
+            Caller::Callback { result } => between_entities(size + result.size()),
+        })
     }
 
     /// Returns the growth that `effects` of the oldest call of `key` would cause, if any.
     pub(crate) fn growth(&self, key: &str, effects: &[Effect<'_>], quota: usize) -> Option<Growth> {
-        let Call {
-            invocation, caller, ..
-        } = self.oldest_call(key)?;
-        let deletes = effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Delete));
-        let (mut freed, limit) = match caller {
-            Caller::Client { uses_reserve, .. } if uses_reserve && !deletes => (0, NEW_WORK_LIMIT),
-            Caller::Client { .. } => (0, ACCEPTED_LIMIT),
-            Caller::Timer { .. } if self.injected_bug == Some(Bug::TimersIgnoreQuota) => {
-                return None;
-            }
-            Caller::Timer { .. } => (size_of_call(invocation), ACCEPTED_LIMIT),
-            Caller::Entity(_) => (size_of_call(invocation), CALL_LIMIT),
-            Caller::Callback { result } => (size_of_call(invocation) + result.len(), CALL_LIMIT),
-        };
-        let keeps_result = match caller {
-            Caller::Client { record, .. } => !self.has_reserve_for(record, quota),
-            Caller::Entity(_) | Caller::Timer { .. } | Caller::Callback { .. } => caller.listens(),
-        };
+        let call = self.oldest_call(key)?;
+        let deletes = effects.contains(&Effect::Delete);
+        let allowance = self.allowance(&call, deletes, quota)?;
         let old_state = self.state(key);
         let mut new_state = old_state;
+        let mut freed = allowance.freed + old_state.len();
         let mut added = 0;
+        let mut sends = false;
         for effect in effects {
-            match effect {
+            match *effect {
                 Effect::State(state) => new_state = state,
-                Effect::Return(result) if keeps_result => added += result.len(),
+                Effect::Return(result) if allowance.keeps_result => added += result.size(),
                 Effect::Return(_) | Effect::Delete => {}
-                Effect::Defer if caller.listens() => added += OVERHEAD,
-                Effect::Defer => added += size_of_call(invocation),
-                Effect::Reply { result, .. } => added += result.len(),
-                Effect::Send(outgoing) => {
-                    added += outgoing.callback.map_or(0, size_of_call);
-                    added += match outgoing.body {
-                        Body::ToEntity { invocation, .. } => size_of_call(invocation),
-                        Body::ToAgent(message) => size_of_text(message),
-                    };
+                Effect::Defer if call.caller.listens() => added += OVERHEAD,
+                Effect::Defer => added += size_of_call(call.invocation),
+                Effect::Reply { result, .. } => added += result.size(),
+                Effect::Send {
+                    invocation,
+                    callback,
+                    ..
+                } => {
+                    added += size_of_call(invocation) + callback.map_or(0, size_of_call);
+                    sends = true;
+                }
+                Effect::Ask {
+                    message, callback, ..
+                } => {
+                    added += size_of_text(message) + callback.map_or(0, size_of_call);
+                    sends = true;
                 }
                 Effect::Timer {
                     name, invocation, ..
                 } => {
-                    added += size_of_call(*invocation);
+                    added += size_of_call(invocation);
                     freed += self.pending_timer(key, name).map_or(0, size_of_call);
                 }
                 Effect::Cancel(name) => {
@@ -145,21 +174,13 @@ impl Entities {
                 Effect::Event(event) => added += size_of_text(event),
             }
         }
-        freed += old_state.len();
-        added += if deletes { 0 } else { new_state.len() };
-        let sends = effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Send(_)));
-        // The same order as that of the limits.
-        let held_at = match caller {
-            Caller::Client { .. } => Backpressure::Clients,
-            Caller::Timer { .. } => Backpressure::Agents,
-            Caller::Entity(_) | Caller::Callback { .. } => Backpressure::Timers,
-        };
+        if !deletes {
+            added += new_state.len();
+        }
         (added > freed).then(|| Growth {
             bytes: added - freed,
-            limit,
-            held_at: sends.then_some(held_at),
+            limit: allowance.limit,
+            held_at: sends.then_some(allowance.held_at),
         })
     }
 
@@ -167,7 +188,7 @@ impl Entities {
     /// A client is refused. Any other call waits, but lets clients pass, who may make room.
     pub(super) fn hold_off(&mut self, turn: &mut Turn<'_>, key: &str, reason: &str) {
         let Some((number, call)) = self.first_client_call(key) else {
-            return self.back_off(turn, key, false, reason);
+            return self.back_off(turn, key, Setback::Postponed, reason);
         };
         let oldest = self.records.first(&Kind::Call.key(key));
         let oldest = number_of(oldest.expect("a head has a call").key);
@@ -178,7 +199,7 @@ impl Entities {
                 .put(&Kind::Call.numbered(key, oldest - 1), &call);
         } else if let Caller::Client { record: kept, .. } = Call::decode(&call).caller {
             self.take_call(&record);
-            self.refuse_client(turn, kept, &Failure::new(ErrorCode::Full, reason));
+            self.refuse_client(turn, kept, &Failure::new(Code::Full, reason));
         }
         self.start_oldest(key);
     }

@@ -3,11 +3,12 @@
 use super::Entities;
 use super::mailbox::{Call, Head};
 use super::records::Kind;
-use super::syntax::{Failure, Fields};
 use crate::agent::Turn;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::reply::Batch;
+use chatroom_entity_protocol::{Code, Failure, Numbers, Outcome};
 
 /// How many calls or dead letters one request takes, so that other work goes on between requests.
 const MAX_BATCH: usize = 256;
@@ -28,7 +29,7 @@ impl Entities {
         self.head(key).filter(Head::is_stuck).ok_or_else(|| {
             let reason =
                 format!("the key {key:?} is not stuck: expected one that is parked or retrying");
-            Failure::new(ErrorCode::Rejected, reason)
+            Failure::new(Code::Rejected, reason)
         })
     }
 
@@ -40,31 +41,27 @@ impl Entities {
 
     pub(super) fn skip(&mut self, turn: &mut Turn<'_>, key: &str) -> Result<(), Failure> {
         let reason = self.stuck_head(key)?.reason;
-        let effects = format!("return\tfailed\tan operator skipped the call: {reason}");
-        self.commit(turn, key, Fields(&effects));
+        let reason = format!("an operator skipped the call: {reason}");
+        self.fail_oldest(turn, key, Code::Failed, &reason);
         Ok(())
     }
 
-    /// Handles the first records whose numbers are in the range that `fields` give. Replies with
-    /// their count and the range's end, with which the client repeats the request until none is
-    /// left. So a letter that fails again is not run twice, and a purge ends although calls arrive.
+    /// Handles the first records whose numbers are in a range. Returns the reply, which has their
+    /// count and the range's end, with which the client repeats the request until none is left. So
+    /// a letter that fails again is not run twice, and a purge ends although calls arrive.
     pub(super) fn repair_in_bulk(
         &mut self,
         turn: &mut Turn<'_>,
         key: &str,
         bulk: Bulk,
-        mut fields: Fields<'_>,
-    ) -> Result<(), Failure> {
-        let first = fields.number("first number")?;
-        let last = match fields.0 {
-            "" => self.last_number,
-            _ => fields.number("last number")?,
-        };
+        range: Numbers,
+    ) -> String {
+        let last = range.last.unwrap_or(self.last_number);
         let kind = match bulk {
             Bulk::Redrive | Bulk::Drop => Kind::Dead,
             Bulk::Purge => Kind::Call,
         };
-        let records = self.records.numbered(kind, key, first..=last);
+        let records = self.records.numbered(kind, key, range.first..=last);
         let numbers = Vec::from_iter(records.map(|(number, _)| number).take(MAX_BATCH));
         for &number in &numbers {
             match bulk {
@@ -73,8 +70,8 @@ impl Entities {
                 Bulk::Purge => self.purge(turn, key, number),
             }
         }
-        turn.reply(format!("ok\t{}\t{last}", numbers.len()));
-        Ok(())
+        let count = numbers.len() as u64;
+        Batch { count, last }.encode()
     }
 
     fn purge(&mut self, turn: &mut Turn<'_>, key: &str, number: u64) {
@@ -82,7 +79,7 @@ impl Entities {
         let oldest = self.records.first(&Kind::Call.key(key));
         let is_oldest = oldest.is_some_and(|oldest| oldest.key == record);
         let call = self.take_call(&record);
-        let error = "failed\tan operator purged the mailbox";
+        let error = Outcome::Error(Code::Failed, "an operator purged the mailbox");
         let mut call = Call::decode(&call);
         call.is_repaired = true;
         self.finish(turn, key, call, error);

@@ -7,10 +7,9 @@
 use super::fingerprint::hash_json;
 use super::idempotency::retention;
 use super::mailbox::Caller;
-use super::quota::size_of_text;
 use super::records::{Counter, Kind, number_of};
-use super::syntax::{ClientCall, Failure, Fields, Invocation};
-use super::timers::coarse_deadline;
+use super::sizes::size_of_text;
+use super::timers::{HOUR, coarse_deadline};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
@@ -20,34 +19,34 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::{CallId, ClientCall, Code, Failure, Invocation, Outcome};
 use chatroom_machine::Duration;
 
 /// How many attempts of one call wait for its result. A further one replaces the oldest, whose
 /// server then tells its client to ask again.
 const MAX_WAITERS: usize = 16;
-const HOUR: Duration = Duration::from_millis(3_600_000);
 /// The range of how long a client's results are kept after its last attempt. It follows the type's
 /// retention, but a short one must not let a late copy of a call take effect again.
 const MIN_RETENTION: Duration = HOUR;
 const MAX_RETENTION: Duration = HOUR.times(24);
 
-/// What is known of a client's call.
-struct Outcome {
+/// What is kept of a client's call.
+struct Kept {
     /// A hash of the call, which reveals an idempotency key that is reused for another call.
     fingerprint: u64,
-    /// Empty until the call has ended.
-    result: String,
+    /// The encoded result, once the call has ended.
+    result: Option<String>,
     waiters: Vec<Address>,
     /// Whether the shard was full when the result came, so that it counts against the reserve.
     uses_reserve: bool,
 }
 
-impl Outcome {
+impl Kept {
     fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.result.len() + 32);
+        let result = self.result.as_deref().unwrap_or_default();
+        let mut out = Vec::with_capacity(result.len() + 32);
         out.checksum(self.fingerprint);
-        out.bytes(self.result.as_bytes());
+        out.bytes(result.as_bytes());
         out.list(&self.waiters, |out, waiter| waiter.write(out));
         out.extend(self.uses_reserve.then_some(1));
         out
@@ -56,7 +55,9 @@ impl Outcome {
     fn read(from: &mut &[u8]) -> Option<Self> {
         Some(Self {
             fingerprint: from.checksum()?,
-            result: from.text()?.into(),
+            result: Some(from.text()?)
+                .filter(|result| !result.is_empty())
+                .map(String::from),
             waiters: from.list(Address::read)?,
             uses_reserve: from.byte().is_some(),
         })
@@ -77,22 +78,23 @@ impl Entities {
         &mut self,
         turn: &mut Turn<'_>,
         key: &str,
-        fields: Fields<'_>,
+        call: ClientCall<'_>,
     ) -> Result<(), Failure> {
-        let ClientCall {
-            invocation,
-            client,
-            number,
-            oldest,
-        } = ClientCall::parse(fields)?;
-        let client = if number == 0 {
-            &[key, client].join("\t")
-        } else {
-            client
+        let invocation = call.invocation;
+        // Earlier formats treat an idempotency key as a client whose single call has the number 0.
+        let scoped_key;
+        let (client, number) = match call.id {
+            CallId::Numbered { client, number } => (client, number.get()),
+            CallId::Idempotent(name) => {
+                scoped_key = [key, name].join("\t");
+                (&*scoped_key, 0)
+            }
         };
         let known_oldest = self.records.read(&Kind::Client.key(client), Read::number);
-        // Earlier formats treat an idempotency key as a client with a single call.
-        if number == 0 && known_oldest.is_none() && turn.format >= Format::V3 {
+        if matches!(call.id, CallId::Idempotent(_))
+            && known_oldest.is_none()
+            && turn.format >= Format::V3
+        {
             let record = self.idempotent_record(client);
             let fingerprint = fingerprint(key, invocation, hash_json);
             if self.attach(turn, key, invocation, &record, fingerprint)? {
@@ -100,10 +102,10 @@ impl Entities {
             }
             return Ok(());
         }
-        let oldest = oldest.max(known_oldest.unwrap_or(0));
+        let oldest = call.oldest.max(known_oldest.unwrap_or(0));
         if number < oldest {
             let reason = format!("call {number} is forgotten: expected a number from {oldest} on");
-            return Err(Failure::new(ErrorCode::Expired, reason));
+            return Err(Failure::new(Code::Expired, reason));
         }
         // The results that this drops may be what the reserve lacks.
         if known_oldest.is_some() && turn.format >= Format::V3 && self.is_full(turn) {
@@ -116,7 +118,7 @@ impl Entities {
         Ok(())
     }
 
-    /// Lets the sender wait for the call whose outcome is under the key `record`, and adds that
+    /// Lets the sender wait for the call that is kept under the key `record`, and adds that
     /// call if it is new. Returns whether it has already ended.
     fn attach(
         &mut self,
@@ -126,12 +128,12 @@ impl Entities {
         record: &[u8],
         fingerprint: u64,
     ) -> Result<bool, Failure> {
-        let known = self.records.read(record, Outcome::read);
-        let mut outcome = match known.filter(|_| self.injected_bug != Some(Bug::ForgetsRetries)) {
-            Some(outcome) if outcome.fingerprint == fingerprint => outcome,
+        let known = self.records.read(record, Kept::read);
+        let mut kept = match known.filter(|_| self.injected_bug != Some(Bug::ForgetsRetries)) {
+            Some(kept) if kept.fingerprint == fingerprint => kept,
             Some(_) => {
                 let reason = "the idempotency key was used for another call: expected the same handler and arguments";
-                return Err(Failure::new(ErrorCode::Rejected, reason));
+                return Err(Failure::new(Code::Rejected, reason));
             }
             None => {
                 self.check_room(turn, key)?;
@@ -140,23 +142,23 @@ impl Entities {
                     uses_reserve: self.is_full(turn),
                 };
                 self.enqueue(turn, key, invocation, caller);
-                Outcome {
+                Kept {
                     fingerprint,
-                    result: String::new(),
+                    result: None,
                     waiters: Vec::new(),
                     uses_reserve: false,
                 }
             }
         };
-        if !outcome.result.is_empty() {
-            turn.reply(outcome.result);
+        if let Some(result) = kept.result {
+            turn.reply(result);
             return Ok(true);
         }
-        if outcome.waiters.len() == MAX_WAITERS {
-            outcome.waiters.remove(0);
+        if kept.waiters.len() == MAX_WAITERS {
+            kept.waiters.remove(0);
         }
-        outcome.waiters.push(turn.sender.clone());
-        self.records.put(record, &outcome.encode());
+        kept.waiters.push(turn.sender.clone());
+        self.records.put(record, &kept.encode());
         Ok(false)
     }
 
@@ -186,8 +188,8 @@ impl Entities {
         let prefix = Kind::Result.key(client);
         let is_waiting = (self.records.starting_at(&prefix))
             .take_while(|record| record.key.starts_with(&prefix))
-            .filter_map(|mut record| Outcome::read(&mut record.value))
-            .any(|outcome| outcome.result.is_empty());
+            .filter_map(|mut record| Kept::read(&mut record.value))
+            .any(|kept| kept.result.is_none());
         if is_waiting {
             let oldest = self.records.read(&Kind::Client.key(client), Read::number);
             return self.remember_client(turn, client, oldest.unwrap_or(0));
@@ -204,32 +206,39 @@ impl Entities {
     }
 
     pub(super) fn remove_result(&mut self, record: &[u8]) {
-        if let Some(outcome) = self.records.read(record, Outcome::read)
-            && outcome.uses_reserve
+        if let Some(kept) = self.records.read(record, Kept::read)
+            && kept.uses_reserve
+            && let Some(result) = &kept.result
         {
             self.records
-                .subtract(Counter::Reserve, size_of_text(&outcome.result));
+                .subtract(Counter::Reserve, size_of_text(result));
         }
         self.records.remove(record);
     }
 
     /// Stores a result under the key `record`, and sends it to the attempts that wait for it. Does
     /// nothing if the client has given the call up.
-    pub(super) fn answer_client(&mut self, turn: &mut Turn<'_>, record: &[u8], result: &str) {
-        let Some(mut outcome) = self.records.read(record, Outcome::read) else {
+    pub(super) fn answer_client(
+        &mut self,
+        turn: &mut Turn<'_>,
+        record: &[u8],
+        result: Outcome<'_>,
+    ) {
+        let Some(mut kept) = self.records.read(record, Kept::read) else {
             return;
         };
-        for waiter in outcome.waiters.drain(..) {
-            turn.answer(&waiter, result);
+        let result = result.encode();
+        for waiter in kept.waiters.drain(..) {
+            turn.answer(&waiter, &*result);
         }
-        outcome.result = result.into();
-        outcome.uses_reserve = turn.format >= Format::V3
+        kept.uses_reserve = turn.format >= Format::V3
             && self.is_full(turn)
             && self.has_reserve_for(record, Store::quota(turn.attributes));
-        if outcome.uses_reserve {
-            self.records.add(Counter::Reserve, size_of_text(result));
+        if kept.uses_reserve {
+            self.records.add(Counter::Reserve, size_of_text(&result));
         }
-        self.records.put(record, &outcome.encode());
+        kept.result = Some(result);
+        self.records.put(record, &kept.encode());
         if Kind::Idempotent.is_kind_of(record) {
             self.renew_idempotent(turn, record);
         }
@@ -237,8 +246,8 @@ impl Entities {
 
     /// Ends a call as if it had never been admitted, so that its client may make it again.
     pub(super) fn refuse_client(&mut self, turn: &mut Turn<'_>, record: &[u8], refusal: &Failure) {
-        if let Some(outcome) = self.records.read(record, Outcome::read) {
-            for waiter in &outcome.waiters {
+        if let Some(kept) = self.records.read(record, Kept::read) {
+            for waiter in &kept.waiters {
                 turn.answer(waiter, refusal.to_result());
             }
             self.remove_result(record);

@@ -4,14 +4,12 @@ mod dead_letters;
 mod quota;
 
 use super::Entities;
+use super::timers::{HOUR, MINUTE};
 use crate::Agent;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_machine::Duration;
-
-const HOUR: Duration = Duration::from_millis(3_600_000);
 
 fn ask(host: &mut Alone<Entities>, message: &str) -> String {
     host.ask(&message.replace('|', "\t"))
@@ -64,13 +62,12 @@ fn an_idempotency_key_is_small_and_lasts_for_the_retention_after_each_attempt() 
         report(host, "done", "return|ok|12345");
     }
     assert_eq!(host.agent.used() / 2_000, 87);
-    let minute = Duration::from_millis(60_000);
     for _ in 0..3 {
-        host.wait(minute.times(7));
+        host.wait(MINUTE.times(7));
         assert_eq!(call(host, 5, r#"{"b": 2.0, "a": 1}"#), "ok|12345");
     }
     assert!(host.agent.used() < 3 * 87, "one result and two deadlines");
-    host.wait(minute.times(9));
+    host.wait(MINUTE.times(9));
     assert_eq!(host.agent.used(), 0);
 }
 

@@ -4,18 +4,20 @@
 
 use super::mailbox::Caller;
 use super::records::{Kind, owner_of};
-use super::syntax::Invocation;
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
 use crate::format::Format;
+use alloc::string::ToString;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::limits::MAX_DELAY;
+use chatroom_entity_protocol::{Invocation, Wakeup};
 use chatroom_machine::Duration;
 
+pub(super) const MINUTE: Duration = Duration::from_millis(60_000);
+pub(super) const HOUR: Duration = MINUTE.times(60);
 /// How many deadlines one alarm handles. The rest get another alarm, so that other work goes on.
 const MAX_DUE: usize = 64;
-/// The longest delay in milliseconds, 100 years. Longer ones are cut, so that no time overflows.
-const MAX_DELAY: u64 = 100 * 365 * 86_400_000;
 
 /// Returns the deadline `delay` from now, rounded up to a multiple of `step`. Records with rounded
 /// deadlines share their alarms, and a refresh seldom changes the index of deadlines.
@@ -117,7 +119,7 @@ impl Entities {
         {
             self.alarms.push(due);
             let delay = due.saturating_sub(turn.now().as_micros());
-            turn.wake(Duration::from_micros(delay), "alarm");
+            turn.wake(Duration::from_micros(delay), Wakeup::Alarm.to_string());
         }
     }
 }

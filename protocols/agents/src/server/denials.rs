@@ -6,7 +6,6 @@
 
 use super::entities::Waiter;
 use super::{Agents, Cx, TICK};
-use crate::entities::syntax::Failure;
 use crate::format::Format;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
@@ -16,6 +15,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::{Code, Failure};
 use chatroom_machine::{Conn, Duration, Instant};
 
 /// How long a denial waits before its client gets `unavailable`. The value is scaled up if the
@@ -150,7 +150,7 @@ impl Agents {
                     self.complete_reserved(cx, request, Reply::Error(ErrorCode::Invalid, reason));
                 }
                 Asker::Entities(waiter) => {
-                    let code = "not-found";
+                    let code = Code::NotFound;
                     self.entities
                         .answer(cx, &waiter, Failure { code, reason }.to_result());
                 }
@@ -174,8 +174,11 @@ impl Agents {
                 self.complete_reserved(cx, request, Reply::Error(code, reason));
             }
             Asker::Entities(waiter) => {
-                self.entities
-                    .answer(cx, &waiter, Failure::new(code, reason).to_result());
+                self.entities.answer(
+                    cx,
+                    &waiter,
+                    Failure::new(Code::Unavailable, reason).to_result(),
+                );
             }
         }
     }

@@ -15,7 +15,6 @@ mod supervisors;
 use super::denials::Asker;
 use super::{Agents, Cx};
 use crate::entities::Entities;
-use crate::entities::syntax::{Failure, Fields};
 use crate::format::Format;
 use crate::reply::Reply;
 use alloc::collections::BTreeMap;
@@ -24,6 +23,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use calls::Calls;
 use chatroom_core::{ErrorCode, NamedGauge};
+use chatroom_entity_protocol::{Access, Code, Failure, Inbound, RawRequest, Request};
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use chatroom_replica::framing;
 use dispatch::Dispatcher;
@@ -105,7 +105,7 @@ impl EntityHost {
                 self.open
             );
             // This may be a retry, so the code must not say that the call had no effect for good.
-            return Err(Failure::new(ErrorCode::Unavailable, reason));
+            return Err(Failure::new(Code::Unavailable, reason));
         }
         Ok(())
     }
@@ -124,27 +124,27 @@ impl Agents {
     pub(super) fn handle_entity_message(&mut self, cx: &mut Cx<'_>, client: Conn, input: &[u8]) {
         self.entities.sweeps_at.get_or_insert(cx.now() + SWEEP);
         self.entities.supervisors.hear(client);
-        // The rest is validated later, so that an error can go to the right tag or task.
-        let mut parts = input.splitn(3, |byte| *byte == b'\t');
-        let [verb, tag, rest] = core::array::from_fn(|_| parts.next().unwrap_or_default());
-        let verb = &*String::from_utf8_lossy(verb);
-        let tag = match Fields::parse(tag).and_then(|mut tag| tag.name("tag")) {
-            Ok(tag) => tag,
+        let (tag, request) = match Inbound::parse(input) {
+            Ok(Inbound::Request { tag, request }) => (tag, request),
+            Ok(Inbound::Report { task, report }) => {
+                return self.handle_result(cx, client, task, report);
+            }
             Err(failure) => return cx.refuse_with(client, ErrorCode::Invalid, &failure.reason),
         };
-        if matches!(verb, "done" | "again" | "crashed") {
-            return self.handle_result(cx, client, verb, tag, rest);
-        }
         let waiter = Waiter {
             client,
             tag: tag.into(),
         };
+        let name = request
+            .as_ref()
+            .ok()
+            .and_then(|request| request.entity_type())
+            .unwrap_or_default();
         let handled = (self.entities.open(client))
-            .and_then(|()| self.handle_entity_request(cx, &waiter, verb, Fields::parse(rest)?));
+            .and_then(|()| self.handle_entity_request(cx, &waiter, request?));
         match handled {
             Ok(()) => {}
-            Err(failure) if failure.code == "not-found" && self.may_be_stale(cx) => {
-                let name = Fields::parse(rest).map_or("", |mut fields| fields.next());
+            Err(failure) if failure.code == Code::NotFound && self.may_be_stale(cx) => {
                 self.deny(cx, Asker::Entities(waiter), name, failure.reason);
             }
             Err(failure) => self.entities.answer(cx, &waiter, failure.to_result()),
@@ -155,43 +155,58 @@ impl Agents {
         &mut self,
         cx: &mut Cx<'_>,
         waiter: &Waiter,
-        verb: &str,
-        mut fields: Fields<'_>,
+        raw: RawRequest<'_>,
     ) -> Result<(), Failure> {
-        let role = match verb {
-            "ping" | "types" | "keys" | "show" | "dead" | "events" | "bye" => Role::Read,
-            "call" => Role::Speak,
-            "retry" | "skip" | "redrive" | "drop" | "purge" | "work" => Role::Admin,
-            _ => {
-                let expected = "call, events, types, keys, show, dead, retry, skip, redrive, drop, purge, ping, bye or work";
-                return Err(Failure::unexpected("request", verb, expected));
-            }
+        let role = match raw.verb.access() {
+            Access::Read => Role::Read,
+            Access::Write => Role::Speak,
+            Access::Admin => Role::Admin,
         };
-        if let Some(reason) = cx.refusal(waiter.client, role, verb.as_bytes()) {
-            return Err(Failure::new(ErrorCode::Forbidden, reason));
+        if let Some(reason) = cx.refusal(waiter.client, role, raw.verb.name().as_bytes()) {
+            return Err(Failure::new(Code::Forbidden, reason));
         }
-        match verb {
-            "ping" => self.entities.answer(cx, waiter, "ok"),
-            "bye" => {
+        if raw.verb.since() > self.format.into() {
+            let reason =
+                "the grid is starting, or not all of its servers have version 0.1.1 or later";
+            return Err(Failure::new(Code::Unavailable, reason));
+        }
+        if let Some(name) = raw.entity_type() {
+            self.entity_agent(name)?;
+        }
+        match raw.parse(self.format.into())? {
+            Request::Ping => self.entities.answer(cx, waiter, "ok"),
+            Request::Bye => {
                 self.say_goodbye(cx, waiter.client);
                 self.entities.answer(cx, waiter, "ok");
             }
-            "dead" | "redrive" | "drop" | "purge" if self.format < Format::V3 => {
-                let reason =
-                    "the grid is starting, or not all of its servers have version 0.1.1 or later";
-                return Err(Failure::new(ErrorCode::Unavailable, reason));
-            }
-            "types" => {
+            Request::Types => {
                 let reply =
                     Vec::from_iter(["ok"].into_iter().chain(self.entity_types())).join("\t");
                 self.entities.answer(cx, waiter, reply);
             }
-            "work" => {
-                self.entities.supervisors.enlist(waiter.client, fields)?;
+            Request::Work { window, types } => {
+                self.entities
+                    .supervisors
+                    .enlist(waiter.client, window, &types);
                 self.entities.answer(cx, waiter, "ok");
             }
-            "keys" => self.start_listing(cx, waiter, self.entity_agent(fields.next())?, fields)?,
-            _ => self.submit_call(cx, waiter, self.entity_agent(fields.next())?, verb, fields)?,
+            Request::Keys {
+                entity_type,
+                filter,
+                after,
+            } => self.start_listing(cx, waiter, self.entity_agent(entity_type)?, filter, after)?,
+            Request::Entity {
+                entity_type,
+                key,
+                operation,
+            } => self.submit_call(
+                cx,
+                waiter,
+                self.entity_agent(entity_type)?,
+                key,
+                operation,
+                &raw.to_command(),
+            )?,
         }
         Ok(())
     }
@@ -206,7 +221,7 @@ impl Agents {
     fn entity_agent(&self, name: &str) -> Result<usize, Failure> {
         if self.format < Format::V2 || !self.runs_agents() {
             let reason = "the grid is starting, or not all of its servers support entities";
-            return Err(Failure::new(ErrorCode::Unavailable, reason));
+            return Err(Failure::new(Code::Unavailable, reason));
         }
         self.directory.find_entity(name).ok_or_else(|| {
             let known = Vec::from_iter(self.entity_types().take(20)).join(", ");
@@ -216,7 +231,7 @@ impl Agents {
                 &known
             };
             Failure {
-                code: "not-found",
+                code: Code::NotFound,
                 ..Failure::unexpected("entity type", name, expected)
             }
         })

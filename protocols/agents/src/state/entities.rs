@@ -10,7 +10,9 @@ use crate::settings::Settings;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
 use alloc::format;
+use alloc::string::ToString;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::Wakeup;
 
 impl State {
     pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
@@ -31,7 +33,8 @@ impl State {
             && self.settings.attributes.get(RETENTION) != before.attributes.get(RETENTION)
         {
             for &bucket in &buckets {
-                self.set_timer(self.now.saturating_add(1), bucket, RETENTION.into());
+                let payload = Wakeup::Retention.to_string().into();
+                self.set_timer(self.now.saturating_add(1), bucket, payload);
             }
         }
         self.abandon_callbacks(buckets, before);

@@ -5,7 +5,7 @@ use chatroom_entity_protocol::testing::{Answer, Question};
 use chatroom_entity_protocol::{
     AgentCall, Assignment, Code, Command, Effect, EffectKind, Failure, FromWorker, GREETING,
     GREETING_FRAMES, Hello, Inbound, OperationKind, Origin, Outcome, Report, Syntax, Task, TaskId,
-    ToWorker,
+    ToWorker, Wakeup,
 };
 
 fn tabs(text: &str) -> String {
@@ -134,6 +134,9 @@ fn each_command_keeps_its_text_and_needs_its_syntax() {
     }
     let declined = Command::parse(b"again\tann\t1\t7\twhy\tfull", Syntax::V2).unwrap();
     assert_eq!(declined.to_string(), tabs("again|ann|1|7|why"));
+    for text in ["alarm", "retention", "abandon|Bank|9|why"].map(tabs) {
+        assert_eq!(Wakeup::parse(text.as_bytes()).unwrap().to_string(), text);
+    }
     for text in ["call|ann|add|{}", "send|ann|add|{}"].map(tabs) {
         assert_eq!(AgentCall::parse(text.as_bytes()).unwrap().to_string(), text);
         assert_eq!(Command::routing_key(text.as_bytes()), b"ann");

@@ -16,8 +16,7 @@ fn ring(host: &mut Alone<Entities>, key: &str, count: usize) {
 }
 
 fn next_call_id(host: &Alone<Entities>) -> String {
-    let task = host.agent.task("ann").unwrap();
-    task.split('\t').nth(1).unwrap().into()
+    host.agent.task("Account", "ann").unwrap().id.into()
 }
 
 #[test]

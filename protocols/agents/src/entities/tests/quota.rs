@@ -2,9 +2,9 @@
 
 use super::{HOUR, ask, report};
 use crate::entities::Entities;
-use crate::entities::syntax::{Effect, Fields};
 use crate::harness::Alone;
 use alloc::format;
+use chatroom_entity_protocol::Effect;
 
 /// Returns a full shard, in which `ann` has a state of 500 bytes and a timer.
 fn full_shard() -> Alone<Entities> {
@@ -19,7 +19,7 @@ fn full_shard() -> Alone<Entities> {
 /// Returns the multiple of the quota up to which the oldest call may have these effects.
 fn limit(host: &Alone<Entities>, effects: &str) -> Option<usize> {
     let effects = format!("return|ok|0|{effects}").replace('|', "\t");
-    let effects = Effect::parse_all(Fields(&effects)).unwrap();
+    let effects = Effect::parse_all(&effects).unwrap();
     Some(host.agent.growth("ann", &effects, 100)?.limit)
 }
 

@@ -5,8 +5,6 @@
 
 use super::Waiter;
 use crate::agent::BucketAddress;
-use crate::entities::Position;
-use crate::entities::syntax::{ClientCall, Failure, Fields};
 use crate::gateway::Availability;
 use crate::message::Endpoint;
 use crate::reply::Reply;
@@ -16,6 +14,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::{After, CallId, ClientCall, Code, Failure, Operation, Position};
 
 /// For how many sweeps a call and a poll wait before their client is told to ask again.
 const CALL_SWEEPS: u32 = 10;
@@ -33,13 +32,13 @@ pub(super) struct Calls {
 struct Poll {
     agent: u64,
     key: String,
-    /// Never `now`.
-    position: Position,
+    after: u64,
+    history: Option<String>,
 }
 
 impl Poll {
     fn empty_reply(&self) -> String {
-        format!("ok\t{}", self.position.after.unwrap_or_default())
+        format!("ok\t{}", self.after)
     }
 }
 
@@ -60,35 +59,41 @@ impl Agents {
         let state = Some(&replica.state).filter(|state| !state.is_restoring())?;
         let epoch = state.buckets.get(&address.bucket)?.epoch;
         let entities = state.entities(address.bucket)?;
-        entities.read_events(epoch, &poll.key, &poll.position)
+        entities.read_events(
+            epoch,
+            &poll.key,
+            Position {
+                after: After::Event(poll.after),
+                history: poll.history.as_deref(),
+            },
+        )
     }
 
-    /// Validates and logs a request, whose `fields` begin with the entity's key.
+    /// Validates and logs a request.
     pub(super) fn submit_call(
         &mut self,
         cx: &mut Cx<'_>,
         waiter: &Waiter,
         agent: usize,
-        verb: &str,
-        mut fields: Fields<'_>,
+        key: &str,
+        operation: Operation<'_>,
+        message: &str,
     ) -> Result<(), Failure> {
-        let message = [verb, fields.0].join("\t");
-        let key = fields.name("key")?;
-        let call = (verb == "call")
-            .then(|| ClientCall::parse(fields))
-            .transpose()?;
-        let position = match verb {
-            "events" => Some(Position::parse(fields, self.format)?),
-            _ => None,
-        };
         let address = self.admit(agent, Some(message.as_bytes()));
         let address = address.map_err(|(code, reason)| server_failure(code, reason))?;
-        let position = position.filter(|position| position.after.is_some());
-        let poll = position.map(|position| Poll {
-            agent: address.agent,
-            key: key.into(),
-            position,
-        });
+        let mut poll = None;
+        if let Operation::Events(Position {
+            after: After::Event(after),
+            history,
+        }) = operation
+        {
+            poll = Some(Poll {
+                agent: address.agent,
+                key: key.into(),
+                after,
+                history: history.map(String::from),
+            });
+        }
         if let Some(poll) = &poll {
             if let Some(page) = self.local_events(address, poll) {
                 self.answer_poll(cx, waiter, poll, page.as_bytes());
@@ -104,12 +109,14 @@ impl Agents {
             .loss_at(address)
             .or_else(|| self.gateway.overload(address.agent))
         {
-            return Err(Failure::new(ErrorCode::Unavailable, reason));
+            return Err(Failure::new(Code::Unavailable, reason));
         }
-        if let Some(call) = call.filter(|call| call.number > 0) {
-            self.entities
-                .visits
-                .note(waiter.client, call.client, address);
+        if let Operation::Call(ClientCall {
+            id: CallId::Numbered { client, .. },
+            ..
+        }) = operation
+        {
+            self.entities.visits.note(waiter.client, client, address);
         }
         let request = self.submit_detached(cx, waiter.client, address, message.as_bytes());
         let Calls { open, polls } = &mut self.entities.calls;
@@ -204,13 +211,6 @@ impl Agents {
 /// Converts a refusal that did not come from the entity. Only the entity knows whether a call is a
 /// retry, so only its own `full` may say that the call has had no effect.
 fn server_failure(code: ErrorCode, reason: String) -> Failure {
-    let is_full = code == ErrorCode::Full;
-    Failure::new(
-        if is_full {
-            ErrorCode::Unavailable
-        } else {
-            code
-        },
-        reason,
-    )
+    let code = Code::parse(code.name()).filter(|code| *code != Code::Full);
+    Failure::new(code.unwrap_or(Code::Unavailable), reason)
 }

@@ -11,6 +11,7 @@ use crate::server::{Agents, Cx};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use chatroom_entity_protocol::{Assignment, TaskId};
 use core::ops::Bound::{Excluded, Unbounded};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,14 +209,15 @@ impl Agents {
                     key: key.into(),
                 },
             );
-            let call = entities.task(key).expect("a ticket has a call");
-            let fields = [
-                "task",
-                &dispatcher.last_task.to_string(),
-                &agent.name,
-                &call,
-            ];
-            send(cx, client, &fields.map(str::as_bytes));
+            let task = entities
+                .task(&agent.name, key)
+                .expect("a ticket has a call");
+            let id = TaskId(dispatcher.last_task);
+            send(
+                cx,
+                client,
+                &[Assignment { id, task }.to_string().as_bytes()],
+            );
         }
         true
     }

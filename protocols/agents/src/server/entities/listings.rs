@@ -1,15 +1,14 @@
 //! Lists the keys of an entity type, by asking each shard for a page and merging the pages.
 
 use super::{EntityHost, Waiter};
-use crate::entities::FILTERS;
-use crate::entities::syntax::{Failure, Fields};
+use crate::entities::list_prefix;
 use crate::keys::BUCKETS;
 use crate::query::{Query, QueryResult};
 use crate::server::{Agents, Cx};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::{Code, Failure, Filter};
 use chatroom_store::{Scan, ScanPage};
 
 /// How many listings a server runs at a time. Further ones get `unavailable`.
@@ -37,24 +36,13 @@ impl Agents {
         cx: &mut Cx<'_>,
         waiter: &Waiter,
         agent: usize,
-        mut fields: Fields<'_>,
+        filter: Filter,
+        after: &str,
     ) -> Result<(), Failure> {
-        let filter = fields.next();
-        let Some((_, prefix)) = FILTERS.into_iter().find(|(name, _)| *name == filter) else {
-            return Err(Failure::unexpected(
-                "filter",
-                filter,
-                "all, busy, stuck or dead",
-            ));
-        };
-        let after = if fields.0.is_empty() {
-            ""
-        } else {
-            fields.name("key")?
-        };
+        let prefix = list_prefix(filter);
         if self.entities.listings.len() == MAX_LISTINGS {
             let reason = format!("the server already lists keys for {MAX_LISTINGS} requests");
-            return Err(Failure::new(ErrorCode::Unavailable, reason));
+            return Err(Failure::new(Code::Unavailable, reason));
         }
         let agent = &self.directory.agents[agent];
         let buckets = 0..if agent.is_sharded { BUCKETS } else { 1 };
@@ -131,7 +119,7 @@ impl EntityHost {
             self.answer(
                 cx,
                 &waiter,
-                Failure::new(ErrorCode::Unavailable, reason).to_result(),
+                Failure::new(Code::Unavailable, reason).to_result(),
             );
         }
     }

@@ -1,11 +1,10 @@
 //! Validates the results that supervisors report for their tasks, and logs them.
 
 use super::dispatch::{Task, Ticket};
-use crate::agent::{BucketAddress, MAX_MESSAGE};
+use crate::agent::BucketAddress;
 use crate::directory::Agent;
 use crate::entities::Entities;
 use crate::entities::quota::no_room;
-use crate::entities::syntax::{Body, Effect, Failure, Fields, Outgoing};
 use crate::event::AgentsEvent;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
@@ -15,7 +14,7 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
-use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::{Code, Effect, Failure, Report, TaskId};
 use chatroom_machine::Conn;
 
 /// Why a worker's result is not logged as it is.
@@ -66,14 +65,11 @@ impl Agents {
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
-        verb: &str,
-        task: &str,
-        result: &[u8],
+        task: Option<TaskId>,
+        result: Result<Report<'_>, Failure>,
     ) {
         let supervisor = self.entities.supervisors.by_client.get_mut(&client);
-        let Some(task) =
-            supervisor.and_then(|supervisor| supervisor.tasks.remove(&task.parse().ok()?))
-        else {
+        let Some(task) = supervisor.and_then(|supervisor| supervisor.tasks.remove(&task?.0)) else {
             return;
         };
         let Ticket {
@@ -94,11 +90,11 @@ impl Agents {
                 text: format!("a call of the key {key:?} {what}: {reason}"),
             });
         };
-        let (message, growth) = match self.check_result(shard, client, &task, verb, result) {
-            Ok((fields, growth)) => (report(verb, fields), growth),
+        let (message, growth) = match self.check_result(shard, client, &task, result) {
+            Ok((verb, fields, growth)) => (report(verb, fields), growth),
             Err(Objection::Invalid(mut failure)) => {
                 warn("failed", &failure.reason);
-                failure.code = "failed";
+                failure.code = Code::Failed;
                 (
                     report("done", &format!("return\t{}", failure.to_result())),
                     0,
@@ -123,20 +119,14 @@ impl Agents {
         shard: Shard<'_>,
         supervisor: Conn,
         task: &Task,
-        verb: &str,
-        result: &'a [u8],
-    ) -> Result<(&'a str, usize), Objection> {
-        if result.len() > MAX_MESSAGE {
-            let reason = format!(
-                "effects of {} bytes: expected at most {MAX_MESSAGE}",
-                result.len()
-            );
-            return Err(Failure::new(ErrorCode::TooLong, reason).into());
-        }
-        let fields = Fields::parse(result)?;
-        if verb != "done" {
-            return Ok((fields.0, 0));
-        }
+        result: Result<Report<'a>, Failure>,
+    ) -> Result<(&'static str, &'a str, usize), Objection> {
+        let report = result?;
+        let verb = report.kind().name();
+        let fields = match report {
+            Report::Done { effects } => effects,
+            Report::Again { reason } | Report::Crashed { reason } => return Ok((verb, reason, 0)),
+        };
         let effects = Effect::parse_all(fields)?;
         let Shard {
             agent,
@@ -146,19 +136,20 @@ impl Agents {
         } = shard;
         entities.check_limits(&task.key, &effects)?;
         for effect in &effects {
-            let Effect::Send(outgoing) = effect else {
+            let (Effect::Send { route, .. } | Effect::Ask { route, .. }) = *effect else {
                 continue;
             };
-            let is_fit = route_fits(agent, state, *outgoing);
+            let wants_entity = matches!(effect, Effect::Send { .. });
+            let is_fit = route_fits(agent, state, route, wants_entity);
             if is_fit == Some(true) {
                 continue;
             }
             // Only a client can be told of a misspelt name. It waits too if the name is right.
             let types = &self.entities.supervisors.by_client[&supervisor].types;
             let may_come = !entities.serves_client(&task.key)
-                || types.contains(outgoing.route)
-                || agent.settings.routes.contains_key(outgoing.route);
-            let failure = wrong_route(agent, *outgoing);
+                || types.contains(route)
+                || agent.settings.routes.contains_key(route);
+            let failure = wrong_route(agent, route, wants_entity);
             return Err(if is_fit.is_none() && may_come {
                 Objection::NoRoute(failure)
             } else {
@@ -168,7 +159,7 @@ impl Agents {
         let quota = Store::quota(&state.settings.attributes);
         let growth = entities.growth(&task.key, &effects, quota);
         let Some(growth) = growth.filter(|_| state.limits_each_result()) else {
-            return Ok((fields.0, 0));
+            return Ok((verb, fields, 0));
         };
         let coming = self.entities.dispatcher.growth_of(shard.group);
         let used = state.used() + state.backlog.outboxes + coming;
@@ -180,7 +171,7 @@ impl Agents {
         {
             return Err(Objection::NoRoom(state.backlog.refusal(&agent.name)));
         }
-        Ok((fields.0, growth.bytes))
+        Ok((verb, fields, growth.bytes))
     }
 
     /// Handles the end of a logged request. Returns `false` if it did not carry a task's result.
@@ -201,20 +192,19 @@ impl Agents {
 /// Returns whether a message's route leads to the right kind of receiver, or `None` if there is no
 /// such route. The sender's other effects rely on the delivery, so the grid must have the route
 /// and the shard must have logged it.
-fn route_fits(sender: &Agent, state: &State, outgoing: Outgoing<'_>) -> Option<bool> {
-    let wants_entity = matches!(outgoing.body, Body::ToEntity { .. });
-    state.settings.routes.get(outgoing.route)?;
-    let mut targets = sender.settings.routes.get(outgoing.route)?.iter();
+fn route_fits(sender: &Agent, state: &State, route: &str, wants_entity: bool) -> Option<bool> {
+    state.settings.routes.get(route)?;
+    let mut targets = sender.settings.routes.get(route)?.iter();
     Some(targets.all(|target| (target.kind == sender.settings.kind) == wants_entity))
 }
 
-fn wrong_route(sender: &Agent, outgoing: Outgoing<'_>) -> Failure {
-    let expected = match outgoing.body {
-        Body::ToEntity { .. } => "an entity type of the grid's file".into(),
-        Body::ToAgent(_) => format!(
+fn wrong_route(sender: &Agent, route: &str, wants_entity: bool) -> Failure {
+    let expected = match wants_entity {
+        true => "an entity type of the grid's file".into(),
+        false => format!(
             "a route of agent.{} in the grid's file, to an agent that is no entity type",
             sender.name
         ),
     };
-    Failure::unexpected("route", outgoing.route, &expected)
+    Failure::unexpected("route", route, &expected)
 }

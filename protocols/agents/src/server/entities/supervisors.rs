@@ -7,18 +7,14 @@
 
 use super::EntityHost;
 use super::dispatch::Task;
-use crate::entities::syntax::{Failure, Fields};
 use crate::format::Format;
 use crate::frame::Item;
 use crate::replica::Replica;
 use crate::server::{Agents, Cx};
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use chatroom_machine::Conn;
 
-/// The most tasks that a supervisor may ask to have at a time.
-const MAX_WINDOW: u64 = 4_096;
 /// After this many checks without a message, one a second, a supervisor loses its tasks.
 const MAX_SILENCE: u32 = 6;
 
@@ -51,23 +47,11 @@ impl Supervisors {
     }
 
     /// Handles the request `work`.
-    pub(super) fn enlist(&mut self, client: Conn, mut fields: Fields<'_>) -> Result<(), Failure> {
-        let window = fields.number("window")?;
-        if window > MAX_WINDOW {
-            return Err(Failure::unexpected(
-                "window",
-                &window.to_string(),
-                &format!("at most {MAX_WINDOW}"),
-            ));
-        }
-        let mut types = BTreeSet::new();
-        while !fields.0.is_empty() {
-            types.insert(fields.name("entity type")?.into());
-        }
+    pub(super) fn enlist(&mut self, client: Conn, window: usize, types: &[&str]) {
         let supervisor = self.by_client.entry(client).or_default();
-        (supervisor.window, supervisor.types) = (window as usize, types);
+        supervisor.window = window;
+        supervisor.types = types.iter().copied().map(String::from).collect();
         self.have_changed = true;
-        Ok(())
     }
 
     /// Notes a sign of life from a client, if it is a supervisor.
