@@ -40,6 +40,9 @@ pub struct Observed {
     pub marks: Vec<u64>,
 }
 
+/// What a server that runs agents acts on the world through.
+pub(crate) type Cx<'a> = chatroom_core::Context<'a, AgentsEvent>;
+
 /// An event that a server running [`Agents`](crate::Agents) reports to logs, traces and checkers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

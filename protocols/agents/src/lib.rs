@@ -55,6 +55,7 @@ mod composition;
 mod consensus_codec;
 mod directory;
 mod entities;
+mod entity_host;
 mod envelope;
 mod epoch;
 mod event;

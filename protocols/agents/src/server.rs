@@ -1,5 +1,19 @@
-//! [`Agents`], the protocol that hosts a server's replicas and serves its clients. This file has
-//! its state and its entry points, and each submodule implements one of its jobs.
+//! [`Agents`], the protocol that hosts a server's replicas and serves its clients. It consists
+//! of parts that own their state, and borrow only the parts above them in this table:
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`Setup`] | the configuration |
+//! | [`Peers`] | sessions with other servers, and flow control towards them |
+//! | [`Groups`] | the local replicas, and the routes to all leaders |
+//! | [`Losses`] | detects the groups that have lost their state |
+//! | [`Clients`] | takes a request to its group, and the reply back |
+//! | [`EntityHost`] | serves entities' clients and supervisors |
+//! | [`Denials`], [`Backups`], [`Balancer`], [`Shutdown`] | one feature each |
+//!
+//! [`Agents`] itself ties them together: [`commands`] and [`inbound`] pass input to a part,
+//! [`scheduler`] runs the parts in turn, [`replicas`] carries out what a replica has asked for, and
+//! [`sessions`] and [`versions`] tell all parts of a new peer or a new table.
 //!
 //! A *group* is the replicas of one shard of an agent, which share a log and hold some of its key
 //! buckets. The *table of agents* is the versioned cluster metadata that places replicas and
@@ -11,86 +25,73 @@ mod backup;
 mod balance;
 mod chains;
 mod clients;
+mod commands;
 mod denials;
 mod entities;
+mod groups;
 mod inbound;
 #[doc(hidden)]
 pub mod injected_bugs;
-mod isolation;
-mod links;
 mod losses;
 mod membership;
 mod operator;
+mod peers;
 mod preload;
 mod progress;
-mod queries;
-mod reads;
-mod rehash;
 mod replicas;
 mod report;
-mod requests;
-mod routes;
 mod scheduler;
+mod sessions;
+mod setup;
 mod shutdown;
 mod storage;
 #[cfg(test)]
 mod tests;
-mod timeouts;
-mod tunnels;
 mod upgrade;
 mod usage;
 mod versions;
 
 pub use operator::Order;
 
-use crate::agent::BucketAddress;
-use crate::backlog::Backlog;
 use crate::composition::Composition;
 use crate::directory::Directory;
-use crate::envelope::Envelope;
-use crate::event::AgentsEvent;
+use crate::entity_host::EntityHost;
+use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
-use crate::frame::Hello;
 use crate::gateway::Gateway;
 use crate::journal::{Journal, Owner, Recovery};
-use crate::keys::GroupId;
-use crate::message::Endpoint;
-use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica, TransferLimits};
+use crate::replica::{DIVERGED, NO_QUORUM};
 use crate::reply::Reply;
 use crate::request::is_session_command;
-use crate::state::Garbage;
 use crate::table::Table;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use backup::{Backups, is_backup_command, is_store_backup};
-use balance::{Balancer, Offers};
+use backup::Backups;
+use backup::requests::{is_backup_command, is_store_backup};
+use balance::Balancer;
 use chatroom_core::{
-    CloseReason, Config, Context, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal,
-    ServiceList, Times,
+    CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,
 };
+use chatroom_entity_protocol::GREETING;
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
+use clients::{AnswerWarnings, Clients};
 use denials::Denials;
-use entities::EntityHost;
-use isolation::Parked;
+use groups::Groups;
+use losses::Losses;
 use membership::Membership;
+use peers::Peers;
 use preload::Preload;
+use setup::{LOG, Setup};
 use shutdown::Shutdown;
 use storage::Pacing;
-use tunnels::Tunnels;
-use versions::{Versions, owner};
+use versions::Versions;
 
-/// The server's only storage volume, which holds the journal.
-const LOG: VolumeId = VolumeId(0);
-/// The interval between ticks, which run only while work is pending.
-const TICK: Duration = Duration::from_millis(100);
 /// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`,
 /// where `COUNT` is its number of lines.
 const COUNT_LINES: &str = "@grid lines";
-/// The size in bytes at which a frame to a peer is sent without waiting for more items.
-const FRAME: usize = 32 << 10;
 /// The maximum size of a client's frame in bytes: enough for a compare-and-set (`cas`) with two of
 /// the largest values.
 const MAX_CLIENT_FRAME: usize = (2 << 20) + (64 << 10);
@@ -105,8 +106,6 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
 const DISK: Owner = 0;
 const TABLE_RECORD: Owner = 1;
 
-type Cx<'a> = Context<'a, AgentsEvent>;
-
 /// The protocol that hosts this server's replicas of the agents in a [`Composition`], and routes
 /// its clients' requests to any agent of the grid.
 ///
@@ -116,114 +115,58 @@ type Cx<'a> = Context<'a, AgentsEvent>;
 /// backups and the format of replies.
 #[derive(Debug)]
 pub struct Agents {
-    id: u32,
-    incarnation: u64,
+    setup: Arc<Setup>,
     started: Instant,
-    /// The version of the format of records and messages that all servers of the grid support.
-    format: Format,
-    is_ephemeral: bool,
-    times: Times,
-    /// [`Limits::lag`], the limit in bytes on a link's send queue, from which the bounds of flow
-    /// control derive.
-    lag: usize,
-    /// The maximum size in bytes of a message in a client's frame. From format 2 on, it does not
-    /// apply to key-value stores.
-    max_message: usize,
-    /// [`Limits::high_water`] in bytes, which scales the bounds on outboxes, timers and snapshot
-    /// chunks.
-    high_water: usize,
-    /// The agents in this server's configuration file. A committed table overrides them.
-    file: Composition,
-    directory: Arc<Directory>,
-    versions: Versions,
-    membership: Membership,
-    balancer: Balancer,
-    backups: Backups,
-    /// The local replicas by group index; `None` for groups without one.
-    replicas: Vec<Option<Replica>>,
-    /// The group index of each local replica, by its id in the journal.
-    owners: BTreeMap<Owner, usize>,
-    /// The session with each peer, by server id.
-    peers: Vec<Peer>,
-    tunnels: Tunnels,
-    /// The last known leader's server id, by group index.
-    routes: Vec<Option<u32>>,
-    /// Where each key bucket has moved during the current reconfiguration, as (move number, group).
-    holders: BTreeMap<BucketAddress, (u64, GroupId)>,
-    /// The size of each group's state, as its leader last announced it.
-    sizes: BTreeMap<GroupId, u64>,
+    refusal: Refusal,
+    peers: Peers,
+    groups: Groups,
+    losses: Losses,
     gateway: Gateway,
+    answer_warnings: AnswerWarnings,
     entities: EntityHost,
     denials: Denials,
-    /// When each recent warning about an agent's answers was given, by (agent id, warning).
-    answer_warnings: BTreeMap<(u64, &'static str), Instant>,
+    backups: Backups,
+    balancer: Balancer,
+    versions: Versions,
+    membership: Membership,
     journal: Journal,
     recovery: Recovery,
     preload: Preload,
     pacing: Pacing,
-    transfers: TransferLimits,
-    garbage: Garbage,
-    /// The id of this server's disk. `disk_storing` is its record's journal position until that is
-    /// durable.
-    disk: u64,
-    disk_storing: Option<u64>,
     disk_is_full: bool,
-    refusal: Refusal,
-    outputs: Outputs,
-    /// The messages that wait to be routed to a group's leader or a client's server, as (hops so
-    /// far, envelope).
-    envelopes: VecDeque<(u8, Envelope)>,
-    /// Groups with a new leader and buckets that have moved. Messages to them must be
-    /// retransmitted.
-    reachable: BTreeSet<Endpoint>,
-    /// The groups whose replicas have had input and must run.
-    dirty: BTreeSet<usize>,
-    /// The groups whose replicas need the next tick, which is due at `ticks_at`.
-    ticking: BTreeSet<usize>,
-    ticks_at: Option<Instant>,
-    /// When replicas must run without input, as (time, group index).
-    alarms: BTreeSet<(Instant, usize)>,
-    alarm_of: BTreeMap<usize, Instant>,
     /// The replicas with an unfinished snapshot, each with the journal position that must be
     /// durable before its next chunk. `works_at` is when the next chunks are due.
     working: BTreeMap<Owner, u64>,
     works_at: Option<Instant>,
     /// Set once the server is asked to stop.
     shutdown: Option<Shutdown>,
-    parked: BTreeMap<Owner, Parked>,
 }
 
-/// This server's session with one peer.
-#[derive(Debug, Default)]
-struct Peer {
-    is_up: bool,
-    /// When the peer last connected or disconnected.
-    since: Instant,
-    /// The number of servers in the peer's configuration file, once the peer has announced it.
-    listed: Option<u32>,
-    offers: Offers,
-    /// The peer's latest hello. Until one arrives, this server sends the peer nothing but a hello.
-    hello: Option<Hello>,
-    /// The latest table version exchanged with the peer. `table` collects the chunks of one that it
-    /// sends.
-    table_sent: u64,
-    table: Vec<u8>,
-    /// The groups whose replicas on the peer have completed the reconfiguration step of the current
-    /// table version.
-    done: BTreeSet<GroupId>,
-    /// The groups that the peer claims to lead, among those without a local replica.
-    leading: BTreeSet<GroupId>,
-    /// The groups whose replicas on the peer are electing a leader. This server's own entry lists
-    /// its local ones.
-    electing: BTreeSet<GroupId>,
-    /// The groups of entities whose calls the peer can run. This server's own entry lists those
-    /// that it has announced.
-    runnable: Vec<GroupId>,
-    /// The servers with which the peer has a session, each with the number of links that it crosses.
-    reaches: BTreeMap<u32, u32>,
-    /// The encoded items of the next frame to the peer.
-    frame: Vec<u8>,
-    backlog: Backlog,
+impl Agents {
+    const fn clients(&mut self) -> Clients<'_> {
+        self.split().0
+    }
+
+    /// Borrows [`Clients`] together with the parts that submit their requests through it.
+    const fn split(&mut self) -> (Clients<'_>, &mut EntityHost, &mut Denials) {
+        let clients = Clients {
+            gateway: &mut self.gateway,
+            groups: &mut self.groups,
+            peers: &self.peers,
+            losses: &self.losses,
+        };
+        (clients, &mut self.entities, &mut self.denials)
+    }
+
+    const fn backups(&mut self) -> (&mut Backups, backup::Server<'_>) {
+        let server = backup::Server {
+            gateway: &mut self.gateway,
+            groups: &mut self.groups,
+            peers: &mut self.peers,
+            losses: &self.losses,
+        };
+        (&mut self.backups, server)
+    }
 }
 
 /// A parsed line from a client.
@@ -259,63 +202,37 @@ impl Protocol for Agents {
         if let Some(mistake) = config.protocol.mistakes(config.servers).first() {
             refusal.refuse(mistake.to_string());
         }
-        let file = config.protocol.clone().with_entity_routes();
+        let setup = Arc::new(Setup::new(config));
         let table = match refusal.reason() {
             Some(_) => Table::default(),
-            None => Table::of(&file, config.servers),
+            None => Table::of(&setup.file, config.servers),
         };
         // This can't fail: validation has already rejected unknown types.
         let directory = Directory::new(table.into(), &config.protocol.types).unwrap_or_default();
-        let groups = directory.groups.len();
+        let directory = Arc::new(directory);
         Self {
-            id: config.id,
-            incarnation: config.incarnation,
             started: Instant::ZERO,
-            format: Format::V0,
-            is_ephemeral: config.ephemeral,
-            times: config.times.clone(),
-            lag: config.limits.lag,
-            max_message: config.limits.text.max(crate::MAX_MESSAGE),
-            high_water: config.limits.high_water,
-            file,
-            directory: Arc::new(directory),
-            versions: Versions::default(),
-            membership: Membership::default(),
-            balancer: Balancer::default(),
-            backups: Backups::default(),
-            owners: BTreeMap::new(),
-            holders: BTreeMap::new(),
-            sizes: BTreeMap::new(),
-            replicas: (0..groups).map(|_| None).collect(),
-            peers: (0..config.servers).map(|_| Peer::default()).collect(),
-            tunnels: Tunnels::default(),
-            routes: (0..groups).map(|_| None).collect(),
+            refusal,
+            peers: Peers::new(Arc::clone(&setup), Arc::clone(&directory), config.servers),
+            groups: Groups::new(Arc::clone(&setup), directory),
+            setup,
+            losses: Losses::default(),
             gateway: Gateway::new(config.id, config.incarnation, &config.limits),
+            answer_warnings: AnswerWarnings::default(),
             entities: EntityHost::default(),
             denials: Denials::default(),
-            answer_warnings: BTreeMap::new(),
+            backups: Backups::new(&config.times),
+            balancer: Balancer::new(&config.times),
+            versions: Versions::default(),
+            membership: Membership::default(),
             journal: Journal::new(config.limits.high_water),
             recovery: Recovery::default(),
             preload: Preload::default(),
             pacing: Pacing::default(),
-            transfers: TransferLimits::default(),
-            garbage: Garbage::default(),
-            disk: 0,
-            disk_storing: None,
             disk_is_full: false,
-            refusal,
-            outputs: Outputs::default(),
-            envelopes: VecDeque::new(),
-            reachable: BTreeSet::new(),
-            dirty: BTreeSet::new(),
-            ticking: BTreeSet::new(),
-            ticks_at: None,
-            alarms: BTreeSet::new(),
-            alarm_of: BTreeMap::new(),
             working: BTreeMap::new(),
             works_at: None,
             shutdown: None,
-            parked: BTreeMap::new(),
         }
     }
 
@@ -330,7 +247,7 @@ impl Protocol for Agents {
         }
         if let Some(order) = line.strip_prefix("@grid ").filter(|_| {
             line != COUNT_LINES
-                && line != entities::GREETING
+                && line != GREETING
                 && !is_session_command(line.as_bytes())
                 && !is_backup_command(line.as_bytes())
         }) {
@@ -380,7 +297,7 @@ impl Protocol for Agents {
     }
 
     fn client_closed(&mut self, client: Conn) {
-        self.cancel_batch(client);
+        self.clients().cancel_batch(client);
         self.gateway.close(client);
         self.entities.disconnect(client);
     }
@@ -418,7 +335,7 @@ impl Protocol for Agents {
         if let Some((owner, progress)) = self.journal.recover(&mut self.recovery, number, record) {
             self.preload(owner, progress);
         } else {
-            let servers = self.peers.len() as u32;
+            let servers = self.peers.count();
             self.refusal.refuse_record(record, servers, |_| false);
         }
     }
@@ -441,23 +358,29 @@ impl Protocol for Agents {
     fn stored(&mut self, cx: &mut Cx<'_>, _: VolumeId, next: u64) {
         let (counts, through) = self.journal.stored(next);
         for (owner, count) in counts {
-            if let Some(&group) = self.owners.get(&owner)
-                && let Some(replica) = &mut self.replicas[group]
+            if let Some(&group) = self.groups.owners.get(&owner)
+                && let Some(replica) = &mut self.groups.replicas[group]
             {
                 replica.handle_stored(count);
-                self.dirty.insert(group);
+                self.groups.dirty.insert(group);
             }
         }
         if let Some(through) = through {
             cx.discard(LOG, through);
         }
-        if self.disk_storing.take_if(|last| *last < next).is_some() {
-            for group in 0..self.replicas.len() {
-                if self.is_stored(group) {
-                    self.start_replica(cx, group);
+        if self
+            .groups
+            .disk
+            .storing
+            .take_if(|last| *last < next)
+            .is_some()
+        {
+            for group in 0..self.groups.replicas.len() {
+                if self.groups.is_stored(group) {
+                    self.groups.start_replica(cx, &self.peers, group);
                 }
             }
-            for peer in 0..self.peers.len() as u32 {
+            for peer in self.peers.ids() {
                 self.resend_hello(cx, peer);
             }
             self.versions.has_news = true;
@@ -470,11 +393,15 @@ impl Protocol for Agents {
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.follow_file(cx);
-        self.link_up(cx, peer);
+        if self.peers.link_up(cx, peer) {
+            self.begin_session(cx, peer);
+        }
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.link_down(cx, peer);
+        if self.peers.link_down(peer) {
+            self.end_session(cx, peer);
+        }
     }
 
     fn message(
@@ -496,7 +423,7 @@ impl Protocol for Agents {
 
     fn refused(&mut self, cx: &mut Cx<'_>, client: Conn, reason: &str) {
         let replies = self.gateway.refuse(client, cx.error_code(), reason.into());
-        self.reply(cx, replies);
+        self.clients().reply(cx, replies);
     }
 
     fn status(&mut self, cx: &mut Cx<'_>, client: Conn) {
@@ -507,14 +434,14 @@ impl Protocol for Agents {
             cx.readiness(self)
         );
         let replies = self.gateway.reply(client, Reply::text(line));
-        self.reply(cx, replies);
+        self.clients().reply(cx, replies);
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {
-        if let Some(loss) = self.own_loss() {
+        if let Some(loss) = self.losses.own_loss(&self.groups, &self.peers) {
             return Some(loss);
         }
-        if !self.runs_agents() {
+        if !self.groups.runs_agents() {
             return Some("it waits for the table of agents".into());
         }
         if let Some(problem) = self.membership_problem() {
@@ -531,7 +458,7 @@ impl Protocol for Agents {
     }
 
     fn gauges(&self) -> Vec<ProtocolGauge> {
-        let local = self.replicas.iter().flatten();
+        let local = self.groups.replicas.iter().flatten();
         let leads = local.clone().filter(|replica| replica.leads()).count() as u64;
         let count = local.count() as u64;
         let quorum = self.lacking().all(|(_, reason)| reason != NO_QUORUM);
@@ -567,7 +494,8 @@ impl Protocol for Agents {
     }
 
     fn hand_over(&mut self) -> bool {
-        self.begin_shutdown()
+        self.shutdown = Shutdown::begin(&mut self.groups);
+        self.shutdown.is_some()
     }
 
     fn prolongs_hand_over(&self) -> bool {
@@ -582,23 +510,20 @@ impl Protocol for Agents {
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now();
-        if self.ticks_at.is_some_and(|at| at <= now) {
+        if self.groups.timers.take_tick(now) {
             self.tick(cx);
         }
         if self.balancer.due.take_if(|at| *at <= now).is_some() {
-            self.balance_leaders(cx);
+            self.balancer.make_offers(cx, &self.groups, &mut self.peers);
         }
-        self.expire_batches(cx);
-        if self.entities.sweeps_at.is_some_and(|at| at <= now) {
-            self.sweep_entities(cx);
-        }
+        let (mut clients, entities, _) = self.split();
+        clients.expire_batches(cx);
+        entities.handle_timeout(cx, &mut clients);
         if self.works_at.take_if(|at| *at <= now).is_some() {
             self.work(cx);
         }
-        while let Some((at, group)) = self.alarms.first().copied().filter(|(at, _)| *at <= now) {
-            self.alarms.remove(&(at, group));
-            self.alarm_of.remove(&group);
-            self.dirty.insert(group);
+        while let Some(group) = self.groups.timers.take_alarm(now) {
+            self.groups.dirty.insert(group);
         }
     }
 
@@ -606,14 +531,14 @@ impl Protocol for Agents {
         if self.is_busy() {
             return Some(Instant::ZERO);
         }
-        let alarm = self.alarms.first().map(|(at, _)| *at);
-        alarm
+        self.groups
+            .timers
+            .next_timeout()
             .into_iter()
             .chain(self.balancer.due)
-            .chain(self.tunnels.next_timeout())
+            .chain(self.peers.next_timeout())
             .chain(self.denials.asks_at)
-            .chain(self.entities.sweeps_at)
-            .chain(self.ticks_at)
+            .chain(self.entities.next_timeout())
             .chain(self.works_at)
             .chain(self.gateway.readers.by_deadline.first().map(|(at, _)| *at))
             .min()

@@ -1,38 +1,65 @@
 //! The commands `@grid backup` and `@grid restore`. The client's server *coordinates*: it makes
 //! rounds of remote calls to the servers with the replicas, and holds only one part of the data in
 //! memory at a time.
+//!
+//! [`Backups`] plays both roles. As the coordinator it has at most one job, a [`Save`] or a
+//! [`Restore`], which adds calls to a [`Round`] and goes on when all have succeeded. As a
+//! [`Participant`] it carries out the calls of any coordinator. This file moves the calls and their
+//! outcomes between the two, whether they are on one server or on two.
 
 mod calls;
 mod participant;
+pub(super) mod requests;
 mod restore;
 mod save;
 
-pub(super) use calls::Call;
-
-use super::{Agents, Cx, TICK};
+use super::clients::Clients;
+use super::groups::Groups;
+use super::losses::Losses;
+use super::peers::Peers;
 use crate::agent::echo;
+use crate::directory::Directory;
+use crate::event::Cx;
 use crate::format::Format;
+use crate::frame::Item;
+use crate::gateway::Gateway;
+use crate::keys::GroupId;
 use crate::reply::Reply;
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
-use calls::Round;
-use chatroom_core::ErrorCode;
+pub(super) use calls::{Call, read_outcome};
+use calls::{Declined, Outcome, Round, can_call, outcome_item};
+use chatroom_core::{ErrorCode, Times};
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use participant::Participant;
-use restore::Restore;
+use requests::{DONE, Failure, Progress, Request, out_of_order};
+use restore::{Restore, restored_agent};
 use save::Save;
 
 /// How long a client may be silent before its backup or restore is abandoned. The value is scaled
 /// up if the failure detector's timeout is above its default.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(30_000);
 
-type Failure = (ErrorCode, String);
-/// The reply to the client's oldest request, or `None` if that needs another round of calls.
-type Progress = Result<Option<Vec<u8>>, Failure>;
+/// What backups and restores use of their server.
+pub(super) struct Server<'a> {
+    pub(super) gateway: &'a mut Gateway,
+    pub(super) groups: &'a mut Groups,
+    pub(super) peers: &'a mut Peers,
+    pub(super) losses: &'a Losses,
+}
 
-#[derive(Debug, Default)]
+impl Server<'_> {
+    const fn clients(&mut self) -> Clients<'_> {
+        Clients {
+            gateway: self.gateway,
+            groups: self.groups,
+            peers: self.peers,
+            losses: self.losses,
+        }
+    }
+}
+
+#[derive(Debug)]
 pub(super) struct Backups {
     job: Option<Job>,
     round: Round,
@@ -56,51 +83,19 @@ enum Work {
     Restore(Restore),
 }
 
-#[derive(Debug)]
-enum Request {
-    Backup { is_alone: bool },
-    More,
-    Shards { agent: String },
-    Begin { manifest: Vec<u8> },
-    Part(Vec<u8>),
-    End,
-}
-
-impl Request {
-    fn parse(frame: &[u8]) -> Option<Self> {
-        let mut words = frame.splitn(4, |byte| *byte == b' ').skip(1);
-        Some(match (words.next()?, words.next(), words.next()) {
-            (b"backup", None, _) => Self::Backup { is_alone: false },
-            (b"backup", Some(b"alone"), None) => Self::Backup { is_alone: true },
-            (b"backup", Some(b"more"), None) => Self::More,
-            (b"restore", Some(b"shards"), Some(name)) => Self::Shards {
-                agent: String::from_utf8_lossy(name).into(),
-            },
-            (b"restore", Some(b"begin"), Some(manifest)) => Self::Begin {
-                manifest: manifest.into(),
-            },
-            (b"restore", Some(b"part"), Some(part)) => Self::Part(part.into()),
-            (b"restore", Some(b"end"), None) => Self::End,
-            _ => return None,
-        })
+impl Backups {
+    pub(super) fn new(times: &Times) -> Self {
+        Self {
+            job: None,
+            round: Round::new(times),
+            participant: Participant::default(),
+        }
     }
-}
 
-pub(super) fn is_backup_command(input: &[u8]) -> bool {
-    input.starts_with(b"@grid backup") || input.starts_with(b"@grid restore")
-}
-
-/// Returns whether this is the command `backup` of the standalone store (`--protocol kv`), written
-/// plainly or with a length prefix, as `6-backup`.
-pub(super) fn is_store_backup(input: &[u8]) -> bool {
-    let command = input.strip_prefix(b"6-").unwrap_or(input);
-    matches!(command.strip_prefix(b"backup"), Some([] | [b' ', ..]))
-}
-
-impl Agents {
-    pub(super) fn queue_backup_command(
+    pub(super) fn queue_command(
         &mut self,
         cx: &mut Cx<'_>,
+        server: &mut Server<'_>,
         client: Conn,
         input: &[u8],
     ) -> Result<(), Failure> {
@@ -114,9 +109,9 @@ impl Agents {
             );
             return Err((ErrorCode::Invalid, why));
         };
-        self.abandon_idle_job(cx);
-        self.replace_departed_job(cx, client);
-        let job = self.backups.job.get_or_insert_with(|| Job {
+        self.abandon_idle_job(cx, server);
+        self.replace_departed_job(cx, server, client);
+        let job = self.job.get_or_insert_with(|| Job {
             client,
             requests: VecDeque::new(),
             replied_at: cx.now(),
@@ -127,129 +122,247 @@ impl Agents {
             return Err((ErrorCode::Unavailable, why.into()));
         }
         job.requests
-            .push_back((self.gateway.reserve(client, input.len()), request));
-        self.throttle(cx);
+            .push_back((server.gateway.reserve(client, input.len()), request));
+        server.clients().throttle(cx);
         Ok(())
     }
 
-    fn abandon_idle_job(&mut self, cx: &mut Cx<'_>) {
-        let timeout = self.times.patience(IDLE_TIMEOUT);
+    fn abandon_idle_job(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>) {
+        let timeout = server.groups.setup.times.patience(IDLE_TIMEOUT);
         let is_over = |job: &mut Job| {
             !cx.is_open(job.client)
                 || job.requests.is_empty()
                     && (job.work.is_none() || cx.now().since(job.replied_at) > timeout)
         };
-        if let Some(mut job) = self.backups.job.take_if(is_over) {
-            self.end_work(cx, &mut job.work);
+        if let Some(mut job) = self.job.take_if(is_over) {
+            self.end_work(cx, server, &mut job.work);
         }
     }
 
     /// Abandons the job of another client that has closed its sending side, and so has probably
     /// exited. Its last requests could otherwise keep the server busy until they time out.
-    fn replace_departed_job(&mut self, cx: &mut Cx<'_>, successor: Conn) {
+    fn replace_departed_job(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>, successor: Conn) {
         let has_departed = |job: &mut Job| {
-            let reads = self.gateway.reads(job.client);
+            let reads = server.gateway.reads(job.client);
             job.client != successor && reads.is_some_and(|reads| reads.is_finished)
         };
-        if let Some(mut job) = self.backups.job.take_if(has_departed) {
-            self.end_work(cx, &mut job.work);
+        if let Some(mut job) = self.job.take_if(has_departed) {
+            self.end_work(cx, server, &mut job.work);
             let (code, why) = out_of_order();
-            let fail = |(number, _)| (self.incarnation, number, Reply::Error(code, why.clone()));
+            let fail = |(number, _)| {
+                (
+                    server.groups.setup.incarnation,
+                    number,
+                    Reply::Error(code, why.clone()),
+                )
+            };
             let answers = job.requests.into_iter().map(fail).collect();
-            let replies = self.gateway.handle_answers(answers);
-            self.reply(cx, replies);
+            let replies = server.gateway.handle_answers(answers);
+            server.clients().reply(cx, replies);
         }
     }
 
-    fn end_work(&mut self, cx: &mut Cx<'_>, work: &mut Option<Work>) {
+    fn end_work(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>, work: &mut Option<Work>) {
         if work.take().is_some() {
-            self.close_calls(cx);
+            self.close_calls(cx, server);
         }
     }
 
     /// Answers the calls and the client's requests that are ready, and makes the next calls.
-    pub(super) fn advance_backups(&mut self, cx: &mut Cx<'_>) {
-        self.answer_waiting_calls(cx);
-        self.abandon_idle_job(cx);
-        let Some(mut job) = self.backups.job.take() else {
+    pub(super) fn advance(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>) {
+        for (coordinator, number, outcome) in self.participant.poll_waiting(server.groups) {
+            self.send_outcome(cx, server, coordinator, number, outcome);
+        }
+        self.abandon_idle_job(cx, server);
+        let Some(mut job) = self.job.take() else {
             return;
         };
-        self.ticks_at.get_or_insert(cx.now() + TICK);
+        server.groups.timers.request_tick(cx.now());
         while let Some((number, request)) = job.requests.front() {
-            let Some(outcome) = self.poll_round(cx) else {
+            let Some(outcome) = self.poll_round(cx, server) else {
                 break;
             };
-            let reply = match outcome.and_then(|()| self.continue_work(cx, &mut job.work, request))
+            let reply = match outcome
+                .and_then(|()| self.continue_work(cx, server, &mut job.work, request))
             {
                 Ok(None) => continue,
                 Ok(Some(reply)) => Reply::text(reply),
                 Err((code, why)) => {
-                    self.end_work(cx, &mut job.work);
+                    self.end_work(cx, server, &mut job.work);
                     Reply::Error(code, why)
                 }
             };
-            let replies = self
-                .gateway
-                .handle_answers([(self.incarnation, *number, reply)].into());
-            self.reply(cx, replies);
+            server.clients().complete_reserved(cx, *number, reply);
             job.requests.pop_front();
             job.replied_at = cx.now();
         }
-        self.backups.job = Some(job);
+        self.job = Some(job);
     }
 
     fn continue_work(
         &mut self,
         cx: &mut Cx<'_>,
+        server: &mut Server<'_>,
         work: &mut Option<Work>,
         request: &Request,
     ) -> Progress {
+        let round = &mut self.round;
         let progress = match (&mut *work, request) {
             (None, Request::Backup { is_alone: false } | Request::Begin { .. })
-                if self.format < Format::V2 =>
+                if server.groups.format < Format::V2 =>
             {
                 let why =
                     "not every server supports backups yet: start all servers with this release";
                 Err((ErrorCode::Unavailable, why.into()))
             }
             (None, Request::Backup { is_alone }) => {
-                *work = Some(Work::Save(self.begin_save(cx, *is_alone)));
+                let save = Save::begin(cx, server.groups, server.peers, round, *is_alone);
+                *work = Some(Work::Save(save));
                 Ok(None)
             }
             (None, Request::Begin { manifest }) => {
-                *work = Some(Work::Restore(self.begin_restore(cx, manifest)?));
+                let restore = Restore::begin(cx, server.groups, round, manifest)?;
+                *work = Some(Work::Restore(restore));
                 Ok(None)
             }
             (_, Request::Shards { agent }) => {
-                let shards = self.directory.table.agents[self.restored_agent(agent)?]
-                    .spec
-                    .shards;
+                let agent = restored_agent(server.groups, agent)?;
+                let shards = server.groups.directory.table.agents[agent].spec.shards;
                 Ok(Some(format!("shards {}", shards.unwrap_or(0)).into()))
             }
-            (Some(Work::Save(save)), Request::Backup { .. }) => self.capture(cx, save),
-            (Some(Work::Save(save)), Request::More) => Ok(self.next_part(cx, save)),
+            (Some(Work::Save(save)), Request::Backup { .. }) => {
+                save.capture(cx, server.groups, round)
+            }
+            (Some(Work::Save(save)), Request::More) => Ok(save.next_part(cx, round)),
             (Some(Work::Restore(restore)), Request::Begin { .. }) => {
-                self.prepare_restore(cx, restore)
+                restore.prepare(cx, &mut server.clients(), round)
             }
             (Some(Work::Restore(restore)), Request::Part(part)) => {
-                self.restore_part(cx, restore, part)
+                restore.load(cx, server.groups, round, part)
             }
-            (Some(Work::Restore(restore)), Request::End) => self.finish_restore(cx, restore),
+            (Some(Work::Restore(restore)), Request::End) => {
+                restore.finish(cx, server.groups, round)
+            }
             _ => Err(out_of_order()),
         }?;
         if progress.as_deref() == Some(DONE) {
-            self.end_work(cx, work);
+            self.end_work(cx, server, work);
         }
         Ok(progress)
     }
-}
 
-/// The last reply of a backup or restore.
-const DONE: &[u8] = b"done";
+    /// Sends the calls that are due. Returns `None` while the round goes on.
+    fn poll_round(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut Server<'_>,
+    ) -> Option<Result<(), Failure>> {
+        for (number, open) in self.round.take_due(cx) {
+            let leader = || {
+                server.groups.leader(
+                    server.peers,
+                    server.groups.directory.find_group(open.group)?,
+                )
+            };
+            let callee = open.server.or_else(leader);
+            match callee.filter(|callee| can_call(cx, server.groups, server.peers, *callee)) {
+                Some(callee) => self.send_call(cx, server, callee, number, open.group, &open.call),
+                None => self.send_outcome(
+                    cx,
+                    server,
+                    server.groups.setup.id,
+                    number,
+                    Err(Declined::NotNow),
+                ),
+            }
+        }
+        let loss_of = |group| server.losses.loss_of(server.groups, server.peers, group);
+        self.round.poll(cx.now(), &server.groups.directory, loss_of)
+    }
 
-fn out_of_order() -> Failure {
-    (
-        ErrorCode::Expired,
-        "this connection has no backup or restore at that step: begin again".into(),
-    )
+    /// Abandons the round, and lets all servers forget this coordinator.
+    fn close_calls(&mut self, cx: &mut Cx<'_>, server: &mut Server<'_>) {
+        self.round.abandon();
+        for callee in server.peers.ids() {
+            if can_call(cx, server.groups, server.peers, callee) {
+                self.send_call(cx, server, callee, 0, 0, &Call::Close.to_bytes());
+            }
+        }
+    }
+
+    fn send_call(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut Server<'_>,
+        callee: u32,
+        number: u64,
+        group: GroupId,
+        call: &[u8],
+    ) {
+        if callee != server.groups.setup.id {
+            let item = Item::BackupCall {
+                number,
+                group,
+                call,
+            };
+            server.peers.push(cx, callee, &item);
+        } else if let Some(call) = Call::read(call) {
+            self.handle_call(cx, server, callee, number, group, &call);
+        }
+    }
+
+    pub(super) fn handle_call(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut Server<'_>,
+        coordinator: u32,
+        number: u64,
+        group: GroupId,
+        call: &Call<'_>,
+    ) {
+        let key = (coordinator, group);
+        let outcome =
+            self.participant
+                .handle_call(cx, server.groups, server.peers, key, number, call);
+        if let Some(outcome) = outcome {
+            self.send_outcome(cx, server, coordinator, number, outcome);
+        }
+    }
+
+    fn send_outcome(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut Server<'_>,
+        coordinator: u32,
+        number: u64,
+        outcome: Outcome,
+    ) {
+        if coordinator == server.groups.setup.id {
+            let directory = &server.groups.directory;
+            self.handle_outcome(cx.now(), directory, coordinator, number, outcome);
+        } else {
+            server
+                .peers
+                .push(cx, coordinator, &outcome_item(number, &outcome));
+        }
+    }
+
+    pub(super) fn handle_outcome(
+        &mut self,
+        now: Instant,
+        directory: &Directory,
+        callee: u32,
+        number: u64,
+        outcome: Outcome,
+    ) {
+        self.round
+            .note_outcome(now, directory, callee, number, outcome);
+    }
+
+    /// Fails the calls to a peer that has disconnected, and drops the copies and pauses that the
+    /// peer has asked for as a coordinator.
+    pub(super) fn forget_peer(&mut self, now: Instant, groups: &mut Groups, peer: u32) {
+        self.participant.forget_coordinator(groups, peer);
+        self.round.forget_peer(now, &groups.directory, peer);
+    }
 }

@@ -4,15 +4,16 @@
 //! Each such transfer lowers the sum of the squares of the servers' counts, so transfers come to an
 //! end. The receiver starts an election while the old leader keeps serving, and may decline.
 
-use super::replicas::SLOW_DISK;
-use super::{Agents, Cx};
+use super::groups::{Groups, SLOW_DISK};
+use super::peers::Peers;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
-use alloc::collections::BTreeSet;
-use alloc::sync::Arc;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
+use chatroom_core::Times;
 use chatroom_machine::{Duration, Instant};
 
 /// The pause between two rounds of offers, in which their outcome reaches all servers. The value is
@@ -27,17 +28,19 @@ const MAX_OFFERS: usize = 16;
 /// groups, or loses them again.
 const MAX_DOUBLINGS: u32 = 7;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Balancer {
+    round: Duration,
     /// When the next round is due. `None` while this server has nothing to offer.
     pub(super) due: Option<Instant>,
     /// The group index at which the next round begins, so that a declined group blocks no others.
     cursor: usize,
+    offers: BTreeMap<u32, Offers>,
 }
 
 /// The offers to one peer since it last connected.
 #[derive(Debug, Default)]
-pub(super) struct Offers {
+struct Offers {
     /// How many groups the peer led before the last round in which it got offers.
     led: Option<usize>,
     /// The count of consecutive rounds in which that number has not grown.
@@ -56,100 +59,126 @@ impl Offers {
     }
 }
 
-impl Agents {
-    /// Schedules a round of offers, because leaders, connected peers or voters have changed.
-    pub(super) fn schedule_balancing(&mut self, now: Instant) {
-        let round = self.times.patience(ROUND);
-        self.balancer.due.get_or_insert(now + round);
-    }
-
-    /// Returns how many groups each server leads. The group that replicates the cluster metadata is
-    /// nearly idle, and not counted.
-    fn leader_counts(&self) -> Vec<usize> {
-        let mut counts = vec![0; self.peers.len()];
-        for (group, leader) in self.routes.iter().enumerate() {
-            if let Some(leader) = leader.filter(|_| self.directory.register_group() != Some(group))
-            {
-                counts[leader as usize] += 1;
-            }
+impl Balancer {
+    pub(super) fn new(times: &Times) -> Self {
+        Self {
+            round: times.patience(ROUND),
+            due: None,
+            cursor: 0,
+            offers: BTreeMap::new(),
         }
-        counts
     }
 
-    /// Returns how many peers this server reaches without a detour.
-    fn count_links(&self) -> usize {
-        let peers = self.hellos();
-        peers
-            .filter(|(id, _)| self.tunnels.get(*id).is_none())
-            .count()
+    /// Schedules a round of offers, because leaders, connected peers or voters have changed.
+    pub(super) fn schedule(&mut self, now: Instant) {
+        self.due.get_or_insert(now + self.round);
     }
 
-    /// Returns whether this server leads a group that could have another leader just as well.
-    fn can_offer(&self, index: usize) -> bool {
-        let group = self.directory.group(index);
-        // With chain replication, the cluster metadata chooses the leader. During a deploy, the
-        // leader decides which handler clients see.
-        self.directory.register_group() != Some(index)
-            && group.chain.is_none()
-            && !(group.is_changing || group.is_spare)
-            && (self.replicas[index].as_ref())
-                .is_some_and(|replica| replica.leads() && !replica.has_stopped_peer(group))
+    /// Forgets the offers to a peer whose session has begun or ended.
+    pub(super) fn forget_peer(&mut self, peer: u32) {
+        self.offers.remove(&peer);
     }
 
     /// Makes one round of offers.
-    pub(super) fn balance_leaders(&mut self, cx: &mut Cx<'_>) {
-        let (directory, now, own) = (Arc::clone(&self.directory), cx.now(), self.id as usize);
-        let (before, links) = (self.leader_counts(), self.count_links());
-        let (mut counts, mut receivers) = (before.clone(), BTreeSet::new());
-        let (groups, first) = (directory.groups.len(), self.balancer.cursor);
-        for index in (first..first + groups).map(|index| index % groups) {
-            if !self.can_offer(index) {
+    pub(super) fn make_offers(&mut self, cx: &mut Cx<'_>, groups: &Groups, peers: &mut Peers) {
+        let (now, own) = (cx.now(), groups.setup.id as usize);
+        let before = leader_counts(groups, peers);
+        let links = count_links(peers);
+        let mut counts = before.clone();
+        let mut receivers = BTreeSet::new();
+        let count = groups.directory.groups.len();
+        for index in (self.cursor..self.cursor + count).map(|index| index % count) {
+            if !can_offer(groups, index) {
                 continue;
             }
-            let (group, offered) = (directory.group(index), before[own] - counts[own]);
+            let (group, offered) = (groups.directory.group(index), before[own] - counts[own]);
             let voters = group.voters.iter().map(|id| *id as usize);
             let lighter = voters.filter(|peer| {
                 counts[*peer] + 2 <= counts[own] && cx.version_of(*peer as u32) >= Format::V2 as u32
             });
             if lighter.clone().next().is_some() {
-                self.schedule_balancing(now);
+                self.schedule(now);
             }
             let is_due = |peer: &usize| {
-                let session = &self.peers[*peer];
+                let id = *peer as u32;
                 // Other servers make offers at the same time, so each closes a part of the gap.
                 let share = (before[own] - before[*peer]) / (links + 1);
                 offered < share.clamp(1, MAX_OFFERS)
-                    && now >= session.offers.next_at
-                    && now.since(session.since) >= self.times.patience(PROBATION)
+                    && self
+                        .offers
+                        .get(&id)
+                        .is_none_or(|offers| now >= offers.next_at)
+                    && now.since(peers[id].since) >= groups.setup.times.patience(PROBATION)
             };
             if let Some(peer) = lighter.filter(is_due).min_by_key(|peer| counts[*peer]) {
                 let (group, links) = (group.id, links as u32);
-                self.push(cx, peer as u32, &Item::Offer { group, links });
+                peers.push(cx, peer as u32, &Item::Offer { group, links });
                 counts[own] -= 1;
                 counts[peer] += 1;
                 receivers.insert(peer);
-                self.balancer.cursor = index + 1;
+                self.cursor = index + 1;
             }
         }
-        let round = self.times.patience(ROUND);
         for peer in receivers {
-            self.peers[peer].offers.record(now, round, before[peer]);
+            self.offers
+                .entry(peer as u32)
+                .or_default()
+                .record(now, self.round, before[peer]);
         }
     }
+}
 
-    /// Takes over a group from its leader `peer`, which is connected to `links` servers. Declines
-    /// if this server is shutting down, has a slow disk, or is connected to fewer servers.
-    pub(super) fn handle_offer(&mut self, cx: &Cx<'_>, peer: u32, group: GroupId, links: u32) {
-        if self.shutdown.is_none()
-            && cx.storing_time() < SLOW_DISK
-            && self.count_links() >= links as usize
-            && let Some(group) = self.directory.find_group(group)
-            && self.leader(group) == Some(peer)
-            && let Some(replica) = &mut self.replicas[group]
-        {
-            replica.take_over(cx.now());
-            self.dirty.insert(group);
+/// Returns how many groups each server leads. The group that replicates the cluster metadata is
+/// nearly idle, and not counted.
+fn leader_counts(groups: &Groups, peers: &Peers) -> Vec<usize> {
+    let mut counts = vec![0; peers.count() as usize];
+    for (group, leader) in groups.leaders.iter().enumerate() {
+        if let Some(leader) = leader.filter(|_| groups.directory.register_group() != Some(group)) {
+            counts[leader as usize] += 1;
         }
+    }
+    counts
+}
+
+/// Returns how many peers this server reaches without a detour.
+fn count_links(peers: &Peers) -> usize {
+    peers
+        .hellos()
+        .filter(|(id, _)| peers.tunnel(*id).is_none())
+        .count()
+}
+
+/// Returns whether this server leads a group that could have another leader just as well.
+fn can_offer(groups: &Groups, index: usize) -> bool {
+    let group = groups.directory.group(index);
+    // With chain replication, the cluster metadata chooses the leader. During a deploy, the
+    // leader decides which handler clients see.
+    groups.directory.register_group() != Some(index)
+        && group.chain.is_none()
+        && !(group.is_changing || group.is_spare)
+        && (groups.replicas[index].as_ref())
+            .is_some_and(|replica| replica.leads() && !replica.has_stopped_peer(group))
+}
+
+/// Takes over a group from its leader `peer`, which is connected to `links` servers. Declines
+/// if this server is shutting down, has a slow disk, or is connected to fewer servers.
+pub(super) fn handle_offer(
+    cx: &Cx<'_>,
+    groups: &mut Groups,
+    peers: &Peers,
+    peer: u32,
+    group: GroupId,
+    links: u32,
+) {
+    if !groups.is_stopping
+        && cx.storing_time() < SLOW_DISK
+        && count_links(peers) >= links as usize
+        && let Some(group) = groups.directory.find_group(group)
+        && groups.leader(peers, group) == Some(peer)
+        && let Some(replica) = &mut groups.replicas[group]
+    {
+        replica.take_over(cx.now());
+        groups.dirty.insert(group);
     }
 }
 

@@ -3,21 +3,21 @@
 //!
 //! The *metadata agent* is the replicated state machine that stores the cluster's configuration.
 
-use super::Agents;
+use super::groups::Groups;
+use super::peers::Peers;
 use crate::table::{Group, Servers};
 
-impl Servers for Agents {
+pub(super) struct Members<'a> {
+    pub(super) groups: &'a Groups,
+    pub(super) peers: &'a Peers,
+}
+
+impl Servers for Members<'_> {
     fn disk(&self, server: u32) -> Option<u64> {
-        let (runs_agents, disk) = if server == self.id {
-            (self.runs_agents(), self.durable_disk())
-        } else {
-            let hello = self.peers[server as usize].hello.as_ref()?;
-            (hello.runs_agents, hello.disk)
-        };
-        (runs_agents && disk != 0).then_some(disk)
+        self.groups.disk_of(self.peers, server)
     }
 
     fn has_caught_up(&self, server: u32, group: &Group) -> bool {
-        self.done_at(server).contains(&group.chain_report())
+        self.peers[server].done.contains(&group.chain_report())
     }
 }

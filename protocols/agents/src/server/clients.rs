@@ -1,13 +1,23 @@
-//! Passes clients' requests to the *gateway*, which tracks each request until its reply is ready,
-//! and writes the replies to the clients' connections.
+//! Serves the clients of agents: submits their requests, and writes the replies to their
+//! connections.
+//!
+//! The state is in the [`Gateway`], which tracks each request until its reply is ready. [`Clients`]
+//! borrows it together with what says where a request must go, and whether it can succeed.
 
-use super::denials::Asker;
-use super::{Agents, COUNT_LINES, Command, Cx, TICK, entities, timeouts};
+mod queries;
+mod reads;
+mod rehash;
+mod requests;
+mod timeouts;
+
+pub(super) use timeouts::{AnswerWarnings, EXTRA_ANSWER, NO_ANSWER};
+
+use super::groups::Groups;
+use super::losses::Losses;
+use super::peers::Peers;
 use crate::agent::BucketAddress;
-use crate::envelope::Content;
-use crate::event::AgentsEvent;
-use crate::gateway::Replies;
-use crate::message::Endpoint;
+use crate::event::{AgentsEvent, Cx};
+use crate::gateway::{Gateway, Replies};
 use crate::reply::{NO_LINES, Reply};
 use crate::request::{Header, Request};
 use crate::trace;
@@ -22,36 +32,14 @@ use chatroom_replica::framing;
 /// The prefix of the line that announces how many lines a reply has.
 const LINE_COUNT: &str = "@lines ";
 
-impl Agents {
-    /// Handles a client's line: answers or refuses it here, or submits it to its agent.
-    pub(super) fn handle_command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
-        match command {
-            Command::Message(COUNT_LINES) => {
-                self.flush_reads(cx, client);
-                self.gateway.count_lines(client);
-                let replies = self.gateway.reply(client, Reply::text("lines"));
-                self.reply(cx, replies);
-            }
-            Command::Message(entities::GREETING) => {
-                self.entities.connect(client);
-                let replies = self.gateway.reply(client, Reply::text("entities"));
-                self.reply(cx, replies);
-            }
-            Command::Message(line) => self.handle_request(cx, client, line.as_bytes()),
-            Command::Order(order) => self.handle_order(cx, client, order),
-            Command::Choose(name) => {
-                // Select even an unknown name, so that the client's requests don't go to the
-                // previous agent.
-                self.gateway.choose(client, name);
-                if self.directory.find(name).is_none() {
-                    let names: Vec<_> = self.directory.names().take(20).collect();
-                    let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
-                    self.deny_chosen(cx, client, Asker::Choice, why);
-                }
-            }
-        }
-    }
+pub(super) struct Clients<'a> {
+    pub(super) gateway: &'a mut Gateway,
+    pub(super) groups: &'a mut Groups,
+    pub(super) peers: &'a Peers,
+    pub(super) losses: &'a Losses,
+}
 
+impl Clients<'_> {
     /// Sends an error after the replies to the client's earlier requests.
     pub(super) fn refuse_request(
         &mut self,
@@ -62,33 +50,6 @@ impl Agents {
     ) {
         let replies = self.gateway.refuse(client, code, why);
         self.reply(cx, replies);
-    }
-
-    /// Returns whether a client that selects no agent talks to a key-value store.
-    pub(super) fn defaults_to_store(&self) -> bool {
-        self.directory
-            .agents
-            .first()
-            .is_some_and(|agent| agent.kind.is_store())
-    }
-
-    /// Returns the fields of the status for a client. A client of the standalone store
-    /// (`--protocol kv`) sends length-prefixed frames and selects no agent. Such a client looks for
-    /// the leader by the field `role`, and rejects a server whose status has the field `leads`, so
-    /// it gets only `role`.
-    pub(super) fn describe_for(&self, cx: &Cx<'_>, client: Conn) -> String {
-        if !cx.is_framed(client)
-            || self.gateway.agent_of(client).is_some()
-            || !self.defaults_to_store()
-        {
-            return self.describe();
-        }
-        let shards = self.directory.table.agents[0].groups.len();
-        let leads = self.replicas[..shards]
-            .iter()
-            .flatten()
-            .any(|replica| replica.leads());
-        format!("role={}", if leads { "leader" } else { "follower" })
     }
 
     /// Queues a message that belongs to no client session: see
@@ -114,12 +75,12 @@ impl Agents {
         let request = self.submit(cx, (None, message), address);
         self.gateway.detached.insert(request, client);
         if trace::observes(cx)
-            && let Some(agent) = self.directory.agent(address.agent)
+            && let Some(agent) = self.groups.directory.agent(address.agent)
         {
             let asked = AgentsEvent::Asked {
                 client,
                 sender: self.gateway.sender(request),
-                agent: Arc::clone(&self.directory.agents[agent].name),
+                agent: Arc::clone(&self.groups.directory.agents[agent].name),
                 message: message.into(),
             };
             trace::emit(cx, asked);
@@ -150,10 +111,10 @@ impl Agents {
         request: &Request<'_>,
         address: BucketAddress,
     ) -> u64 {
-        self.ticks_at.get_or_insert(cx.now() + TICK);
-        let agent = self.directory.agent(address.agent);
+        self.groups.timers.request_tick(cx.now());
+        let agent = self.groups.directory.agent(address.agent);
         let has_short_reply = agent.is_some_and(|agent| {
-            self.directory.agents[agent]
+            self.groups.directory.agents[agent]
                 .kind
                 .has_short_reply(&request.message)
         });
@@ -164,68 +125,36 @@ impl Agents {
         number
     }
 
+    /// Sends requests to the metadata agent, and returns the last one's request number. If `client`
+    /// is given, it receives the last reply.
+    pub(super) fn ask_table(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Option<Conn>,
+        messages: Vec<Vec<u8>>,
+    ) -> Option<u64> {
+        let agent = self.groups.directory.agents[self.groups.directory.register?].id;
+        let (address, mut request) = (BucketAddress { agent, bucket: 0 }, None);
+        for (number, message) in (1..).zip(&messages) {
+            let client = client.filter(|_| number == messages.len());
+            request = Some(self.submit(cx, (client, message), address));
+        }
+        request
+    }
+
+    /// Gives the request `number`, which the server has reserved in order to answer it itself, its
+    /// reply.
+    pub(super) fn complete_reserved(&mut self, cx: &mut Cx<'_>, number: u64, reply: Reply) {
+        let answer = (self.groups.setup.incarnation, number, reply);
+        let replies = self.gateway.handle_answers([answer].into());
+        self.reply(cx, replies);
+    }
+
     /// Stops reading from a client whose latest request has exceeded a flow-control limit.
     pub(super) fn throttle(&mut self, cx: &mut Cx<'_>) {
         if let Some(client) = self.gateway.newly_throttled.take() {
             cx.throttle(client, true);
         }
-    }
-
-    /// Reads again from the clients that have room.
-    pub(super) fn unthrottle(&mut self, cx: &mut Cx<'_>) {
-        for client in self.gateway.unthrottle() {
-            cx.throttle(client, false);
-            if let Some(request) = self.gateway.lift_barrier(client) {
-                self.resume_request(cx, client, request);
-            }
-        }
-    }
-
-    /// Handles a message that a replica has addressed to this server: a reply for a client, the
-    /// result of a read, or an acknowledgement.
-    pub(super) fn receive(&mut self, cx: &mut Cx<'_>, content: Content) {
-        let mut envelopes = Vec::new();
-        match content {
-            Content::Ack {
-                by: Endpoint::Agent(address),
-                at,
-            } => {
-                self.gateway.handle_ack(address, at, &mut envelopes);
-            }
-            Content::Answer {
-                from,
-                at,
-                after,
-                outgoing,
-            } => {
-                if self.gateway.receive(from, (at, after), &mut envelopes)
-                    && let Some((incarnation, request, reply)) = outgoing.into_answer()
-                {
-                    // The replica here may be about to apply the first answer to the same request.
-                    if let Some(group) = self.group_of(Endpoint::Agent(from))
-                        && self.dirty.remove(&group)
-                    {
-                        self.run(cx, group);
-                        self.dispatch(cx);
-                    }
-                    if matches!(reply, Reply::Text(Some(_)))
-                        && self.gateway.was_answered(incarnation, request)
-                    {
-                        self.warn_of_answer(cx, from.agent, timeouts::EXTRA_ANSWER);
-                    }
-                    let answer = (incarnation, request, reply);
-                    let replies = self.gateway.handle_answers([answer].into());
-                    self.reply(cx, replies);
-                }
-            }
-            Content::Response(response) => self.handle_response(cx, response),
-            Content::Ack { .. }
-            | Content::Entry(_)
-            | Content::Query { .. }
-            | Content::ChunkAck { .. } => {}
-        }
-        self.envelopes
-            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
     }
 
     pub(super) fn trace_reply(&self, cx: &mut Cx<'_>, client: Conn, request: u64, reply: &Reply) {

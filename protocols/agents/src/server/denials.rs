@@ -4,8 +4,11 @@
 //! A server that was down or cut off may not have heard of a new agent. The request may be the retry
 //! of one that the agent has applied, so that server must not say that it can have no effect.
 
-use super::entities::Waiter;
-use super::{Agents, Cx, TICK};
+use super::clients::Clients;
+use super::groups::Groups;
+use super::setup::TICK;
+use crate::entity_host::{EntityHost, UnknownType, Waiter};
+use crate::event::Cx;
 use crate::format::Format;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
@@ -15,7 +18,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
-use chatroom_entity_protocol::{Code, Failure};
 use chatroom_machine::{Conn, Duration, Instant};
 
 /// How long a denial waits before its client gets `unavailable`. The value is scaled up if the
@@ -54,139 +56,181 @@ pub(super) enum Asker {
     Entities(Waiter),
 }
 
-impl Agents {
+impl Denials {
     /// Denies a line or frame of `client` for the agent that it has chosen. `asker` is given the
     /// request's number.
     pub(super) fn deny_chosen(
         &mut self,
         cx: &mut Cx<'_>,
+        clients: &mut Clients<'_>,
         client: Conn,
         asker: fn(u64) -> Asker,
         reason: String,
     ) {
-        if !self.may_be_stale(cx) {
-            return self.refuse_request(cx, client, ErrorCode::Invalid, reason);
+        if !may_be_stale(cx, clients.groups) {
+            return clients.refuse_request(cx, client, ErrorCode::Invalid, reason);
         }
-        self.flush_reads(cx, client);
-        let request = self.gateway.reserve(client, reason.len());
-        self.throttle(cx);
-        let name = String::from(self.gateway.agent_of(client).unwrap_or_default());
-        self.deny(cx, asker(request), &name, reason);
+        clients.flush_reads(cx, client);
+        let request = clients.gateway.reserve(client, reason.len());
+        clients.throttle(cx);
+        let name = String::from(clients.gateway.agent_of(client).unwrap_or_default());
+        self.deny(cx, clients, asker(request), &name, reason);
     }
 
-    /// Returns whether the grid can have agents that this server does not know.
-    pub(super) fn may_be_stale(&self, cx: &Cx<'_>) -> bool {
-        // The replay of an earlier release's recording must deny at once, as that release did.
-        cx.own_version() >= Format::V3 as u32
-            && !self.is_ephemeral
-            && self.directory.register.is_some()
+    /// Denies a request that names an unknown entity type.
+    pub(super) fn deny_type(
+        &mut self,
+        cx: &mut Cx<'_>,
+        clients: &mut Clients<'_>,
+        entities: &mut EntityHost,
+        UnknownType {
+            waiter,
+            name,
+            reason,
+        }: UnknownType,
+    ) {
+        if may_be_stale(cx, clients.groups) {
+            self.deny(cx, clients, Asker::Entities(waiter), &name, reason);
+        } else {
+            entities.deny(cx, &waiter, reason);
+        }
     }
 
     /// Tells `asker`, once that is certain, that there is no agent `name`.
-    pub(super) fn deny(&mut self, cx: &Cx<'_>, asker: Asker, name: &str, reason: String) {
-        self.denials.waiting.push_back(Denial {
+    fn deny(
+        &mut self,
+        cx: &Cx<'_>,
+        clients: &mut Clients<'_>,
+        asker: Asker,
+        name: &str,
+        reason: String,
+    ) {
+        self.waiting.push_back(Denial {
             asker,
             name: name.chars().take(MAX_NAME).collect(),
             reason,
-            batch: self.gateway.readers.next_batch(),
-            deadline: cx.now() + self.times.patience(TIMEOUT),
+            batch: clients.gateway.readers.next_batch(),
+            deadline: cx.now() + clients.groups.setup.times.patience(TIMEOUT),
         });
-        self.denials.asks_at = Some(cx.now());
+        self.asks_at = Some(cx.now());
     }
 
     /// Ends the denials that a new table refutes or that have timed out, and asks about the others.
-    pub(super) fn review_denials(&mut self, cx: &mut Cx<'_>) {
-        let version = self.directory.table.version;
-        if core::mem::replace(&mut self.denials.version, version) != version {
-            for denial in core::mem::take(&mut self.denials.waiting) {
-                if self.directory.find(&denial.name).is_some() {
-                    self.refute(cx, denial);
+    pub(super) fn review(
+        &mut self,
+        cx: &mut Cx<'_>,
+        clients: &mut Clients<'_>,
+        entities: &mut EntityHost,
+    ) {
+        let version = clients.groups.directory.table.version;
+        if core::mem::replace(&mut self.version, version) != version {
+            for denial in core::mem::take(&mut self.waiting) {
+                if clients.groups.directory.find(&denial.name).is_some() {
+                    refute(cx, clients, entities, denial);
                 } else {
-                    self.denials.waiting.push_back(denial);
+                    self.waiting.push_back(denial);
                 }
             }
         }
         let now = cx.now();
-        while (self.denials.waiting.front()).is_some_and(|first| first.deadline <= now)
-            && let Some(denial) = self.denials.waiting.pop_front()
+        while (self.waiting.front()).is_some_and(|first| first.deadline <= now)
+            && let Some(denial) = self.waiting.pop_front()
         {
             let reason = format!(
                 "{}, but this server can't check that it knows all agents",
                 denial.reason
             );
-            self.ask_to_retry(cx, denial.asker, reason);
+            ask_to_retry(cx, clients, entities, denial.asker, reason);
         }
-        if self.denials.asks_at.take_if(|at| *at <= now).is_some()
-            && !self.denials.waiting.is_empty()
-            && let Some(group) = self.directory.register_group()
+        if self.asks_at.take_if(|at| *at <= now).is_some()
+            && !self.waiting.is_empty()
+            && let Some(group) = clients.groups.directory.register_group()
         {
-            self.denials.asks_at = Some(now + TICK);
-            let batch = self.gateway.readers.next_batch();
+            self.asks_at = Some(now + TICK);
+            let batch = clients.gateway.readers.next_batch();
             let query = Query::Messages([(0, VERSION_QUERY.into())].into());
-            self.send_query(cx, group, batch, query);
+            clients.send_query(cx, group, batch, query);
         }
     }
 
     /// Handles the metadata agent's result for the query with the number `batch`.
-    pub(super) fn confirm_denials(&mut self, cx: &mut Cx<'_>, batch: u64, result: &QueryResult) {
+    pub(super) fn confirm(
+        &mut self,
+        cx: &mut Cx<'_>,
+        clients: &mut Clients<'_>,
+        entities: &mut EntityHost,
+        batch: u64,
+        result: &QueryResult,
+    ) {
         // The version in which the names were looked up may be older than the installed one.
         if let QueryResult::Replies(replies) = result
             && let Some(latest) = replies
                 .first()
                 .and_then(|reply| reported_version(&reply.text))
-            && latest <= self.denials.version
+            && latest <= self.version
         {
-            self.finish_denials(cx, batch);
+            self.finish(cx, clients, entities, batch);
         }
     }
 
     /// Gives the final error to the requests that arrived before the query `batch` was sent.
-    pub(super) fn finish_denials(&mut self, cx: &mut Cx<'_>, batch: u64) {
-        let waiting = &mut self.denials.waiting;
+    pub(super) fn finish(
+        &mut self,
+        cx: &mut Cx<'_>,
+        clients: &mut Clients<'_>,
+        entities: &mut EntityHost,
+        batch: u64,
+    ) {
+        let waiting = &mut self.waiting;
         let count = waiting.partition_point(|denial| denial.batch < batch);
         for Denial { asker, reason, .. } in Vec::from_iter(waiting.drain(..count)) {
             match asker {
                 Asker::Choice(request) | Asker::Message(request) => {
-                    self.complete_reserved(cx, request, Reply::Error(ErrorCode::Invalid, reason));
+                    clients.complete_reserved(
+                        cx,
+                        request,
+                        Reply::Error(ErrorCode::Invalid, reason),
+                    );
                 }
-                Asker::Entities(waiter) => {
-                    let code = Code::NotFound;
-                    self.entities
-                        .answer(cx, &waiter, Failure { code, reason }.to_result());
-                }
+                Asker::Entities(waiter) => entities.deny(cx, &waiter, reason),
             }
         }
     }
+}
 
-    fn refute(&mut self, cx: &mut Cx<'_>, Denial { asker, name, .. }: Denial) {
-        if let Asker::Choice(request) = asker {
-            self.complete_reserved(cx, request, Reply::OneWay);
-        } else {
-            let reason = format!("this server has only just heard of {name}");
-            self.ask_to_retry(cx, asker, reason);
-        }
+/// Returns whether the grid can have agents that this server does not know.
+fn may_be_stale(cx: &Cx<'_>, groups: &Groups) -> bool {
+    // The replay of an earlier release's recording must deny at once, as that release did.
+    cx.own_version() >= Format::V3 as u32
+        && !groups.setup.is_ephemeral
+        && groups.directory.register.is_some()
+}
+
+fn refute(
+    cx: &mut Cx<'_>,
+    clients: &mut Clients<'_>,
+    entities: &mut EntityHost,
+    Denial { asker, name, .. }: Denial,
+) {
+    if let Asker::Choice(request) = asker {
+        clients.complete_reserved(cx, request, Reply::OneWay);
+    } else {
+        let reason = format!("this server has only just heard of {name}");
+        ask_to_retry(cx, clients, entities, asker, reason);
     }
+}
 
-    fn ask_to_retry(&mut self, cx: &mut Cx<'_>, asker: Asker, reason: String) {
-        let code = ErrorCode::Unavailable;
-        match asker {
-            Asker::Choice(request) | Asker::Message(request) => {
-                self.complete_reserved(cx, request, Reply::Error(code, reason));
-            }
-            Asker::Entities(waiter) => {
-                self.entities.answer(
-                    cx,
-                    &waiter,
-                    Failure::new(Code::Unavailable, reason).to_result(),
-                );
-            }
+fn ask_to_retry(
+    cx: &mut Cx<'_>,
+    clients: &mut Clients<'_>,
+    entities: &mut EntityHost,
+    asker: Asker,
+    reason: String,
+) {
+    match asker {
+        Asker::Choice(request) | Asker::Message(request) => {
+            clients.complete_reserved(cx, request, Reply::Error(ErrorCode::Unavailable, reason));
         }
-    }
-
-    fn complete_reserved(&mut self, cx: &mut Cx<'_>, request: u64, reply: Reply) {
-        let replies = self
-            .gateway
-            .handle_answers([(self.incarnation, request, reply)].into());
-        self.reply(cx, replies);
+        Asker::Entities(waiter) => entities.ask_to_retry(cx, &waiter, reason),
     }
 }

@@ -1,15 +1,21 @@
-//! Decodes the frames from peers, and passes each item to its handler.
+//! Passes what arrives from peers and replicas to the part of the server that handles it.
 //!
 //! A *frame* is a batch of encoded messages, each of which is an *item*.
 
-use super::backup::Call;
-use super::{Agents, Cx};
+use super::backup::{Call, read_outcome};
+use super::clients::EXTRA_ANSWER;
+use super::{Agents, balance};
 use crate::codec::Read;
+use crate::envelope::Content;
+use crate::event::Cx;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
+use crate::query::Response;
 use crate::replica::ToReplica;
+use crate::reply::Reply;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use chatroom_core::Protocol;
 
 impl Agents {
@@ -23,62 +29,79 @@ impl Agents {
         let is_valid = self.exclude_if_outdated(cx, peer)
             || self.handle_frame(cx, peer, &mut frame).is_some()
             // A later release puts what it adds at the end of a frame.
-            || self.version_of(cx, peer) > Self::VERSION;
+            || self.peers.version_of(cx, peer) > Self::VERSION;
         is_valid.then_some(())
     }
 
     fn handle_frame(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
         while !from.is_empty() && self.refusal.reason().is_none() {
-            let (session, table) = (&mut self.peers[peer as usize], &self.directory.table);
+            let (session, table) = (&mut self.peers[peer], &self.groups.directory.table);
             // For a group with a local replica, consensus knows the leader better than
             // announcements do.
             let elsewhere = |id| {
-                self.directory
+                self.groups
+                    .directory
                     .find_group(id)
-                    .filter(|group| self.replicas[*group].is_none())
+                    .filter(|group| self.groups.replicas[*group].is_none())
             };
             match Item::read(from)? {
                 Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
-                Item::Envelope { hops, envelope } => self.envelopes.push_back((hops, envelope)),
+                Item::Envelope { hops, envelope } => {
+                    self.groups.envelopes.push_back((hops, envelope))
+                }
                 Item::BackupCall {
                     number,
                     group,
                     call,
-                } => self.handle_call(cx, peer, number, group, &Call::read(call)?),
+                } => {
+                    let (backups, mut server) = self.backups();
+                    backups.handle_call(cx, &mut server, peer, number, group, &Call::read(call)?);
+                }
                 Item::BackupOutcome {
                     number,
                     status,
                     body,
-                } => self.handle_outcome(cx.now(), peer, number, status, body),
+                } => {
+                    let outcome = read_outcome(status, body);
+                    self.backups.handle_outcome(
+                        cx.now(),
+                        &self.groups.directory,
+                        peer,
+                        number,
+                        outcome,
+                    );
+                }
                 Item::Format(format) => self.adopt_format(cx, format),
                 Item::Listed(servers) => session.listed = Some(servers),
-                Item::Runnable(groups) => session.runnable = groups,
+                Item::Runnable(groups) => self.entities.note_runnable(peer, groups),
                 Item::Reaches { server, hops } => {
                     session.hello.as_ref()?;
                     self.handle_reach(cx, peer, server, hops);
                 }
                 Item::Tunnel(packet) => self.handle_packet(cx, peer, packet),
-                Item::Offer { group, links } => self.handle_offer(cx, peer, group, links),
+                Item::Offer { group, links } => {
+                    balance::handle_offer(cx, &mut self.groups, &self.peers, peer, group, links);
+                }
                 Item::Hello(hello) => {
                     self.gateway.last_hello_at = cx.now();
                     self.handle_hello(cx, peer, hello);
                 }
                 Item::Leads { group: id, size } => {
-                    if self.directory.find_group(id).is_some() {
-                        self.sizes.insert(id, size);
+                    if self.groups.directory.find_group(id).is_some() {
+                        self.groups.sizes.insert(id, size);
                     }
                     if let Some(group) = elsewhere(id) {
                         session.leading.insert(id);
-                        if self.routes[group].replace(peer) != Some(peer) {
-                            self.reachable.insert(Endpoint::Group(id));
-                            self.schedule_balancing(cx.now());
+                        if self.groups.leaders[group].replace(peer) != Some(peer) {
+                            self.groups.reachable.insert(Endpoint::Group(id));
+                            self.balancer.schedule(cx.now());
                         }
                     }
                 }
                 Item::Follows(id) => {
                     session.leading.remove(&id);
                     if let Some(group) = elsewhere(id) {
-                        self.forget_leader(group, peer);
+                        self.groups.forget_leader(&self.peers, group, peer);
                     }
                 }
                 Item::Elects(id, elects) => {
@@ -92,7 +115,11 @@ impl Agents {
                     version,
                     group,
                     is_stranded,
-                } => self.note_stranded(peer, version, group, is_stranded),
+                } => {
+                    self.versions.has_news |=
+                        self.losses
+                            .note_stranded(&self.groups, peer, version, group, is_stranded);
+                }
                 Item::Table { is_last, chunk } => {
                     session.table.extend_from_slice(chunk);
                     if is_last {
@@ -105,7 +132,7 @@ impl Agents {
                 // reconfiguration.
                 Item::Holds(id, buckets) => {
                     if session.hello.as_ref()?.version > table.settled {
-                        self.note_holder(id, &buckets);
+                        self.groups.note_holder(id, &buckets);
                     }
                 }
                 Item::Done { version, groups } => {
@@ -128,13 +155,13 @@ impl Agents {
         encoded: &[u8],
     ) -> Option<()> {
         let mut message = encoded;
-        let directory = Arc::clone(&self.directory);
+        let directory = Arc::clone(&self.groups.directory);
         let generation = message.number()?;
-        let message = ToReplica::read(&mut message, self.peers.len() as u32)?;
+        let message = ToReplica::read(&mut message, self.peers.count())?;
         let Some(group) = directory.find_group(id) else {
             return Some(());
         };
-        let replica = self.replicas[group]
+        let replica = self.groups.replicas[group]
             .as_ref()
             .filter(|replica| replica.paired.contains_key(&peer));
         let Some((replica, replica_id)) = replica.zip(directory.group(group).replica_id(peer))
@@ -144,25 +171,103 @@ impl Agents {
         if !replica.is_stored && replica.generation < generation {
             self.reset_group(cx, group, generation);
         }
-        let request = self.request_in(id, &message);
-        let backlog = &mut self.peers[peer as usize].backlog;
-        if let Some(request) = request.filter(|request| !backlog.admits(*request, self.lag)) {
+        let request = self.peers.request_in(id, &message);
+        let backlog = &mut self.peers[peer].backlog;
+        if let Some(request) = request.filter(|request| !backlog.admits(*request, self.setup.lag)) {
             backlog.postpone(request, encoded.into());
             return Some(());
         }
-        let env = self.env(cx, &directory, group);
-        if let Some(replica) = &mut self.replicas[group]
+        let env = self.groups.env(cx, &self.peers, &directory, group);
+        if let Some(replica) = &mut self.groups.replicas[group]
             && replica.generation == generation
         {
-            replica.handle(env, replica_id, message, &mut self.outputs);
-            self.dirty.insert(group);
+            replica.handle(env, replica_id, message, &mut self.groups.outputs);
+            self.groups.dirty.insert(group);
         }
         if let Some(request) = request {
             // The size of this answer decides whether the next request must wait.
             self.run(cx, group);
             self.dispatch(cx);
-            self.peers[peer as usize].backlog.note_answer(request);
+            self.peers[peer].backlog.note_answer(request);
         }
         Some(())
+    }
+
+    /// Answers the postponed requests for which links have room.
+    pub(super) fn answer_postponed(&mut self, cx: &mut Cx<'_>) {
+        for peer in self.peers.ids() {
+            while let Some((group, message)) = self.peers[peer].backlog.next_request(self.setup.lag)
+            {
+                self.deliver(cx, peer, group, &message);
+            }
+        }
+    }
+
+    /// Handles a message that a replica has addressed to this server: a reply for a client, the
+    /// result of a read, or an acknowledgement.
+    pub(super) fn receive(&mut self, cx: &mut Cx<'_>, content: Content) {
+        let mut envelopes = Vec::new();
+        match content {
+            Content::Ack {
+                by: Endpoint::Agent(address),
+                at,
+            } => {
+                self.gateway.handle_ack(address, at, &mut envelopes);
+            }
+            Content::Answer {
+                from,
+                at,
+                after,
+                outgoing,
+            } => {
+                if self.gateway.receive(from, (at, after), &mut envelopes)
+                    && let Some((incarnation, request, reply)) = outgoing.into_answer()
+                {
+                    // The replica here may be about to apply the first answer to the same request.
+                    if let Some(group) = self.groups.group_of(Endpoint::Agent(from))
+                        && self.groups.dirty.remove(&group)
+                    {
+                        self.run(cx, group);
+                        self.dispatch(cx);
+                    }
+                    if matches!(reply, Reply::Text(Some(_)))
+                        && self.gateway.was_answered(incarnation, request)
+                    {
+                        self.answer_warnings.warn(
+                            cx,
+                            &self.groups.directory,
+                            from.agent,
+                            EXTRA_ANSWER,
+                        );
+                    }
+                    let answer = (incarnation, request, reply);
+                    let replies = self.gateway.handle_answers([answer].into());
+                    self.clients().reply(cx, replies);
+                }
+            }
+            Content::Response(response) => self.handle_response(cx, response),
+            Content::Ack { .. }
+            | Content::Entry(_)
+            | Content::Query { .. }
+            | Content::ChunkAck { .. } => {}
+        }
+        self.groups
+            .envelopes
+            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
+    }
+
+    /// Passes the result of a query to the part of the server that has asked.
+    fn handle_response(&mut self, cx: &mut Cx<'_>, Response { id, group, result }: Response) {
+        if id.incarnation != self.setup.incarnation {
+            return;
+        }
+        if let Some(&client) = self.gateway.readers.by_batch.get(&id.batch) {
+            return self.clients().handle_result(cx, client, group, result);
+        }
+        if self.groups.directory.find_group(group) == self.groups.directory.register_group() {
+            let (mut clients, entities, denials) = self.split();
+            denials.confirm(cx, &mut clients, entities, id.batch, &result);
+        }
+        self.entities.handle_page(cx, id.batch, &result);
     }
 }

@@ -11,12 +11,12 @@ mod reads;
 
 pub use crate::entities::ENTITY_BUGS;
 
-use super::{Agents, Command, Cx};
+use super::{Agents, Command};
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::{Read, Write};
 use crate::composition::Composition;
 use crate::envelope::{Content, Envelope};
-use crate::event::AgentsEvent;
+use crate::event::{AgentsEvent, Cx};
 use crate::frame::Item;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry};
 use crate::replica::Replica;
@@ -213,11 +213,7 @@ impl Flawed {
 
     fn inject_backup_bug(&mut self) {
         let Agents {
-            backups,
-            directory,
-            replicas,
-            dirty,
-            ..
+            backups, groups, ..
         } = &mut self.agents;
         for (&(coordinator, id), capture) in &mut backups.participant.captures {
             if self.defect == Some(Defect::BackupWithoutOutbox) {
@@ -226,11 +222,11 @@ impl Flawed {
                     .flat_map(|bucket| bucket.outbox.values_mut())
                     .for_each(|stream| stream.waiting.clear());
             } else if self.defect == Some(Defect::BackupUnpaused)
-                && let Some(group) = directory.find_group(id)
-                && let Some(replica) = &mut replicas[group]
+                && let Some(group) = groups.directory.find_group(id)
+                && let Some(replica) = &mut groups.replicas[group]
             {
                 replica.end_pause(coordinator);
-                dirty.insert(group);
+                groups.dirty.insert(group);
             }
         }
     }
@@ -256,7 +252,7 @@ impl Flawed {
     }
 
     fn replicas(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.agents.replicas.iter_mut().flatten()
+        self.agents.groups.replicas.iter_mut().flatten()
     }
 
     fn inject_early_read_bug(
@@ -265,11 +261,12 @@ impl Flawed {
         client: Conn,
         message: &[u8],
     ) -> Option<()> {
-        let directory = &self.agents.directory;
+        let directory = &self.agents.groups.directory;
         let agent = directory.find(self.agents.gateway.agent_of(client)?);
         let agent = agent.filter(|agent| directory.agents[*agent].local_reads)?;
         let address = directory.address(agent, message)?;
         self.agents
+            .clients()
             .read_locally(cx, client, (agent, address), message)
     }
 
@@ -280,8 +277,9 @@ impl Flawed {
             match Item::read(from)? {
                 Item::Replica(id, mut message) if self.has(Flaw::GenerationsMixed) => {
                     let generation = message.number()?;
-                    let group = self.agents.directory.find_group(id);
-                    let replica = group.and_then(|group| self.agents.replicas[group].as_ref());
+                    let group = self.agents.groups.directory.find_group(id);
+                    let replica =
+                        group.and_then(|group| self.agents.groups.replicas[group].as_ref());
                     let mut body = Vec::new();
                     body.number(replica.map_or(generation, |replica| replica.generation));
                     body.extend_from_slice(message);
@@ -351,7 +349,7 @@ impl Flawed {
                             at: message.at,
                         },
                     };
-                    self.agents.envelopes.push_back((0, ack));
+                    self.agents.groups.envelopes.push_back((0, ack));
                 }
                 if self.has(Flaw::WrongBucket) {
                     message.bucket = 0;
@@ -369,7 +367,7 @@ impl Flawed {
                 ..
             } => {
                 if self.has(Flaw::OldAnswers) {
-                    *incarnation = self.agents.incarnation;
+                    *incarnation = self.agents.setup.incarnation;
                 }
                 if self.has(Flaw::NextRequest) {
                     *request += 1;
@@ -408,8 +406,8 @@ impl Flawed {
     /// With [`Flaw::NobodySends`], clears the outboxes of replicas that have just become leader.
     fn inject_leader_bug(&mut self) {
         let bug = self.bug;
-        self.led.resize(self.agents.replicas.len(), false);
-        for (replica, led) in self.agents.replicas.iter_mut().zip(&mut self.led) {
+        self.led.resize(self.agents.groups.replicas.len(), false);
+        for (replica, led) in self.agents.groups.replicas.iter_mut().zip(&mut self.led) {
             let leads = replica.as_ref().is_some_and(Replica::leads);
             let begins = leads && !core::mem::replace(led, leads);
             if let Some(replica) = replica.as_mut().filter(|_| begins)
@@ -423,12 +421,12 @@ impl Flawed {
     /// Makes followers send their outboxes too, which only the leader should do.
     fn inject_follower_send_bug(&mut self) {
         let mut envelopes = Vec::new();
-        let server = u64::from(self.agents.id);
-        for (group, replica) in self.agents.replicas.iter().enumerate() {
+        let server = u64::from(self.agents.setup.id);
+        for (group, replica) in self.agents.groups.replicas.iter().enumerate() {
             let Some(replica) = replica.as_ref().filter(|replica| !replica.leads()) else {
                 continue;
             };
-            let agent = self.agents.directory.agent_of(group).id;
+            let agent = self.agents.groups.directory.agent_of(group).id;
             for (bucket, to) in replica.state.receivers() {
                 for (at, after, outgoing) in replica.state.outgoing(bucket, to, Default::default())
                 {
@@ -466,7 +464,7 @@ impl Flawed {
                 }
             }
         }
-        self.agents.envelopes.extend(envelopes);
+        self.agents.groups.envelopes.extend(envelopes);
     }
 }
 
@@ -610,7 +608,7 @@ impl Protocol for Flawed {
         let body = self.inject_frame_bug(body).ok_or(CloseReason::Malformed)?;
         let receipt = self.agents.message(cx, peer, conn, &body);
         if self.has(Flaw::SkippedSilently) {
-            self.agents.outputs.skipped.clear();
+            self.agents.groups.outputs.skipped.clear();
         }
         receipt
     }
@@ -656,7 +654,7 @@ impl Protocol for Flawed {
                     .for_each(|replica| replica.state.now = replica.state.now.max(now));
             }
             Some(Flaw::LocalSettings) => {
-                let id = self.agents.id;
+                let id = self.agents.setup.id;
                 for replica in self.replicas() {
                     let settings = Arc::make_mut(&mut replica.state.settings);
                     for value in settings.attributes.values_mut() {
@@ -691,16 +689,16 @@ impl Protocol for Flawed {
                     replies.push((*conn, request, reply));
                 }
             }
-            self.agents.reply(cx, replies);
+            self.agents.clients().reply(cx, replies);
         }
         if self.has(Flaw::StoredEarly) {
             let journal = &mut self.agents.journal;
             for (owner, count) in journal.stored(journal.end()).0 {
-                if let Some(&group) = self.agents.owners.get(&owner)
-                    && let Some(replica) = &mut self.agents.replicas[group]
+                if let Some(&group) = self.agents.groups.owners.get(&owner)
+                    && let Some(replica) = &mut self.agents.groups.replicas[group]
                 {
                     replica.handle_stored(count);
-                    self.agents.dirty.insert(group);
+                    self.agents.groups.dirty.insert(group);
                 }
             }
             self.agents.flush(cx);

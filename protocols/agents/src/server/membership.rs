@@ -5,12 +5,13 @@
 //! on the table alone, so servers work together even if their files list different numbers of
 //! servers, and each can get a new file at its own time.
 
-use super::{Agents, Cx, Peer};
+use super::Agents;
+use super::peers::Peer;
 use crate::composition::Composition;
-use crate::event::AgentsEvent;
+use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::frame::Item;
-use crate::table::{Servers, Table, servers};
+use crate::table::{Table, servers};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -25,8 +26,6 @@ const ABSENCE: Duration = Duration::from_millis(1_000);
 /// What a server knows about the set of servers, besides which peers are connected.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
-    /// The number of servers in this server's file.
-    pub(super) listed: u32,
     /// The id of the disk that each server last registered with the metadata agent. Known only if
     /// this server has a replica of that agent.
     pub(super) disks: BTreeMap<u32, u64>,
@@ -37,22 +36,12 @@ pub(super) struct Membership {
 }
 
 impl Agents {
-    /// Makes room for the state of `count` peers. No peer's entry is ever dropped, because logs may
-    /// still name servers that have left.
-    pub(super) fn add_peers(&mut self, count: usize) {
-        if count > self.peers.len() {
-            self.peers.resize_with(count, Peer::default);
-            for replica in self.replicas.iter_mut().flatten() {
-                replica.add_servers(count as u32);
-            }
-        }
-    }
-
     /// Adopts the number of servers of a reloaded file.
     pub(super) fn follow_file(&mut self, cx: &mut Cx<'_>) {
-        if self.membership.listed != cx.servers() {
-            self.membership.listed = cx.servers();
-            self.add_peers(cx.servers() as usize);
+        if self.peers.listed != cx.servers() {
+            self.peers.listed = cx.servers();
+            self.groups
+                .add_peers(&mut self.peers, cx.servers() as usize);
             for peer in 0..cx.servers() {
                 self.announce_file(cx, peer);
             }
@@ -62,14 +51,14 @@ impl Agents {
 
     pub(super) fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
         // The item is neither stored nor passed on, so only its receiver must support it.
-        if self.version_of(cx, peer) >= Format::V2 as u32 {
-            self.push(cx, peer, &Item::Listed(cx.servers()));
+        if self.peers.version_of(cx, peer) >= Format::V2 as u32 {
+            self.peers.push(cx, peer, &Item::Listed(cx.servers()));
         }
     }
 
     /// Takes note of the servers of a table that was just installed in place of `before`.
     pub(super) fn follow_table(&mut self, cx: &mut Cx<'_>, before: &Table) {
-        let table = &self.directory.table;
+        let table = &self.groups.directory.table;
         let groups = table.agents.iter().flat_map(|agent| &agent.groups);
         self.membership.hosts = groups.flat_map(|group| group.hosts()).collect();
         self.membership.better_table_voters = table.better_table_voters();
@@ -93,20 +82,20 @@ impl Agents {
 
     /// Returns why the set of servers keeps this one from being ready, if it does.
     pub(super) fn membership_problem(&self) -> Option<String> {
-        let unlisted = self.membership.hosts.range(self.membership.listed..);
+        let unlisted = self.membership.hosts.range(self.peers.listed..);
         if unlisted.clone().next().is_some() {
             return Some(format!(
                 "there are replicas on {}, which this server's file lacks",
                 servers(unlisted.copied())
             ));
         }
-        let is_moving = self.directory.table.is_settled() && self.can_improve_table_voters();
+        let is_moving = self.groups.directory.table.is_settled() && self.can_improve_table_voters();
         is_moving.then(|| "the table of agents does not have all its voters yet".into())
     }
 
     /// Returns the servers that were removed from the grid, and have no replicas left.
     fn removed_servers(&self) -> impl Iterator<Item = u32> {
-        let table = &self.directory.table;
+        let table = &self.groups.directory.table;
         (0..table.zones.len() as u32)
             .filter(|id| !table.has_server(*id) && !self.membership.hosts.contains(id))
     }
@@ -136,10 +125,10 @@ impl Agents {
     pub(super) fn check_servers(&self, next: &Table) -> Result<(), (ErrorCode, String)> {
         let needed = next.servers().last().map_or(0, |last| last + 1);
         for server in next.servers() {
-            let listed = if server == self.id {
-                Some(self.membership.listed)
+            let listed = if server == self.setup.id {
+                Some(self.peers.listed)
             } else {
-                self.peers.get(server as usize).and_then(|peer| peer.listed)
+                self.peers.get(server).and_then(|peer| peer.listed)
             };
             if let Some(listed) = listed.filter(|listed| *listed < needed) {
                 let why = format!(
@@ -151,7 +140,7 @@ impl Agents {
             }
         }
         // An earlier release may compute the next stage, and would place the replicas differently.
-        if self.format < Format::V2
+        if self.groups.format < Format::V2
             && (next.servers().count() < next.zones.len()
                 || next.wanted().any(|spec| next.shared_zone(spec).is_some()))
         {
@@ -163,23 +152,26 @@ impl Agents {
 
     /// Returns whether the metadata agent should have other voters, and all of them are running.
     fn can_improve_table_voters(&self) -> bool {
-        self.format >= Format::V2
-            && (self.membership.better_table_voters.as_ref())
-                .is_some_and(|voters| voters.iter().all(|id| self.disk(*id).is_some()))
-            && !self.is_ephemeral
-            && !self.hellos().any(|(_, hello)| hello.is_ephemeral)
+        self.groups.format >= Format::V2
+            && (self.membership.better_table_voters.as_ref()).is_some_and(|voters| {
+                voters
+                    .iter()
+                    .all(|id| self.groups.disk_of(&self.peers, *id).is_some())
+            })
+            && !self.setup.is_ephemeral
+            && !self.peers.hellos().any(|(_, hello)| hello.is_ephemeral)
     }
 
     /// Returns the table version that starts to move the metadata agent to the voters that it
     /// should have. The agent began with at most three voters, chosen before the servers reported
     /// their zones.
     pub(super) fn improve_table_voters(&self) -> Option<Table> {
-        let table = &self.directory.table;
+        let table = &self.groups.directory.table;
         if !table.is_settled() || !self.can_improve_table_voters() {
             return None;
         }
         let goal = Composition {
-            types: self.file.types.clone(),
+            types: self.setup.file.types.clone(),
             has_table: true,
             ..table.composition()
         };
@@ -189,18 +181,19 @@ impl Agents {
     /// Returns the table version that lets a reconfiguration go on without the servers that are
     /// down, or `None` if no reconfiguration waits for servers that it can do without.
     pub(super) fn excuse_absent_servers(&self, now: Instant) -> Option<Table> {
-        if self.format < Format::V2 || self.directory.table.is_settled() {
+        if self.groups.format < Format::V2 || self.groups.directory.table.is_settled() {
             return None;
         }
         let is_absent = |peer: &Peer| {
-            !peer.is_up && now.since(peer.since.max(self.started)) >= self.times.patience(ABSENCE)
+            !peer.is_up
+                && now.since(peer.since.max(self.started)) >= self.setup.times.patience(ABSENCE)
         };
         let mut down = self.membership.disks.clone();
-        down.retain(|id, _| *id != self.id && self.peers.get(*id as usize).is_some_and(is_absent));
+        down.retain(|id, _| *id != self.setup.id && self.peers.get(*id).is_some_and(is_absent));
         if down.is_empty() {
             return None;
         }
         let unfinished = self.unfinished().map(|(group, _)| group).collect();
-        self.directory.table.excuse(&unfinished, &down)
+        self.groups.directory.table.excuse(&unfinished, &down)
     }
 }

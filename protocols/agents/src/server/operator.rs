@@ -4,9 +4,9 @@
 //! A *group* is the replicas of one shard. It is *lost* if too few of its voters still have their
 //! disks.
 
-use super::{Agents, Cx};
+use super::Agents;
 use crate::composition::{AgentSpec, Composition};
-use crate::event::AgentsEvent;
+use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::reply::Reply;
 use crate::spec_text::{escape, unescape};
@@ -117,7 +117,7 @@ impl Composition {
 
 impl Agents {
     pub(super) fn handle_order(&mut self, cx: &mut Cx<'_>, client: Conn, order: Order<'_>) {
-        let table = &self.directory.table;
+        let table = &self.groups.directory.table;
         let answer = match order {
             Order::Want(what) => {
                 let lines = self.gateway.wants(client);
@@ -135,8 +135,8 @@ impl Agents {
             }
             Order::Clock => return cx.reply(client, &trace::line(cx.now(), &[])),
             Order::Plan => self.prepare(client).map(|next| {
-                let size = |group| self.sizes.get(&group).copied().unwrap_or_default();
-                let table = &self.directory.table;
+                let size = |group| self.groups.sizes.get(&group).copied().unwrap_or_default();
+                let table = &self.groups.directory.table;
                 let steps = next
                     .steps(table, &size)
                     .into_iter()
@@ -148,7 +148,8 @@ impl Agents {
                 match self.prepare(client) {
                     Ok(_) if is_outdated => Ok("outdated".into()),
                     Ok(next) => {
-                        self.ask_table(cx, Some(client), put(self.id, &next.to_bytes()));
+                        let messages = put(self.setup.id, &next.to_bytes());
+                        self.clients().ask_table(cx, Some(client), messages);
                         return;
                     }
                     Err(refusal) => Err(refusal),
@@ -160,14 +161,14 @@ impl Agents {
             Err((code, why)) => Reply::Error(code, why),
         };
         let replies = self.gateway.reply(client, reply);
-        self.reply(cx, replies);
+        self.clients().reply(cx, replies);
     }
 
     /// Parses a client's `@grid want` items into the desired composition.
     fn goal(&self, lines: &str) -> Result<Composition, String> {
         let mut goal = Composition {
-            types: self.file.types.clone(),
-            zones: alloc::vec![String::new(); self.membership.listed as usize],
+            types: self.setup.file.types.clone(),
+            zones: alloc::vec![String::new(); self.peers.listed as usize],
             has_table: true,
             ..Composition::default()
         };
@@ -199,9 +200,10 @@ impl Agents {
     /// Replaces the lost groups of the named agents by empty ones, in the version that begins a
     /// change.
     fn reset_lost(&self, next: &mut Table, names: &[&str]) -> Result<(), String> {
-        let directory = &self.directory;
+        let directory = &self.groups.directory;
         let lost = || {
-            self.lost_groups()
+            self.losses
+                .lost_groups(&self.groups, &self.peers)
                 .filter(|group| !directory.group(*group).is_spare)
         };
         for name in names {
@@ -211,7 +213,7 @@ impl Agents {
                     "{name} can't be reset: expected an agent that has lost its state, with all its servers up"
                 ));
             }
-            if self.format == Format::V0 {
+            if self.groups.format == Format::V0 {
                 return Err(format!(
                     "{name} can't be reset until all servers run this release"
                 ));
@@ -230,7 +232,7 @@ impl Agents {
             if is_named && !is_moving {
                 next.reset(directory.group(group).id);
             } else if is_named || begins_to_move {
-                return Err(self.describe_loss(group));
+                return Err(self.losses.describe_loss(&self.groups, &self.peers, group));
             }
         }
         Ok(())
@@ -242,22 +244,24 @@ impl Agents {
         let lines = core::mem::take(self.gateway.wants(client));
         let rejected = |why: String| Err((ErrorCode::Rejected, why));
         let forgets = self
+            .peers
             .hellos()
             .find(|(_, hello)| hello.is_ephemeral)
             .map(|(id, _)| id);
-        if !self.file.has_table {
+        if !self.setup.file.has_table {
             return rejected("the agents of this grid can't change".into());
-        } else if let Some(id) = forgets.or(self.is_ephemeral.then_some(self.id)) {
+        } else if let Some(id) = forgets.or(self.setup.is_ephemeral.then_some(self.setup.id)) {
             return rejected(format!(
                 "server {id} stores nothing, so the agents can't change: give it --state"
             ));
         } else if let Some(loss) = self
+            .groups
             .directory
             .register_group()
-            .and_then(|group| self.loss_of(group))
+            .and_then(|group| self.losses.loss_of(&self.groups, &self.peers, group))
         {
             return rejected(loss);
-        } else if !self.runs_agents() {
+        } else if !self.groups.runs_agents() {
             return Err((
                 ErrorCode::Unavailable,
                 "this server has no table of agents yet".into(),
@@ -266,6 +270,7 @@ impl Agents {
         let goal = self.goal(&lines).map_err(|why| (ErrorCode::Invalid, why))?;
         let count = goal.zones.len() as u32;
         let mut next = self
+            .groups
             .directory
             .table
             .prepare(&goal, count)
@@ -281,7 +286,7 @@ impl Agents {
         if let Err(why) = self.reset_lost(&mut next, &resets) {
             return rejected(why);
         }
-        for (id, hello) in self.hellos() {
+        for (id, hello) in self.peers.hellos() {
             if let Some(agent) = goal
                 .agents
                 .iter()

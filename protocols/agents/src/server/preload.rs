@@ -9,7 +9,8 @@
 //! Other agent types wait for the end of the journal. Their handlers may have changed, and must not
 //! run on a log that a later checkpoint replaces.
 
-use super::{Agents, TABLE_RECORD, owner};
+use super::groups::owner;
+use super::{Agents, TABLE_RECORD};
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::journal::{Owner, Progress, Recovered};
@@ -84,10 +85,10 @@ impl Agents {
         let is_valid = if let Some(preloaded) = self.preload.replicas.remove(&owner) {
             *replica = preloaded.replica;
             replica.follow_chain(env);
-            self.outputs.events.extend(preloaded.events);
+            self.groups.outputs.events.extend(preloaded.events);
             preloaded.is_valid
         } else {
-            replica.restore(env, &mut recovered.chunks, &mut self.outputs)?
+            replica.restore(env, &mut recovered.chunks, &mut self.groups.outputs)?
         };
         Ok(is_valid
             && recovered
@@ -100,20 +101,21 @@ impl Agents {
         self.preload.stores.clear();
         // An unusable table is reported at the end of the journal, if it is the last.
         let Some(directory) = Table::read(&self.recovery.groups[&TABLE_RECORD].chunks.concat())
-            .and_then(|table| Directory::new(table.into(), &self.file.types).ok())
+            .and_then(|table| Directory::new(table.into(), &self.setup.file.types).ok())
         else {
             return;
         };
-        self.add_peers(directory.table.zones.len());
+        self.groups
+            .add_peers(&mut self.peers, directory.table.zones.len());
         for preloaded in self.preload.replicas.values_mut() {
-            preloaded.replica.add_servers(self.peers.len() as u32);
+            preloaded.replica.add_servers(self.peers.count());
         }
         let stores = (0..directory.groups.len()).filter(|group| {
             let agent = directory.agent_of(*group);
             agent.kind.is_store() && agent.durable && !agent.is_suspended
         });
         self.preload.stores = stores
-            .filter_map(|group| Some((owner(&directory, group, self.id)?, group)))
+            .filter_map(|group| Some((owner(&directory, group, self.setup.id)?, group)))
             .collect();
         self.preload.directory = Arc::new(directory);
     }
@@ -126,10 +128,12 @@ impl Agents {
         let directory = Arc::clone(&self.preload.directory);
         let env = ReplicaEnv {
             format: self.recovery.format,
-            ..self.offline_env(Instant::ZERO, &directory, group)
+            ..self
+                .groups
+                .offline_env(&self.peers, Instant::ZERO, &directory, group)
         };
-        let new =
-            (!self.preload.replicas.contains_key(&owner)).then(|| self.new_replica(env, true));
+        let new = (!self.preload.replicas.contains_key(&owner))
+            .then(|| self.groups.new_replica(env, true));
         let Some(recovered) = self
             .recovery
             .groups

@@ -12,7 +12,7 @@ impl Agents {
     /// Returns the version of the cluster metadata, and what a running reconfiguration has done and
     /// waits for.
     pub(super) fn show(&self) -> String {
-        let table = &self.directory.table;
+        let table = &self.groups.directory.table;
         let mut parts = Vec::from([format!("table {} {}", table.version, table.settled)]);
         let moves = table
             .agents
@@ -21,7 +21,7 @@ impl Agents {
         parts.extend(moves.take(MAX_NAMED));
         let mut unfinished = self.unfinished();
         for (id, missing) in unfinished.by_ref().take(MAX_NAMED) {
-            let group = self.directory.find_group(id);
+            let group = self.groups.directory.find_group(id);
             parts.extend(group.map(|group| self.describe_wait(group, &missing)));
         }
         if let more @ 1.. = unfinished.count() {
@@ -34,7 +34,7 @@ impl Agents {
     fn describe_moves(&self, entry: &TableEntry) -> Option<String> {
         let (agent, mut arrived, mut total) = (entry.id, 0, 0);
         for (bucket, (home, owner)) in (0..).zip(entry.homes.iter().zip(&entry.owners)) {
-            let holder = self.holders.get(&BucketAddress { agent, bucket });
+            let holder = self.groups.holders.get(&BucketAddress { agent, bucket });
             let destination = entry.groups[usize::from(*owner)].id;
             total += u32::from(home != owner || holder.is_some());
             arrived += u32::from(holder.is_some_and(|(_, group)| *group == destination));
@@ -45,11 +45,14 @@ impl Agents {
     /// Says what a replica group waits for. `missing` lists its voters that have not completed the
     /// current stage of the reconfiguration.
     fn describe_wait(&self, index: usize, missing: &[u32]) -> String {
-        if let Some(loss) = self.loss_of(index) {
+        if let Some(loss) = self.losses.loss_of(&self.groups, &self.peers, index) {
             return loss;
         }
-        let (name, group) = (self.directory.name_of(index), self.directory.group(index));
-        let is_down = |id: &u32| *id != self.id && !self.peers[*id as usize].is_up;
+        let (name, group) = (
+            self.groups.directory.name_of(index),
+            self.groups.directory.group(index),
+        );
+        let is_down = |id: &u32| *id != self.setup.id && !self.peers[*id].is_up;
         let mut text = if group.hosts().any(|id| is_down(&id)) {
             let down = servers(group.hosts().filter(is_down));
             format!("{name} waits, without a link to {down}")
@@ -58,7 +61,12 @@ impl Agents {
         };
         let mut joining = missing.to_vec();
         joining.retain(|id| !is_down(id) && !group.steady.contains(id));
-        if let Some(size) = self.sizes.get(&group.id).filter(|_| !joining.is_empty()) {
+        if let Some(size) = self
+            .groups
+            .sizes
+            .get(&group.id)
+            .filter(|_| !joining.is_empty())
+        {
             text += &format!("; copies {} to {}", amount(*size), servers(joining));
         }
         text

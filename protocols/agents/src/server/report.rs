@@ -1,6 +1,7 @@
 //! Reports on a server's replicas, for `status`, readiness and metrics.
 
 use super::Agents;
+use crate::entity_host;
 use crate::replica::STOPPED;
 use crate::state::Scope;
 use alloc::collections::BTreeSet;
@@ -15,24 +16,38 @@ const MAX_NAMES: usize = 200;
 impl Agents {
     /// Returns the agent name and the reason for each local replica that is not ready.
     pub(super) fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        let replicas = self.replicas.iter().enumerate();
+        let replicas = self.groups.replicas.iter().enumerate();
         let running = replicas.filter_map(|(group, replica)| {
             let reason = replica
                 .as_ref()?
-                .unready_reason(Scope::new(&self.directory, group), self.id)?;
-            Some((&*self.directory.agent_of(group).name, reason))
+                .unready_reason(Scope::new(&self.groups.directory, group), self.setup.id)?;
+            Some((&*self.groups.directory.agent_of(group).name, reason))
         });
-        self.parked_by_fault()
+        self.groups
+            .parked_by_fault()
             .map(|name| (name, STOPPED))
             .chain(running)
+    }
+
+    /// Returns an entity type of which this server has a replica, but for which it has no
+    /// supervisor.
+    pub(super) fn unsupervised_type(&self) -> Option<&str> {
+        let mut agents = self
+            .groups
+            .owners
+            .values()
+            .map(|group| self.groups.directory.agent_of(*group));
+        let agent = agents
+            .find(|agent| agent.kind.is_entity() && !self.entities.has_supervisor(&agent.name))?;
+        Some(&agent.name)
     }
 
     /// Returns (group index, whether it leads) for each local replica, except that of the built-in
     /// agent which replicates the cluster metadata.
     fn roles(&self) -> impl Iterator<Item = (usize, bool)> {
-        let replicas = self.replicas.iter().enumerate();
+        let replicas = self.groups.replicas.iter().enumerate();
         let replicas =
-            replicas.filter(|(group, _)| Some(*group) != self.directory.register_group());
+            replicas.filter(|(group, _)| Some(*group) != self.groups.directory.register_group());
         replicas.filter_map(|(group, replica)| Some((group, replica.as_ref()?.leads())))
     }
 
@@ -42,13 +57,18 @@ impl Agents {
             let groups = self.roles().filter(|(_, is_leader)| *is_leader == leads);
             let names = groups
                 .take(MAX_NAMES)
-                .map(|(group, _)| self.directory.name_of(group));
+                .map(|(group, _)| self.groups.directory.name_of(group));
             names.collect::<Vec<_>>().join(",")
         };
         let lacking: BTreeSet<_> = self.lacking().map(|(name, _)| name).collect();
         let lacking: Vec<_> = lacking.into_iter().take(MAX_NAMES).collect();
-        let lost = self.lost_groups().take(MAX_NAMES);
-        let lost: Vec<_> = lost.map(|group| self.directory.name_of(group)).collect();
+        let lost = self
+            .losses
+            .lost_groups(&self.groups, &self.peers)
+            .take(MAX_NAMES);
+        let lost: Vec<_> = lost
+            .map(|group| self.groups.directory.name_of(group))
+            .collect();
         let lost = if lost.is_empty() {
             String::new()
         } else {
@@ -57,8 +77,8 @@ impl Agents {
         let receiving = self.describe_downloads();
         format!(
             "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{}{}",
-            self.directory.names().count(),
-            self.directory.table.version,
+            self.groups.directory.names().count(),
+            self.groups.directory.table.version,
             names(true),
             names(false),
             lacking.join(","),
@@ -70,6 +90,7 @@ impl Agents {
     /// Returns the status field with the progress of arriving snapshots, if there are any.
     fn describe_downloads(&self) -> String {
         let downloads = self
+            .groups
             .replicas
             .iter()
             .enumerate()
@@ -77,7 +98,10 @@ impl Agents {
                 let replica = replica.as_ref()?;
                 let percent =
                     (100 * replica.snapshot_progress()?).checked_div(replica.snapshot_length()?)?;
-                Some(format!("{}:{percent}%", self.directory.name_of(group)))
+                Some(format!(
+                    "{}:{percent}%",
+                    self.groups.directory.name_of(group)
+                ))
             });
         let downloads = Vec::from_iter(downloads.take(MAX_NAMES));
         if downloads.is_empty() {
@@ -90,10 +114,11 @@ impl Agents {
     /// Returns the metrics that have a value for each replica.
     pub(super) fn measure(&self) -> Vec<NamedGauge> {
         let leads = self.roles();
-        let leads = leads.map(|(group, leads)| (self.directory.name_of(group), leads.into()));
+        let leads =
+            leads.map(|(group, leads)| (self.groups.directory.name_of(group), leads.into()));
         let handled = self.roles().filter_map(|(group, _)| {
-            let handled = self.replicas[group].as_ref()?.state.handled();
-            Some((self.directory.name_of(group), handled))
+            let handled = self.groups.replicas[group].as_ref()?.state.handled();
+            Some((self.groups.directory.name_of(group), handled))
         });
         [
             NamedGauge {
@@ -112,7 +137,7 @@ impl Agents {
         ]
         .into_iter()
         .chain(self.usage_gauges())
-        .chain(self.entity_gauges())
+        .chain(entity_host::gauges(&self.groups.directory, &self.groups.replicas))
         .collect()
     }
 }

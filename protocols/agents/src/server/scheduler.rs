@@ -3,7 +3,11 @@
 //! An *envelope* is a message that waits to be routed to a leader or a client's server. The *tick*
 //! is the periodic timer that drives elections, retransmissions and timeouts.
 
-use super::{Agents, Cx, TICK};
+use super::Agents;
+use super::clients::NO_ANSWER;
+use super::entities::send_runnable;
+use crate::event::Cx;
+use crate::reply::Reply;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::Disk;
@@ -28,24 +32,31 @@ impl Agents {
             if !self.gateway.unsent.is_empty() {
                 let mut envelopes = Vec::new();
                 self.gateway.flush(cx.now(), &mut envelopes);
-                self.envelopes
+                self.groups
+                    .envelopes
                     .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
             }
-            if let Some((hops, envelope)) = self.envelopes.pop_front() {
-                self.route(cx, hops, envelope);
-            } else if let Some(group) = self.dirty.pop_first() {
+            if let Some((hops, envelope)) = self.groups.envelopes.pop_front() {
+                if let Some(content) = self.groups.route(cx, &mut self.peers, hops, envelope) {
+                    self.receive(cx, content);
+                }
+            } else if let Some(group) = self.groups.dirty.pop_first() {
                 self.run(cx, group);
             } else {
                 self.answer_postponed(cx);
                 self.maintain_table(cx);
-                self.advance_backups(cx);
+                let (backups, mut server) = self.backups();
+                backups.advance(cx, &mut server);
                 self.send_again_to_reachable(cx.now());
-                self.review_denials(cx);
-                self.start_reads(cx);
+                let (mut clients, entities, denials) = self.split();
+                denials.review(cx, &mut clients, entities);
+                clients.start_reads(cx);
                 self.dispatch(cx);
                 self.serve_entities(cx);
                 self.unthrottle(cx);
-                self.request_checkpoints(cx.now());
+                if let Some(shutdown) = &mut self.shutdown {
+                    shutdown.request_checkpoints(&mut self.groups, cx.now());
+                }
                 if !self.is_busy() {
                     break;
                 }
@@ -53,20 +64,42 @@ impl Agents {
         }
         self.dispatch(cx);
         if self.table_needs_ticks() || self.gateway.needs_ticks() {
-            self.ticks_at.get_or_insert(cx.now() + TICK);
+            self.groups.timers.request_tick(cx.now());
         }
         self.maintain_storage(cx);
-        for peer in 0..self.peers.len() as u32 {
-            self.send(cx, peer);
+        for peer in self.peers.ids() {
+            self.peers.send(cx, peer);
         }
-        self.continue_shutdown(cx);
+        let is_busy = self.is_busy();
+        if let Some(shutdown) = &mut self.shutdown {
+            shutdown.advance(cx, &mut self.groups, &self.gateway, &self.journal, is_busy);
+        }
+    }
+
+    /// Gives the entities' host its replies, announces a change of its supervisors, and lets it hand
+    /// out the calls that are ready to run.
+    fn serve_entities(&mut self, cx: &mut Cx<'_>) {
+        let (clients, entities, _) = self.split();
+        for (client, request, reply) in core::mem::take(&mut clients.gateway.detached_replies) {
+            if reply != Reply::Text(None) {
+                clients.trace_reply(cx, client, request, &reply);
+            }
+            entities.handle_reply(cx, &clients, request, reply);
+        }
+        if entities.review_runnable(&clients) {
+            for peer in self.peers.ids() {
+                send_runnable(cx, &mut self.peers, peer, self.entities.runnable());
+            }
+        }
+        let (mut clients, entities, _) = self.split();
+        entities.dispatch(cx, &mut clients);
     }
 
     /// Returns whether [`process_pending`](Self::process_pending) has work left.
     pub(super) fn is_busy(&self) -> bool {
-        !(self.envelopes.is_empty()
-            && self.dirty.is_empty()
-            && self.reachable.is_empty()
+        !(self.groups.envelopes.is_empty()
+            && self.groups.dirty.is_empty()
+            && self.groups.reachable.is_empty()
             && self.gateway.readers.ready.is_empty()
             && self.gateway.detached_replies.is_empty()
             && self.gateway.unsent.is_empty())
@@ -74,8 +107,7 @@ impl Agents {
     }
 
     pub(super) fn tick(&mut self, cx: &mut Cx<'_>) {
-        self.ticks_at = None;
-        let directory = Arc::clone(&self.directory);
+        let directory = Arc::clone(&self.groups.directory);
         let max = if self.disk_is_full {
             UNSAVED_MAX / 2
         } else {
@@ -87,17 +119,20 @@ impl Agents {
             is_full: self.disk_is_full,
             hangs: cx.disk_hangs(),
         };
-        for group in core::mem::take(&mut self.ticking) {
-            let env = self.env(cx, &directory, group);
-            if let Some(replica) = &mut self.replicas[group] {
-                replica.tick(env, disk, &mut self.outputs);
-                self.dirty.insert(group);
+        for group in core::mem::take(&mut self.groups.timers.ticking) {
+            let env = self.groups.env(cx, &self.peers, &directory, group);
+            if let Some(replica) = &mut self.groups.replicas[group] {
+                replica.tick(env, disk, &mut self.groups.outputs);
+                self.groups.dirty.insert(group);
             }
         }
         if self.table_needs_ticks() {
             self.versions.has_news = true;
             self.look_for_done(cx);
         }
-        self.tick_requests(cx);
+        for agent in self.clients().tick_requests(cx) {
+            self.answer_warnings
+                .warn(cx, &self.groups.directory, agent, NO_ANSWER);
+        }
     }
 }

@@ -5,15 +5,15 @@
 //! server share. A replica *diverges* if it computes other results than the log's checksums record,
 //! and is *repaired* with a peer's snapshot.
 
-use super::{Agents, Cx, TICK};
-use crate::journal::Owner;
-use crate::replica::Replica;
+use super::groups::Groups;
+use super::setup::TICK;
+use crate::event::Cx;
+use crate::gateway::Gateway;
+use crate::journal::{Journal, Owner};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 
-/// The minimum chunk size in bytes for checkpoints during a shutdown, when latency matters less.
-pub(super) const CHUNK_SIZE: usize = 2 << 20;
 /// How long to wait for one sync, for a leader's last values, or for the repair of a successor. The
 /// value is scaled up if the failure detector's timeout is above its default.
 const TIMEOUT: Duration = Duration::from_millis(10_000);
@@ -37,106 +37,100 @@ pub(super) struct Shutdown {
     pub(super) is_prolonged: bool,
 }
 
-impl Agents {
-    /// Starts a graceful shutdown. Returns whether there is anything to wait for before exiting.
-    pub(super) fn begin_shutdown(&mut self) -> bool {
-        let mut shutdown = Shutdown::default();
-        for (&owner, &group) in &self.owners {
-            let Some(replica) = &mut self.replicas[group] else {
+impl Shutdown {
+    /// Starts a graceful shutdown. Returns `None` if there is nothing to wait for before exiting.
+    pub(super) fn begin(groups: &mut Groups) -> Option<Self> {
+        let mut shutdown = Self::default();
+        for (&owner, &group) in &groups.owners {
+            let Some(replica) = &mut groups.replicas[group] else {
                 continue;
             };
             if replica.retire() {
                 shutdown.retired.push(owner);
-                self.dirty.insert(group);
+                groups.dirty.insert(group);
             }
-            if replica.is_stored && !self.directory.agent_of(group).kind.is_built_in {
+            if replica.is_stored && !groups.directory.agent_of(group).kind.is_built_in {
                 replica.wind_down();
                 shutdown.saving.push(owner);
                 shutdown.unsaved.insert(owner);
-                self.dirty.insert(group);
+                groups.dirty.insert(group);
             }
         }
         shutdown.has_successors = shutdown.retired.is_empty();
         let has_work = !(shutdown.has_successors && shutdown.saving.is_empty());
-        self.shutdown = has_work.then_some(shutdown);
-        has_work
+        groups.is_stopping = has_work;
+        has_work.then_some(shutdown)
     }
 
-    pub(super) fn continue_shutdown(&mut self, cx: &mut Cx<'_>) {
-        let Some(mut shutdown) = self.shutdown.take() else {
-            return;
-        };
-        let waited = cx.now().since(*shutdown.since.get_or_insert(cx.now()));
-        let timeout = self.times.patience(TIMEOUT);
-        let retired = shutdown
+    /// Exits if all is handed over and saved. `is_busy` says whether the server has work left in
+    /// its flush.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Cx<'_>,
+        groups: &mut Groups,
+        gateway: &Gateway,
+        journal: &Journal,
+        is_busy: bool,
+    ) {
+        let waited = cx.now().since(*self.since.get_or_insert(cx.now()));
+        let timeout = groups.setup.times.patience(TIMEOUT);
+        let retired = self
             .retired
             .iter()
-            .filter_map(|owner| self.replica_of(*owner));
+            .filter_map(|owner| groups.replica_of(*owner));
         let mut leaderless = retired
             .filter(|(_, replica)| replica.leader().is_none())
             .peekable();
-        shutdown.has_successors = leaderless.peek().is_none();
+        self.has_successors = leaderless.peek().is_none();
         // The head of a chain can't retire: the placement table replaces it once it is gone.
-        let saving = shutdown
+        let saving = self
             .saving
             .iter()
-            .filter_map(|owner| self.replica_of(*owner));
+            .filter_map(|owner| groups.replica_of(*owner));
         let repairs_successor = waited < timeout
             && leaderless
                 .chain(saving.filter(|(_, replica)| replica.leads()))
-                .any(|(group, replica)| replica.has_stopped_peer(self.directory.group(group)));
-        let is_writing = self.is_busy()
-            || !shutdown.unsaved.is_empty()
-            || shutdown
+                .any(|(group, replica)| replica.has_stopped_peer(groups.directory.group(group)));
+        let is_writing = is_busy
+            || !self.unsaved.is_empty()
+            || self
                 .saving
                 .iter()
-                .filter_map(|owner| self.replica_of(*owner))
+                .filter_map(|owner| groups.replica_of(*owner))
                 .any(|(_, replica)| replica.owes_checkpoint());
-        shutdown.saved_at = (!is_writing).then(|| shutdown.saved_at.unwrap_or(self.journal.end()));
-        let is_saved = shutdown.saving.is_empty()
-            || shutdown
-                .saved_at
-                .is_some_and(|end| end <= self.journal.durable);
-        shutdown.is_prolonged = !is_saved && cx.storing_time() < timeout || repairs_successor;
-        if is_saved && shutdown.has_successors && !repairs_successor && !self.gateway.is_waiting() {
+        self.saved_at = (!is_writing).then(|| self.saved_at.unwrap_or(journal.end()));
+        let is_saved =
+            self.saving.is_empty() || self.saved_at.is_some_and(|end| end <= journal.durable);
+        self.is_prolonged = !is_saved && cx.storing_time() < timeout || repairs_successor;
+        if is_saved && self.has_successors && !repairs_successor && !gateway.is_waiting() {
             cx.shut_down();
         } else {
-            self.ticks_at.get_or_insert(cx.now() + TICK);
+            groups.timers.request_tick(cx.now());
         }
-        self.shutdown = Some(shutdown);
     }
 
     /// Requests the final checkpoints of a shutdown. A leader writes another one if it commits more
     /// values. A follower need not, because its leader has the later state.
-    pub(super) fn request_checkpoints(&mut self, now: Instant) {
-        let Some(shutdown) = &mut self.shutdown else {
-            return;
-        };
-        let waited = now.since(*shutdown.since.get_or_insert(now));
+    pub(super) fn request_checkpoints(&mut self, groups: &mut Groups, now: Instant) {
+        let waited = now.since(*self.since.get_or_insert(now));
         // A user's `snapshot` may block the server, so the hand-over goes first.
-        if waited < TICK && !shutdown.has_successors {
+        if waited < TICK && !self.has_successors {
             return;
         }
-        let may_wait = waited < self.times.patience(TIMEOUT);
-        for owner in &shutdown.saving {
-            let is_unsaved = shutdown.unsaved.remove(owner);
-            if let Some(&group) = self.owners.get(owner)
-                && let Some(replica) = &mut self.replicas[group]
+        let may_wait = waited < groups.setup.times.patience(TIMEOUT);
+        for owner in &self.saving {
+            let is_unsaved = self.unsaved.remove(owner);
+            if let Some(&group) = groups.owners.get(owner)
+                && let Some(replica) = &mut groups.replicas[group]
                 && (is_unsaved || replica.leads())
             {
                 if may_wait && replica.has_values_in_flight() {
-                    shutdown.unsaved.insert(*owner);
+                    self.unsaved.insert(*owner);
                 } else if replica.request_checkpoint() {
-                    shutdown.saved_at = None;
-                    self.dirty.insert(group);
+                    self.saved_at = None;
+                    groups.dirty.insert(group);
                 }
             }
         }
-    }
-
-    /// Returns the group index and the local replica that has this id in the journal.
-    fn replica_of(&self, owner: Owner) -> Option<(usize, &Replica)> {
-        let group = *self.owners.get(&owner)?;
-        Some((group, self.replicas[group].as_ref()?))
     }
 }

@@ -3,15 +3,15 @@
 //! The *journal* is the write-ahead log that all replicas of a server share, and a *checkpoint* is
 //! a snapshot in it. The journal also holds the *table of agents*, the cluster metadata.
 
-use super::{Agents, Cx, DISK, LOG, SNAPSHOT_PAUSE, TABLE_RECORD, owner};
+use super::groups::{MAX_STEP, owner};
+use super::setup::LOG;
+use super::{Agents, DISK, SNAPSHOT_PAUSE, TABLE_RECORD};
+use crate::event::Cx;
 use crate::journal::{Owner, ToStore, is_full_chunk};
 use crate::replica::{Replica, ReplicaEnv};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// The most bytes of a checkpoint that one step serializes. That takes a few milliseconds, and fits
-/// into one sync together with the records that arrive meanwhile.
-pub(super) const MAX_STEP: usize = 3 << 20;
 /// How much faster than the log a checkpoint should grow. Until the checkpoint is complete, each
 /// overwritten value stays in memory.
 const CHECKPOINT_PACE: u64 = 8;
@@ -43,16 +43,12 @@ fn append(cx: &mut Cx<'_>, record: Vec<u8>) -> u64 {
 }
 
 impl Agents {
-    pub(super) fn is_stored(&self, group: usize) -> bool {
-        self.directory.agent_of(group).durable && !self.is_ephemeral
-    }
-
     pub(super) fn store(&mut self, cx: &mut Cx<'_>, group: usize, what: ToStore) {
-        if let Some(owner) = owner(&self.directory, group, self.id) {
+        if let Some(owner) = owner(&self.groups.directory, group, self.setup.id) {
             let is_chunk = matches!(what, ToStore::Chunk(_));
             self.journal.store(owner, what, |record| append(cx, record));
             if is_chunk
-                && self.replicas[group].as_ref().is_some_and(|replica| {
+                && self.groups.replicas[group].as_ref().is_some_and(|replica| {
                     replica.has_work() || replica.snapshot_progress().is_some()
                 })
             {
@@ -69,40 +65,44 @@ impl Agents {
         let (table, logged) = (self.versions.bytes.len(), self.journal.logged);
         if table > 0
             && logged - self.pacing.logged_at_table
-                > TABLE_INTERVAL * table.max(self.high_water) as u64
+                > TABLE_INTERVAL * table.max(self.setup.high_water) as u64
         {
             self.pacing.logged_at_table = logged;
             self.store_own(cx, TABLE_RECORD);
         }
-        if !self.garbage.is_empty() || self.pacing.permits != self.transfers.in_use() {
+        if !self.groups.garbage.is_empty() || self.pacing.permits != self.groups.transfers.in_use()
+        {
             self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
         }
     }
 
     /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
     pub(super) fn work(&mut self, cx: &mut Cx<'_>) {
-        self.garbage.step();
-        let permits = self.transfers.in_use();
+        self.groups.garbage.step();
+        let permits = self.groups.transfers.in_use();
         if core::mem::replace(&mut self.pacing.permits, permits) != permits {
             // The replicas that wait for a permit are among those that need ticks.
-            self.dirty.extend(&self.ticking);
+            self.groups.dirty.extend(&self.groups.timers.ticking);
         }
-        let (directory, durable) = (Arc::clone(&self.directory), self.journal.durable);
+        let (directory, durable) = (Arc::clone(&self.groups.directory), self.journal.durable);
         let ready = self.working.iter().filter(|(_, end)| **end <= durable);
         for owner in Vec::from_iter(ready.map(|(owner, _)| *owner)) {
             self.working.remove(&owner);
-            let Some(&group) = self.owners.get(&owner) else {
+            let Some(&group) = self.groups.owners.get(&owner) else {
                 continue;
             };
-            let (env, end) = (self.env(cx, &directory, group), self.journal.end());
-            if let Some(replica) = &mut self.replicas[group] {
+            let (env, end) = (
+                self.groups.env(cx, &self.peers, &directory, group),
+                self.journal.end(),
+            );
+            if let Some(replica) = &mut self.groups.replicas[group] {
                 let logged = self.journal.logged
                     - core::mem::replace(&mut self.pacing.logged_at_step, self.journal.logged);
                 let paced =
-                    (CHECKPOINT_PACE * logged).min(MAX_STEP.min(3 * self.high_water) as u64);
+                    (CHECKPOINT_PACE * logged).min(MAX_STEP.min(3 * self.setup.high_water) as u64);
                 let chunk_size = env.chunk_size.max(paced as usize);
-                replica.work(ReplicaEnv { chunk_size, ..env }, &mut self.outputs);
-                self.dirty.insert(group);
+                replica.work(ReplicaEnv { chunk_size, ..env }, &mut self.groups.outputs);
+                self.groups.dirty.insert(group);
             }
             self.dispatch(cx);
             if self.journal.end() > end {
@@ -115,18 +115,18 @@ impl Agents {
     fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
         if [DISK, TABLE_RECORD].contains(&owner) {
             self.store_own(cx, owner);
-        } else if let Some(&group) = self.owners.get(&owner) {
+        } else if let Some(&group) = self.groups.owners.get(&owner) {
             self.checkpoint(cx, group);
         } else {
-            self.copy_parked(cx, owner);
+            self.groups.copy_parked(cx, &mut self.journal, owner);
         }
     }
 
     pub(super) fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {
-        let directory = Arc::clone(&self.directory);
-        let env = self.env(cx, &directory, group);
-        if let Some(replica) = &mut self.replicas[group] {
-            replica.checkpoint(env, &mut self.outputs);
+        let directory = Arc::clone(&self.groups.directory);
+        let env = self.groups.env(cx, &self.peers, &directory, group);
+        if let Some(replica) = &mut self.groups.replicas[group] {
+            replica.checkpoint(env, &mut self.groups.outputs);
         }
         self.dispatch(cx);
         self.note_work(cx, group);
@@ -134,20 +134,13 @@ impl Agents {
 
     /// Schedules a replica's next snapshot chunk, if it has an unfinished snapshot.
     pub(super) fn note_work(&mut self, cx: &Cx<'_>, group: usize) {
-        if self.replicas[group].as_ref().is_some_and(Replica::has_work)
-            && let Some(owner) = owner(&self.directory, group, self.id)
+        if self.groups.replicas[group]
+            .as_ref()
+            .is_some_and(Replica::has_work)
+            && let Some(owner) = owner(&self.groups.directory, group, self.setup.id)
             && *self.working.entry(owner).or_default() <= self.journal.durable
         {
             self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
-        }
-    }
-
-    /// Returns the identity of the disk, or 0 until that is durable.
-    pub(super) const fn durable_disk(&self) -> u64 {
-        if self.disk_storing.is_none() {
-            self.disk
-        } else {
-            0
         }
     }
 }

@@ -425,7 +425,7 @@ fn large_replies_after_small_ones_are_computed_as_the_link_carries_them() {
     grid.say(client, &"bytes 10000\n".repeat(300));
     for _ in 0..100 {
         let read = grid.read(client, 100).len() as u64;
-        let replicas = grid.nodes[&1].protocol().replicas.iter().flatten();
+        let replicas = grid.nodes[&1].protocol().groups.replicas.iter().flatten();
         let handled: u64 = replicas.map(|replica| replica.state.handled()).sum();
         assert!(
             (handled - read) * 10_000 < LAG as u64,

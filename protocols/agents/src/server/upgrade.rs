@@ -8,8 +8,8 @@
 //! In a grid of several releases, the servers of the oldest one see their own latest format
 //! supported, and the others adopt it from them.
 
-use super::{Agents, Cx, DISK};
-use crate::event::AgentsEvent;
+use super::{Agents, DISK};
+use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::frame::Item;
 use chatroom_machine::Duration;
@@ -22,57 +22,58 @@ const ABSENT_PEER_TIMEOUT: Duration = Duration::from_millis(10_000);
 impl Agents {
     /// Adopts the latest format if every server that could have to read it supports it.
     pub(super) fn negotiate_format(&mut self, cx: &mut Cx<'_>) {
-        if self.format == Format::LATEST || self.refusal.reason().is_some() {
+        if self.groups.format == Format::LATEST || self.refusal.reason().is_some() {
             return;
         }
         let latest = Format::numbered(cx.own_version()).unwrap_or(Format::LATEST);
-        let has_waited = cx.now().since(self.started) >= self.times.patience(ABSENT_PEER_TIMEOUT);
+        let has_waited =
+            cx.now().since(self.started) >= self.setup.times.patience(ABSENT_PEER_TIMEOUT);
         let has_replica = |server| {
-            (0..self.replicas.len())
-                .any(|group| self.directory.group(group).since(server).is_some())
+            (0..self.groups.replicas.len())
+                .any(|group| self.groups.directory.group(group).since(server).is_some())
         };
         let agrees = |server: u32| {
-            if self.peers[server as usize].is_up {
-                self.version_of(cx, server) >= latest as u32
+            if self.peers[server].is_up {
+                self.peers.version_of(cx, server) >= latest as u32
             } else {
-                server == self.id
-                    || self.file.is_removed(server) && !has_replica(server)
-                    || has_waited && self.runs_agents() && !has_replica(server)
+                server == self.setup.id
+                    || self.setup.file.is_removed(server) && !has_replica(server)
+                    || has_waited && self.groups.runs_agents() && !has_replica(server)
             }
         };
-        if (0..self.peers.len() as u32).all(agrees) {
+        if (self.peers.ids()).all(agrees) {
             self.adopt_format(cx, latest);
         }
     }
 
     pub(super) fn adopt_format(&mut self, cx: &mut Cx<'_>, format: Format) {
-        if format <= self.format {
+        if format <= self.groups.format {
             return;
         }
-        (self.format, self.journal.format) = (format, format);
-        if !self.is_ephemeral {
+        (self.groups.format, self.journal.format) = (format, format);
+        if !self.setup.is_ephemeral {
             self.store_own(cx, DISK);
         }
-        for peer in 0..self.peers.len() as u32 {
-            if self.peers[peer as usize].hello.is_some() && !self.exclude_if_outdated(cx, peer) {
+        for peer in self.peers.ids() {
+            if self.peers[peer].hello.is_some() && !self.exclude_if_outdated(cx, peer) {
                 self.announce_format(cx, peer);
             }
         }
         self.versions.has_news = true;
-        self.dirty.extend(self.owners.values());
+        self.groups.dirty.extend(self.groups.owners.values());
     }
 
     pub(super) fn announce_format(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        if self.format > Format::V0 {
-            self.push(cx, peer, &Item::Format(self.format));
+        if self.groups.format > Format::V0 {
+            self.peers.push(cx, peer, &Item::Format(self.groups.format));
         }
     }
 
     /// Treats a peer as down if its release can't read the grid's format. Returns whether that is
     /// so.
     pub(super) fn exclude_if_outdated(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
-        let is_outdated = self.version_of(cx, peer) < self.format as u32;
-        if is_outdated && self.peers[peer as usize].is_up {
+        let is_outdated = self.peers.version_of(cx, peer) < self.groups.format as u32;
+        if is_outdated && self.peers[peer].is_up {
             self.end_session(cx, peer);
             cx.emit(AgentsEvent::EarlierRelease { peer });
         }

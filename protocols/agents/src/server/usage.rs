@@ -11,15 +11,16 @@ use chatroom_replica::usage::{QUOTA_METRIC, USED_METRIC, Usage};
 impl Agents {
     /// Returns the group's name and usage for each local replica that has a quota.
     fn usages(&self) -> impl Iterator<Item = (String, Usage)> {
-        self.replicas
+        self.groups
+            .replicas
             .iter()
             .enumerate()
             .filter_map(|(group, replica)| {
                 let usage = replica
                     .as_ref()?
                     .state
-                    .usage(Scope::new(&self.directory, group))?;
-                Some((self.directory.name_of(group), usage))
+                    .usage(Scope::new(&self.groups.directory, group))?;
+                Some((self.groups.directory.name_of(group), usage))
             })
     }
 

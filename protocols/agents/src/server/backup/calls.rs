@@ -5,17 +5,22 @@
 //! one shard. A replica keeps a *copy* of its state for the backup, and the copy's *inventory*
 //! lists the key buckets in it.
 
-use super::{Agents, Cx, Failure, TICK};
+use super::requests::Failure;
 use crate::codec::{Read, Write};
+use crate::directory::Directory;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Step;
+use crate::server::groups::Groups;
+use crate::server::peers::Peers;
+use crate::server::setup::TICK;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_core::{ErrorCode, Times};
 use chatroom_machine::{Duration, Instant};
 
 /// How long a round of calls may take, plus the duration of `ROUND_SYNCS` disk syncs. The value is
@@ -54,7 +59,7 @@ pub(crate) enum Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    fn to_bytes(&self) -> Vec<u8> {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let (tag, version) = match *self {
             Self::Locate { version } => (0, version),
@@ -104,13 +109,35 @@ impl<'a> Call<'a> {
 
 /// Why a call has failed.
 #[derive(Debug)]
-pub(super) enum Declined {
+pub(crate) enum Declined {
     /// The replica does not lead, or was interrupted. Another attempt may succeed.
     NotNow,
     Refused(String),
 }
 
-pub(super) type Outcome = Result<Vec<u8>, Declined>;
+pub(crate) type Outcome = Result<Vec<u8>, Declined>;
+
+/// Returns the item that tells a coordinator the outcome of its call `number`.
+pub(super) fn outcome_item(number: u64, outcome: &Outcome) -> Item<'_> {
+    let (status, body) = match outcome {
+        Ok(result) => (0, &**result),
+        Err(Declined::NotNow) => (1, &[][..]),
+        Err(Declined::Refused(why)) => (2, why.as_bytes()),
+    };
+    Item::BackupOutcome {
+        number,
+        status,
+        body,
+    }
+}
+
+pub(crate) fn read_outcome(status: u8, body: &[u8]) -> Outcome {
+    match status {
+        0 => Ok(body.into()),
+        1 => Err(Declined::NotNow),
+        _ => Err(Declined::Refused(String::from_utf8_lossy(body).into())),
+    }
+}
 
 /// A replica, as its group and its server.
 pub(super) type Source = (GroupId, u32);
@@ -118,6 +145,7 @@ pub(super) type Source = (GroupId, u32);
 /// Calls that are made together, at most one for each replica.
 #[derive(Debug, Default)]
 pub(super) struct Round {
+    timeout: Duration,
     /// The number of the last call.
     last: u64,
     open: BTreeMap<u64, Open>,
@@ -128,16 +156,23 @@ pub(super) struct Round {
     pub(super) earliest_end: Instant,
 }
 
-#[derive(Debug)]
-struct Open {
-    group: GroupId,
+#[derive(Clone, Debug)]
+pub(super) struct Open {
+    pub(super) group: GroupId,
     /// The server to call once, or `None` to call the group's leader until it succeeds.
-    server: Option<u32>,
-    call: Vec<u8>,
+    pub(super) server: Option<u32>,
+    pub(super) call: Vec<u8>,
     send_at: Option<Instant>,
 }
 
-impl Agents {
+impl Round {
+    pub(super) fn new(times: &Times) -> Self {
+        Self {
+            timeout: times.patience(ROUND_TIMEOUT),
+            ..Self::default()
+        }
+    }
+
     /// Adds a call to the round, for `server` or else for the group's leader.
     pub(super) fn call(
         &mut self,
@@ -146,160 +181,85 @@ impl Agents {
         server: Option<u32>,
         call: &Call<'_>,
     ) {
-        let deadline = self.round_deadline(cx);
-        let round = &mut self.backups.round;
-        (round.last, round.deadline) = (round.last + 1, deadline);
-        round.open.insert(
-            round.last,
-            Open {
-                group,
-                server,
-                call: call.to_bytes(),
-                send_at: Some(cx.now()),
-            },
-        );
+        self.last += 1;
+        self.deadline = self.new_deadline(cx);
+        let open = Open {
+            group,
+            server,
+            call: call.to_bytes(),
+            send_at: Some(cx.now()),
+        };
+        self.open.insert(self.last, open);
     }
 
-    pub(super) fn round_deadline(&self, cx: &Cx<'_>) -> Instant {
-        cx.now() + self.times.patience(ROUND_TIMEOUT) + cx.storing_time().times(ROUND_SYNCS)
+    /// Returns the deadline of a round that begins now.
+    pub(super) fn new_deadline(&self, cx: &Cx<'_>) -> Instant {
+        cx.now() + self.timeout + cx.storing_time().times(ROUND_SYNCS)
     }
 
-    pub(super) fn can_call(&self, cx: &Cx<'_>, server: u32) -> bool {
-        server == self.id
-            || self.peers[server as usize].hello.is_some()
-                && self.version_of(cx, server) >= Format::V2 as u32
-    }
-
-    /// Sends the calls that are due. Returns `None` while the round goes on.
-    pub(super) fn poll_round(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), Failure>> {
-        let (now, mut due) = (cx.now(), Vec::new());
-        for (number, open) in &mut self.backups.round.open {
-            if open.send_at.is_some_and(|at| at <= now) {
-                open.send_at = open
-                    .server
-                    .is_none()
-                    .then(|| now + REPEAT_AFTER + cx.storing_time());
-                due.push((*number, open.group, open.server, open.call.clone()));
+    /// Returns the calls to send now, with their numbers.
+    pub(super) fn take_due(&mut self, cx: &Cx<'_>) -> Vec<(u64, Open)> {
+        let mut due = Vec::new();
+        for (number, open) in &mut self.open {
+            if open.send_at.is_some_and(|at| at <= cx.now()) {
+                let again_at = cx.now() + REPEAT_AFTER + cx.storing_time();
+                open.send_at = open.server.is_none().then_some(again_at);
+                due.push((*number, open.clone()));
             }
         }
-        for (number, group, server, call) in due {
-            let server = server.or_else(|| self.leader(self.directory.find_group(group)?));
-            match server.filter(|server| self.can_call(cx, *server)) {
-                Some(server) => self.send_call(cx, server, number, group, &call),
-                None => self.note_outcome(now, self.id, number, Err(Declined::NotNow)),
-            }
-        }
-        if let Some(failure) = self.backups.round.failure.take() {
+        due
+    }
+
+    /// Returns how the round has ended, or `None` while it goes on. `loss_of` describes a group, by
+    /// its index, if it has lost its state.
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        directory: &Directory,
+        loss_of: impl FnOnce(usize) -> Option<String>,
+    ) -> Option<Result<(), Failure>> {
+        if let Some(failure) = self.failure.take() {
             return Some(Err(failure));
         }
-        let round = &self.backups.round;
-        let Some(open) = round.open.values().next() else {
-            return (now >= round.earliest_end).then_some(Ok(()));
+        let Some(open) = self.open.values().next() else {
+            return (now >= self.earliest_end).then_some(Ok(()));
         };
-        let index = self
-            .directory
-            .find_group(open.group)
-            .filter(|_| open.server.is_none());
-        if let Some(loss) = index.and_then(|index| self.loss_of(index)) {
+        if open.server.is_none()
+            && let Some(loss) = directory.find_group(open.group).and_then(loss_of)
+        {
             return Some(Err((ErrorCode::Rejected, loss)));
         }
-        (now >= round.deadline).then(|| {
-            let why = format!(
-                "{} does not answer: expected a leader with a quorum",
-                self.group_name(open.group)
-            );
+        (now >= self.deadline).then(|| {
+            let name = group_name(directory, open.group);
+            let why = format!("{name} does not answer: expected a leader with a quorum");
             Err((ErrorCode::Unavailable, why))
         })
     }
 
-    fn send_call(
-        &mut self,
-        cx: &mut Cx<'_>,
-        server: u32,
-        number: u64,
-        group: GroupId,
-        call: &[u8],
-    ) {
-        if server != self.id {
-            self.push(
-                cx,
-                server,
-                &Item::BackupCall {
-                    number,
-                    group,
-                    call,
-                },
-            );
-        } else if let Some(call) = Call::read(call) {
-            self.handle_call(cx, server, number, group, &call);
-        }
-    }
-
-    /// Abandons the round, and lets all servers forget this coordinator.
-    pub(super) fn close_calls(&mut self, cx: &mut Cx<'_>) {
-        self.backups.round = Round {
-            last: self.backups.round.last,
-            ..Round::default()
+    pub(super) fn abandon(&mut self) {
+        *self = Self {
+            timeout: self.timeout,
+            last: self.last,
+            ..Self::default()
         };
-        for server in 0..self.peers.len() as u32 {
-            if self.can_call(cx, server) {
-                self.send_call(cx, server, 0, 0, &Call::Close.to_bytes());
-            }
-        }
     }
 
-    pub(super) fn send_outcome(
+    pub(super) fn note_outcome(
         &mut self,
-        cx: &mut Cx<'_>,
-        coordinator: u32,
+        now: Instant,
+        directory: &Directory,
+        server: u32,
         number: u64,
         outcome: Outcome,
     ) {
-        if coordinator == self.id {
-            return self.note_outcome(cx.now(), coordinator, number, outcome);
-        }
-        let (status, body) = match &outcome {
-            Ok(result) => (0, &**result),
-            Err(Declined::NotNow) => (1, &[][..]),
-            Err(Declined::Refused(why)) => (2, why.as_bytes()),
-        };
-        self.push(
-            cx,
-            coordinator,
-            &Item::BackupOutcome {
-                number,
-                status,
-                body,
-            },
-        );
-    }
-
-    pub(in crate::server) fn handle_outcome(
-        &mut self,
-        now: Instant,
-        peer: u32,
-        number: u64,
-        status: u8,
-        body: &[u8],
-    ) {
-        let outcome = match status {
-            0 => Ok(body.into()),
-            1 => Err(Declined::NotNow),
-            _ => Err(Declined::Refused(String::from_utf8_lossy(body).into())),
-        };
-        self.note_outcome(now, peer, number, outcome);
-    }
-
-    fn note_outcome(&mut self, now: Instant, server: u32, number: u64, outcome: Outcome) {
-        let round = &mut self.backups.round;
-        let Some(open) = round.open.get_mut(&number) else {
+        let Some(open) = self.open.get_mut(&number) else {
             return;
         };
         let group = open.group;
         let (code, why) = match outcome {
             Ok(result) => {
-                round.open.remove(&number);
-                return round.results.push(((group, server), result));
+                self.open.remove(&number);
+                return self.results.push(((group, server), result));
             }
             Err(Declined::NotNow) if open.server.is_none() => {
                 open.send_at = Some(now + TICK);
@@ -311,23 +271,27 @@ impl Agents {
             ),
             Err(Declined::Refused(why)) => (ErrorCode::Rejected, why),
         };
-        self.backups.round.failure = Some((code, format!("{}: {why}", self.group_name(group))));
+        self.failure = Some((code, format!("{}: {why}", group_name(directory, group))));
     }
 
-    /// Fails the calls to a peer that has disconnected, and drops the copies and pauses that the
-    /// peer has asked for as a coordinator.
-    pub(in crate::server) fn forget_backup_peer(&mut self, now: Instant, peer: u32) {
-        self.forget_coordinator(peer);
-        let mut open = self.backups.round.open.iter();
+    /// Fails the calls to a peer that has disconnected.
+    pub(super) fn forget_peer(&mut self, now: Instant, directory: &Directory, peer: u32) {
+        let mut open = self.open.iter();
         if let Some((number, _)) = open.find(|(_, open)| open.server == Some(peer)) {
-            self.note_outcome(now, peer, *number, Err(Declined::NotNow));
+            self.note_outcome(now, directory, peer, *number, Err(Declined::NotNow));
         }
     }
+}
 
-    fn group_name(&self, id: GroupId) -> String {
-        self.directory.find_group(id).map_or_else(
-            || "a removed shard".into(),
-            |group| self.directory.name_of(group),
-        )
-    }
+fn group_name(directory: &Directory, id: GroupId) -> String {
+    let group = directory.find_group(id);
+    group.map_or_else(
+        || "a removed shard".into(),
+        |group| directory.name_of(group),
+    )
+}
+
+pub(super) fn can_call(cx: &Cx<'_>, groups: &Groups, peers: &Peers, server: u32) -> bool {
+    server == groups.setup.id
+        || peers[server].hello.is_some() && peers.version_of(cx, server) >= Format::V2 as u32
 }

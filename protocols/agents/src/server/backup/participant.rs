@@ -5,13 +5,15 @@
 //! metadata, which lists the groups.
 
 use super::calls::{Call, Declined, Outcome};
-use super::{Agents, Cx};
 use crate::backup_format::MAX_PART;
 use crate::directory::Directory;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::GroupId;
 use crate::message::{Action, RESTORING, Step};
 use crate::proposals::Pause;
+use crate::server::groups::Groups;
+use crate::server::peers::Peers;
 use crate::state::{Export, Inventory, Scope, State, Stop};
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -30,8 +32,8 @@ const PAUSE_SYNCS: u64 = 4;
 type Key = (u32, GroupId);
 
 #[derive(Debug, Default)]
-pub(in crate::server) struct Participant {
-    pub(in crate::server) captures: BTreeMap<Key, Capture>,
+pub(crate) struct Participant {
+    pub(crate) captures: BTreeMap<Key, Capture>,
     /// The calls that wait for a replica, with their numbers.
     waiting: BTreeMap<Key, (u64, Awaited)>,
 }
@@ -39,10 +41,10 @@ pub(in crate::server) struct Participant {
 /// A copy of a state. It keeps the table of agents from the time of the copy, so that a later
 /// reconfiguration does not affect the backup.
 #[derive(Debug)]
-pub(in crate::server) struct Capture {
+pub(crate) struct Capture {
     directory: Arc<Directory>,
     group: usize,
-    pub(in crate::server) export: Export,
+    pub(crate) export: Export,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,136 +86,83 @@ impl Capture {
     }
 }
 
-impl Agents {
-    pub(in crate::server) fn handle_call(
+impl Participant {
+    /// Returns the outcome of the call `number`, unless that must wait for a replica or there is
+    /// none.
+    pub(super) fn handle_call(
         &mut self,
-        cx: &mut Cx<'_>,
-        coordinator: u32,
+        cx: &Cx<'_>,
+        groups: &mut Groups,
+        peers: &Peers,
+        key @ (coordinator, id): Key,
         number: u64,
-        id: GroupId,
         call: &Call<'_>,
-    ) {
-        let key = (coordinator, id);
-        if let Some(group) = self.directory.find_group(id)
-            && let Some(replica) = &mut self.replicas[group]
+    ) -> Option<Outcome> {
+        if let Some(group) = groups.directory.find_group(id)
+            && let Some(replica) = &mut groups.replicas[group]
         {
             replica.settle();
-            self.dirty.insert(group);
+            groups.dirty.insert(group);
         }
         let outcome = match *call {
-            Call::Close => return self.forget_coordinator(coordinator),
-            Call::Locate { version } => self.led_group(id, version).map(|_| Vec::new()),
-            Call::Salvage => self.salvage(cx, key),
-            Call::Read { ref buckets } => self.read_capture(key, Some(buckets)),
-            Call::ReadSent => self.read_capture(key, None),
+            Call::Close => {
+                self.forget_coordinator(groups, coordinator);
+                return None;
+            }
+            Call::Locate { version } => led_group(groups, id, version).map(|_| Vec::new()),
+            Call::Salvage => self.salvage(cx, groups, peers, key),
+            Call::Read { ref buckets } => self.read_capture(groups, key, Some(buckets)),
+            Call::ReadSent => self.read_capture(groups, key, None),
             Call::Check { version, step } => {
-                self.led_group(id, version).and_then(|(group, state)| {
+                led_group(groups, id, version).and_then(|(group, state)| {
                     state
-                        .check_restorable(Scope::new(&self.directory, group), step)
+                        .check_restorable(Scope::new(&groups.directory, group), step)
                         .map_err(Declined::Refused)?;
                     let may_have_begun = if step.mode.loads_own_streams {
                         state.is_loading_own_streams()
                     } else {
                         // A group without a disk may have forgotten it.
-                        state.is_restoring() || !self.is_stored(group)
+                        state.is_restoring() || !groups.is_stored(group)
                     };
                     let is_new = !may_have_begun && !state.has_restored(step.backup);
                     Ok([state.has_restored(step.backup).into(), is_new.into()].into())
                 })
             }
             Call::Pause { .. } | Call::Resume | Call::Restore { .. } => {
-                match self.start_call(cx, key, call) {
+                match start_call(cx, groups, key, call) {
                     Some(awaited) => {
-                        self.backups
-                            .participant
-                            .waiting
-                            .insert(key, (number, awaited));
-                        return;
+                        self.waiting.insert(key, (number, awaited));
+                        return None;
                     }
                     None => Err(Declined::NotNow),
                 }
             }
         };
-        self.send_outcome(cx, coordinator, number, outcome);
+        Some(outcome)
     }
 
-    /// Returns a group's index and state, if this server leads it and knows of no table other than
-    /// `version`. A newer table could have groups that the coordinator would miss.
-    fn led_group(&self, id: GroupId, version: u64) -> Result<(usize, &State), Declined> {
-        let group = self.directory.find_group(id).ok_or(Declined::NotNow)?;
-        let replica = self.replicas[group].as_ref().filter(|replica| {
-            replica.is_active_leader()
-                && replica.state.format >= self.format.max(Format::V2)
-                && replica.state.assignment.version <= version
-                && self.directory.table.version == version
-        });
-        Ok((group, &replica.ok_or(Declined::NotNow)?.state))
-    }
-
-    /// Starts a call that needs the group's log, and returns what it waits for.
-    fn start_call(
-        &mut self,
-        cx: &Cx<'_>,
-        (coordinator, id): Key,
-        call: &Call<'_>,
-    ) -> Option<Awaited> {
-        let group = self.directory.find_group(id)?;
-        let is_behind = |version| self.directory.table.version < version;
-        let replica = self.replicas[group]
-            .as_mut()
-            .filter(|replica| replica.is_active_leader())?;
-        self.dirty.insert(group);
-        if let Call::Pause { version } = *call {
-            replica.pause(
-                coordinator,
-                cx.now() + self.times.patience(MAX_PAUSE) + cx.storing_time().times(PAUSE_SYNCS),
-            );
-            Some(Awaited::Paused { version })
-        } else if let Call::Restore { version, step } = *call {
-            if is_behind(version) {
-                return None;
-            }
-            replica.propose_step(step);
-            let Step {
-                backup,
-                first_id,
-                mode,
-                number,
-                ..
-            } = step;
-            Some(Awaited::Applied(Step {
-                backup,
-                first_id,
-                mode,
-                number,
-                action: Action::Load(&[]),
-            }))
-        } else {
-            replica.end_pause(coordinator);
-            Some(Awaited::Confirmed)
-        }
-    }
-
-    pub(super) fn answer_waiting_calls(&mut self, cx: &mut Cx<'_>) {
-        for (key, (number, awaited)) in core::mem::take(&mut self.backups.participant.waiting) {
-            if let Some(outcome) = self.poll_call(key, awaited).transpose() {
-                self.send_outcome(cx, key.0, number, outcome);
+    /// Returns the outcomes of the waiting calls that have ended, each after its coordinator and its
+    /// number.
+    pub(super) fn poll_waiting(&mut self, groups: &Groups) -> Vec<(u32, u64, Outcome)> {
+        let mut ended = Vec::new();
+        for (key, (number, awaited)) in core::mem::take(&mut self.waiting) {
+            if let Some(outcome) = self.poll_call(groups, key, awaited).transpose() {
+                ended.push((key.0, number, outcome));
             } else {
-                self.backups
-                    .participant
-                    .waiting
-                    .insert(key, (number, awaited));
+                self.waiting.insert(key, (number, awaited));
             }
         }
+        ended
     }
 
     fn poll_call(
         &mut self,
+        groups: &Groups,
         key @ (coordinator, id): Key,
         awaited: Awaited,
     ) -> Result<Option<Vec<u8>>, Declined> {
-        let group = self.directory.find_group(id).ok_or(Declined::NotNow)?;
-        let replica = self.replicas[group]
+        let group = groups.directory.find_group(id).ok_or(Declined::NotNow)?;
+        let replica = groups.replicas[group]
             .as_ref()
             .filter(|replica| replica.leads())
             .ok_or(Declined::NotNow)?;
@@ -221,7 +170,7 @@ impl Agents {
             (Awaited::Applied(step), _) => {
                 let outcome = replica
                     .state
-                    .outcome_of(Scope::new(&self.directory, group), step);
+                    .outcome_of(Scope::new(&groups.directory, group), step);
                 Ok(outcome
                     .transpose()
                     .map_err(Declined::Refused)?
@@ -233,82 +182,132 @@ impl Agents {
                 Ok(None)
             }
             (Awaited::Paused { version }, Some(Pause::Holding { .. })) => {
-                let (_, state) = self.led_group(id, version)?;
-                let capture = Capture::new(&self.directory, group, state.clone())?;
-                self.backups.participant.captures.insert(key, capture);
+                let (_, state) = led_group(groups, id, version)?;
+                let capture = Capture::new(&groups.directory, group, state.clone())?;
+                self.captures.insert(key, capture);
                 Ok(Some(Vec::new()))
             }
             (Awaited::Confirmed, Some(Pause::Confirming)) => Ok(None),
             (Awaited::Confirmed, Some(Pause::Confirmed)) => {
-                let capture = self
-                    .backups
-                    .participant
-                    .captures
-                    .get(&key)
-                    .ok_or(Declined::NotNow)?;
+                let capture = self.captures.get(&key).ok_or(Declined::NotNow)?;
                 Ok(Some(capture.inventory().to_bytes()))
             }
             (Awaited::Paused { .. } | Awaited::Confirmed, _) => Err(Declined::NotNow),
         }
     }
 
-    fn salvage(&mut self, cx: &Cx<'_>, key: Key) -> Outcome {
-        let group = self.directory.find_group(key.1);
-        let replica = group.and_then(|group| self.replicas[group].as_ref());
+    fn salvage(&mut self, cx: &Cx<'_>, groups: &Groups, peers: &Peers, key: Key) -> Outcome {
+        let group = groups.directory.find_group(key.1);
+        let replica = group.and_then(|group| groups.replicas[group].as_ref());
         let Some((group, replica)) =
             group.zip(replica.filter(|replica| replica.stopped().is_none()))
         else {
             return Ok(Vec::new());
         };
-        let (state, undecided) = replica.salvage(self.env(cx, &self.directory, group))?;
+        let (state, undecided) =
+            replica.salvage(groups.env(cx, peers, &groups.directory, group))?;
         if !state.has_begun() {
             return Ok(Vec::new());
         }
-        let capture = Capture::new(&self.directory, group, state)?;
+        let capture = Capture::new(&groups.directory, group, state)?;
         let progress = (replica.generation, replica.next + undecided);
         let inventory = Inventory {
             progress,
             undecided,
             ..capture.inventory()
         };
-        self.backups.participant.captures.insert(key, capture);
+        self.captures.insert(key, capture);
         Ok(inventory.to_bytes())
     }
 
-    fn read_capture(&mut self, key: Key, buckets: Option<&[u16]>) -> Outcome {
-        let size = (self.high_water / 2).clamp(1, MAX_PART);
-        let capture = self
-            .backups
-            .participant
-            .captures
-            .get_mut(&key)
-            .ok_or(Declined::NotNow)?;
+    fn read_capture(&mut self, groups: &mut Groups, key: Key, buckets: Option<&[u16]>) -> Outcome {
+        let size = (groups.setup.high_water / 2).clamp(1, MAX_PART);
+        let capture = self.captures.get_mut(&key).ok_or(Declined::NotNow)?;
         let scope = Scope::new(&capture.directory, capture.group);
         Ok(match buckets {
             Some(buckets) => capture
                 .export
-                .next_part(scope, buckets, size, &mut self.garbage)?,
+                .next_part(scope, buckets, size, &mut groups.garbage)?,
             None => capture.export.next_sent(scope, size),
         })
     }
 
-    pub(super) fn forget_coordinator(&mut self, coordinator: u32) {
-        let Participant { captures, waiting } = &mut self.backups.participant;
+    pub(super) fn forget_coordinator(&mut self, groups: &mut Groups, coordinator: u32) {
+        let Self { captures, waiting } = self;
         for (key, capture) in core::mem::take(captures) {
             if key.0 == coordinator {
-                capture.export.discard(&mut self.garbage);
+                capture.export.discard(&mut groups.garbage);
             } else {
                 captures.insert(key, capture);
             }
         }
         waiting.retain(|(server, _), _| *server != coordinator);
-        for (group, replica) in self.replicas.iter_mut().enumerate() {
+        for (group, replica) in groups.replicas.iter_mut().enumerate() {
             if let Some(replica) = replica
                 && let Some(Pause::Holding { .. }) = replica.pause_of(coordinator)
             {
                 replica.end_pause(coordinator);
-                self.dirty.insert(group);
+                groups.dirty.insert(group);
             }
         }
+    }
+}
+
+/// Returns a group's index and state, if this server leads it and knows of no table other than
+/// `version`. A newer table could have groups that the coordinator would miss.
+fn led_group(groups: &Groups, id: GroupId, version: u64) -> Result<(usize, &State), Declined> {
+    let group = groups.directory.find_group(id).ok_or(Declined::NotNow)?;
+    let replica = groups.replicas[group].as_ref().filter(|replica| {
+        replica.is_active_leader()
+            && replica.state.format >= groups.format.max(Format::V2)
+            && replica.state.assignment.version <= version
+            && groups.directory.table.version == version
+    });
+    Ok((group, &replica.ok_or(Declined::NotNow)?.state))
+}
+
+/// Starts a call that needs the group's log, and returns what it waits for.
+fn start_call(
+    cx: &Cx<'_>,
+    groups: &mut Groups,
+    (coordinator, id): Key,
+    call: &Call<'_>,
+) -> Option<Awaited> {
+    let group = groups.directory.find_group(id)?;
+    let is_behind = |version| groups.directory.table.version < version;
+    let replica = groups.replicas[group]
+        .as_mut()
+        .filter(|replica| replica.is_active_leader())?;
+    groups.dirty.insert(group);
+    if let Call::Pause { version } = *call {
+        replica.pause(
+            coordinator,
+            cx.now()
+                + groups.setup.times.patience(MAX_PAUSE)
+                + cx.storing_time().times(PAUSE_SYNCS),
+        );
+        Some(Awaited::Paused { version })
+    } else if let Call::Restore { version, step } = *call {
+        if is_behind(version) {
+            return None;
+        }
+        replica.propose_step(step);
+        let Step {
+            backup,
+            first_id,
+            mode,
+            number,
+            ..
+        } = step;
+        Some(Awaited::Applied(Step {
+            backup,
+            first_id,
+            mode,
+            number,
+            action: Action::Load(&[]),
+        }))
+    } else {
+        replica.end_pause(coordinator);
+        Some(Awaited::Confirmed)
     }
 }

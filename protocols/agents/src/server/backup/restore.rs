@@ -5,14 +5,18 @@
 //! The backup's *manifest* lists its agents and buckets. Each group receives the restore as
 //! numbered *steps*, which go through its log.
 
-use super::calls::Call;
-use super::{Agents, Cx, DONE, Failure, Progress, TICK, out_of_order};
+use super::calls::{Call, Round};
+use super::requests::{DONE, Failure, Progress, out_of_order};
 use crate::agent::{BucketAddress, echo};
 use crate::backup_format::{Manifest, Record, SavedAgent, Section};
 use crate::epoch::{id_after, id_at};
+use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::GroupId;
 use crate::message::{Action, Endpoint, Mode, Step};
+use crate::server::clients::Clients;
+use crate::server::groups::Groups;
+use crate::server::setup::TICK;
 use crate::table::put;
 use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -51,18 +55,6 @@ enum Stage {
     Opening,
 }
 
-impl Restore {
-    const fn step<'a>(&self, number: u64, action: Action<'a>) -> Step<'a> {
-        Step {
-            backup: self.manifest.id,
-            first_id: self.first_id,
-            mode: self.mode,
-            number,
-            action,
-        }
-    }
-}
-
 fn rejected<T>(why: impl Into<String>) -> Result<T, Failure> {
     Err((ErrorCode::Rejected, why.into()))
 }
@@ -74,14 +66,15 @@ fn damaged() -> Failure {
     )
 }
 
-impl Agents {
-    pub(super) fn begin_restore(
-        &mut self,
+impl Restore {
+    pub(super) fn begin(
         cx: &Cx<'_>,
+        groups: &Groups,
+        round: &mut Round,
         manifest: &[u8],
-    ) -> Result<Restore, Failure> {
+    ) -> Result<Self, Failure> {
         let manifest = Manifest::read(manifest).ok_or_else(damaged)?;
-        if !self.runs_agents() {
+        if !groups.runs_agents() {
             return Err((
                 ErrorCode::Unavailable,
                 "this server has no table of agents yet".into(),
@@ -93,139 +86,108 @@ impl Agents {
                 bucket,
             })
         });
-        let is_current = self.format >= Format::V3;
+        let is_current = groups.format >= Format::V3;
         let has_new_entities = manifest.agents.iter().any(|saved| saved.needs_v3);
         if !is_current && (has_new_entities || manifest.overwrites) {
             let why = "this restore needs version 0.1.1 or later on every server";
             return Err((ErrorCode::Unavailable, why.into()));
         }
-        let mut restore = Restore {
+        let mut restore = Self {
             mode: Mode {
                 is_isolated: manifest.is_isolated,
                 loads_own_streams: manifest.is_isolated && is_current,
                 overwrites: manifest.overwrites,
                 renumbers_events: has_new_entities,
             },
-            first_id: id_after(manifest.first_id, id_at(self.incarnation, cx.now())),
+            first_id: id_after(manifest.first_id, id_at(groups.setup.incarnation, cx.now())),
             missing: addresses.collect(),
             manifest,
             stage: Stage::Checking,
             agents: BTreeMap::new(),
             groups: BTreeMap::new(),
         };
-        self.check_groups(cx, &mut restore)?;
+        restore.check_groups(cx, groups, round)?;
         Ok(restore)
     }
 
-    pub(super) fn restored_agent(&self, name: &str) -> Result<usize, Failure> {
-        self.directory.find(name).ok_or_else(|| {
-            let why = format!(
-                "this grid has no agent {}: add it with `chatroom grid apply`",
-                echo(name.as_bytes())
-            );
-            (ErrorCode::Rejected, why)
-        })
-    }
-
     /// Finds the groups to restore, and asks each whether it is empty.
-    fn check_groups(&mut self, cx: &Cx<'_>, restore: &mut Restore) -> Result<(), Failure> {
-        restore.agents.clear();
-        restore.groups.clear();
-        for saved in &restore.manifest.agents {
-            let agent = self.restored_agent(&saved.name)?;
-            self.check_fit(agent, saved)?;
-            let entry = &self.directory.table.agents[agent];
-            let is_taken = self
+    fn check_groups(
+        &mut self,
+        cx: &Cx<'_>,
+        groups: &Groups,
+        round: &mut Round,
+    ) -> Result<(), Failure> {
+        self.agents.clear();
+        self.groups.clear();
+        for saved in &self.manifest.agents {
+            let agent = restored_agent(groups, &saved.name)?;
+            check_fit(groups, agent, saved)?;
+            let entry = &groups.directory.table.agents[agent];
+            let is_taken = groups
                 .directory
                 .agent(saved.id)
                 .is_some_and(|other| other != agent);
-            if restore.agents.insert(saved.id, entry.id).is_some() || is_taken {
+            if self.agents.insert(saved.id, entry.id).is_some() || is_taken {
                 return Err(damaged());
             }
-            restore
-                .groups
+            self.groups
                 .extend(entry.groups.iter().map(|group| (group.id, 0)));
         }
-        let table = &self.directory.table;
-        let can_change = self.file.has_table && !self.is_ephemeral && table.is_settled();
-        if !restore.manifest.is_isolated
-            && !can_change
-            && table.adopt_ids(&restore.manifest).is_some()
-        {
+        let table = &groups.directory.table;
+        let can_change =
+            groups.setup.file.has_table && !groups.setup.is_ephemeral && table.is_settled();
+        if !self.manifest.is_isolated && !can_change && table.adopt_ids(&self.manifest).is_some() {
             return rejected(
                 "this backup must change the table of agents: expected servers with --state, and no unfinished `chatroom grid apply`",
             );
         }
         let call = Call::Check {
             version: table.version,
-            step: restore.step(0, Action::Begin),
+            step: self.step(0, Action::Begin),
         };
-        for group in restore.groups.keys() {
-            self.call(cx, *group, None, &call);
+        for group in self.groups.keys() {
+            round.call(cx, *group, None, &call);
         }
-        restore.stage = Stage::Checking;
+        self.stage = Stage::Checking;
         Ok(())
     }
 
-    fn check_fit(&self, index: usize, saved: &SavedAgent) -> Result<(), Failure> {
-        let (agent, entry) = (
-            &self.directory.agents[index],
-            &self.directory.table.agents[index],
-        );
-        let name = &agent.name;
-        if entry.spec.kind != saved.kind {
-            let (kind, expected) = (&entry.spec.kind, echo(saved.kind.as_bytes()));
-            return rejected(format!(
-                "{name} has the type {kind:?}: expected {expected}, as in the backup"
-            ));
-        }
-        if agent.is_sharded != saved.is_sharded {
-            let (has, expected) = if saved.is_sharded {
-                ("no shards", "one or more")
-            } else {
-                ("shards", "none")
-            };
-            return rejected(format!(
-                "{name} has {has}: expected {expected}, as in the backup"
-            ));
-        }
-        let mut needed = alloc::vec![0_u64; entry.groups.len()];
-        for (bucket, used) in &saved.buckets {
-            let shard = usize::from(*entry.homes.get(usize::from(*bucket)).ok_or_else(damaged)?);
-            needed[shard] = needed[shard].saturating_add(*used);
-        }
-        let quota = Store::quota(&agent.settings.attributes) as u64;
-        match needed.into_iter().zip(0..).max() {
-            Some((needed, shard)) if needed > quota => Err((
-                ErrorCode::Full,
-                format!(
-                    "{} has a quota of {quota} bytes: expected at least {needed} for this backup",
-                    entry.name_of(shard)
-                ),
-            )),
-            _ => Ok(()),
+    const fn step<'a>(&self, number: u64, action: Action<'a>) -> Step<'a> {
+        Step {
+            backup: self.manifest.id,
+            first_id: self.first_id,
+            mode: self.mode,
+            number,
+            action,
         }
     }
 
     fn send_step(
         &mut self,
         cx: &Cx<'_>,
-        restore: &mut Restore,
+        groups: &Groups,
+        round: &mut Round,
         group: GroupId,
         action: Action<'_>,
     ) {
-        let next = restore.groups.entry(group).or_default();
+        let next = self.groups.entry(group).or_default();
         let number = core::mem::replace(next, *next + 1);
         let call = Call::Restore {
-            version: self.directory.table.version,
-            step: restore.step(number, action),
+            version: groups.directory.table.version,
+            step: self.step(number, action),
         };
-        self.call(cx, group, None, &call);
+        round.call(cx, group, None, &call);
     }
 
-    pub(super) fn prepare_restore(&mut self, cx: &mut Cx<'_>, restore: &mut Restore) -> Progress {
-        let results = core::mem::take(&mut self.backups.round.results);
-        let table = &self.directory.table;
+    pub(super) fn prepare(
+        &mut self,
+        cx: &mut Cx<'_>,
+        clients: &mut Clients<'_>,
+        round: &mut Round,
+    ) -> Progress {
+        let groups = &*clients.groups;
+        let results = core::mem::take(&mut round.results);
+        let table = &groups.directory.table;
         // A check's result says whether the group has completed this restore, and whether it has
         // not even begun it.
         let count = |flags: [u8; 2]| {
@@ -235,13 +197,13 @@ impl Agents {
                 .count()
         };
         let (complete, new) = (count([1, 0]), count([0, 1]));
-        match restore.stage {
+        match self.stage {
             Stage::Checking if complete == results.len() => {
                 return rejected("this backup has already been restored here, completely");
             }
             // No interruption leaves this, since all groups begin before any completes. The complete
             // ones have gone on, and would take the others' next messages for duplicates.
-            Stage::Checking if complete > 0 && new > 0 && !restore.manifest.is_isolated => {
+            Stage::Checking if complete > 0 && new > 0 && !self.manifest.is_isolated => {
                 return rejected(
                     "this backup was restored here before, and only some agents are empty again: restore each of those with --agent NAME",
                 );
@@ -249,41 +211,42 @@ impl Agents {
             Stage::Checking => {
                 // For the same reason, a shard that has become empty since gets new streams to the
                 // agent's other shards.
-                restore.mode.loads_own_streams &= complete == 0 || new == 0;
-                for group in Vec::from_iter(restore.groups.keys().copied()) {
-                    self.send_step(cx, restore, group, Action::Begin);
+                self.mode.loads_own_streams &= complete == 0 || new == 0;
+                for group in Vec::from_iter(self.groups.keys().copied()) {
+                    self.send_step(cx, groups, round, group, Action::Begin);
                 }
-                restore.stage = Stage::Closing;
+                self.stage = Stage::Closing;
             }
             // Adopting ids replaces groups, which is safe only now that no client can write to
             // them.
             Stage::Closing => {
                 let next = table
-                    .adopt_ids(&restore.manifest)
-                    .filter(|_| !restore.manifest.is_isolated);
+                    .adopt_ids(&self.manifest)
+                    .filter(|_| !self.manifest.is_isolated);
                 let Some(next) = next else {
-                    if !restore.manifest.is_isolated
-                        && restore.agents.iter().any(|(saved, own)| saved != own)
+                    if !self.manifest.is_isolated
+                        && self.agents.iter().any(|(saved, own)| saved != own)
                     {
                         // The proposal of an earlier attempt has replaced the groups meanwhile.
-                        return self.check_groups(cx, restore).map(|()| None);
+                        return self.check_groups(cx, groups, round).map(|()| None);
                     }
-                    restore.stage = Stage::Ready;
+                    self.stage = Stage::Ready;
                     return Ok(Some(b"ok".into()));
                 };
-                restore.stage = Stage::Adopting {
+                self.stage = Stage::Adopting {
                     version: table.version,
-                    deadline: self.round_deadline(cx),
+                    deadline: round.new_deadline(cx),
                 };
                 if table.is_settled() {
-                    self.ask_table(cx, None, put(self.id, &next.to_bytes()));
+                    let messages = put(groups.setup.id, &next.to_bytes());
+                    clients.ask_table(cx, None, messages);
                 }
             }
             Stage::Adopting { version, .. } if table.version > version => {
-                self.check_groups(cx, restore)?
+                self.check_groups(cx, groups, round)?
             }
             Stage::Adopting { deadline, .. } if cx.now() < deadline => {
-                self.backups.round.earliest_end = cx.now() + TICK
+                round.earliest_end = cx.now() + TICK
             }
             Stage::Adopting { .. } => {
                 let why = "the table of agents does not answer: expected a leader with a quorum";
@@ -294,70 +257,121 @@ impl Agents {
         Ok(None)
     }
 
-    pub(super) fn restore_part(
+    pub(super) fn load(
         &mut self,
         cx: &Cx<'_>,
-        restore: &mut Restore,
+        groups: &Groups,
+        round: &mut Round,
         mut part: &[u8],
     ) -> Progress {
-        if restore.stage == Stage::Loading {
-            self.backups.round.results.clear();
-            restore.stage = Stage::Ready;
+        if self.stage == Stage::Loading {
+            round.results.clear();
+            self.stage = Stage::Ready;
             return Ok(Some(b"ok".into()));
         }
         let mut loads: BTreeMap<GroupId, Vec<u8>> = BTreeMap::new();
         while !part.is_empty() {
             let record = Record::read(&mut part).ok_or_else(damaged)?;
-            let Some(&agent) = restore.agents.get(&record.address.agent) else {
+            let Some(&agent) = self.agents.get(&record.address.agent) else {
                 continue;
             };
             let is_expected = match record.section {
-                Section::Packed | Section::Snapshot => restore.missing.contains(&record.address),
-                Section::End => restore.missing.remove(&record.address),
+                Section::Packed | Section::Snapshot => self.missing.contains(&record.address),
+                Section::End => self.missing.remove(&record.address),
                 Section::Sent => true,
             };
             if !is_expected {
                 return Err(damaged());
             }
-            let group = self.group_of(Endpoint::Agent(BucketAddress {
+            let group = groups.group_of(Endpoint::Agent(BucketAddress {
                 agent,
                 ..record.address
             }));
-            let group = group.map(|group| self.directory.group(group).id);
-            let Some(group) = group.filter(|group| restore.groups.contains_key(group)) else {
+            let group = group.map(|group| groups.directory.group(group).id);
+            let Some(group) = group.filter(|group| self.groups.contains_key(group)) else {
                 return rejected("the agents have changed during the restore");
             };
             record.write(loads.entry(group).or_default());
         }
         for (group, records) in loads {
-            self.send_step(cx, restore, group, Action::Load(&records));
+            self.send_step(cx, groups, round, group, Action::Load(&records));
         }
-        restore.stage = Stage::Loading;
+        self.stage = Stage::Loading;
         Ok(None)
     }
 
-    pub(super) fn finish_restore(&mut self, cx: &Cx<'_>, restore: &mut Restore) -> Progress {
-        if restore.stage == Stage::Opening {
+    pub(super) fn finish(&mut self, cx: &Cx<'_>, groups: &Groups, round: &mut Round) -> Progress {
+        if self.stage == Stage::Opening {
             return Ok(Some(DONE.into()));
         }
-        if !restore.missing.is_empty() {
+        if !self.missing.is_empty() {
             return Err(damaged());
         }
-        let may_wait = self.format >= Format::V3 && !restore.mode.is_isolated;
-        let agents = restore.manifest.agents.iter();
+        let may_wait = groups.format >= Format::V3 && !self.mode.is_isolated;
+        let agents = self.manifest.agents.iter();
         let missing = agents.filter(|saved| may_wait && saved.is_missing());
         let missing = BTreeSet::from_iter(missing.map(|saved| saved.id));
-        for group in Vec::from_iter(restore.groups.keys().copied()) {
-            let index = self.directory.find_group(group);
-            let agent = index.map(|index| self.directory.agent_of(index).id);
+        for group in Vec::from_iter(self.groups.keys().copied()) {
+            let index = groups.directory.find_group(group);
+            let agent = index.map(|index| groups.directory.agent_of(index).id);
             let action = if agent.is_some_and(|agent| missing.contains(&agent)) {
                 Action::FinishVacant
             } else {
                 Action::Finish
             };
-            self.send_step(cx, restore, group, action);
+            self.send_step(cx, groups, round, group, action);
         }
-        restore.stage = Stage::Opening;
+        self.stage = Stage::Opening;
         Ok(None)
+    }
+}
+
+pub(super) fn restored_agent(groups: &Groups, name: &str) -> Result<usize, Failure> {
+    groups.directory.find(name).ok_or_else(|| {
+        let why = format!(
+            "this grid has no agent {}: add it with `chatroom grid apply`",
+            echo(name.as_bytes())
+        );
+        (ErrorCode::Rejected, why)
+    })
+}
+
+fn check_fit(groups: &Groups, index: usize, saved: &SavedAgent) -> Result<(), Failure> {
+    let (agent, entry) = (
+        &groups.directory.agents[index],
+        &groups.directory.table.agents[index],
+    );
+    let name = &agent.name;
+    if entry.spec.kind != saved.kind {
+        let (kind, expected) = (&entry.spec.kind, echo(saved.kind.as_bytes()));
+        return rejected(format!(
+            "{name} has the type {kind:?}: expected {expected}, as in the backup"
+        ));
+    }
+    if agent.is_sharded != saved.is_sharded {
+        let (has, expected) = if saved.is_sharded {
+            ("no shards", "one or more")
+        } else {
+            ("shards", "none")
+        };
+        return rejected(format!(
+            "{name} has {has}: expected {expected}, as in the backup"
+        ));
+    }
+    let mut needed = alloc::vec![0_u64; entry.groups.len()];
+    for (bucket, used) in &saved.buckets {
+        let shard = usize::from(*entry.homes.get(usize::from(*bucket)).ok_or_else(damaged)?);
+        needed[shard] = needed[shard].saturating_add(*used);
+    }
+    let quota = Store::quota(&agent.settings.attributes) as u64;
+    match needed.into_iter().zip(0..).max() {
+        Some((needed, shard)) if needed > quota => Err((
+            ErrorCode::Full,
+            format!(
+                "{} has a quota of {quota} bytes: expected at least {needed} for this backup",
+                entry.name_of(shard)
+            ),
+        )),
+        _ => Ok(()),
     }
 }

@@ -10,13 +10,16 @@
 //! receiver's state recorded whether the message was applied. So a restore neither loses nor
 //! repeats a message. The copies are then read one after the other, while the groups run.
 
-use super::calls::{Call, Source};
-use super::{Agents, Cx, DONE, Failure, Progress, out_of_order};
+use super::calls::{Call, Round, Source, can_call};
+use super::requests::{DONE, Failure, Progress, out_of_order};
 use crate::backup_format::{Manifest, SavedAgent};
 use crate::directory::Directory;
 use crate::epoch::id_at;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::{GroupId, mix};
+use crate::server::groups::Groups;
+use crate::server::peers::Peers;
 use crate::state::{Holding, Inventory};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -46,16 +49,22 @@ fn part(bytes: &[u8]) -> Vec<u8> {
     [b"part ", bytes].concat()
 }
 
-impl Agents {
-    pub(super) fn begin_save(&mut self, cx: &Cx<'_>, is_alone: bool) -> Save {
-        let directory = Arc::clone(&self.directory);
+impl Save {
+    pub(super) fn begin(
+        cx: &Cx<'_>,
+        groups: &Groups,
+        peers: &Peers,
+        round: &mut Round,
+        is_alone: bool,
+    ) -> Self {
+        let directory = Arc::clone(&groups.directory);
         let agents = directory.names().filter_map(|name| directory.find(name));
         for group in agents
             .flat_map(|agent| &directory.table.agents[agent].groups)
             .filter(|group| !group.is_spare)
         {
             if !is_alone {
-                self.call(
+                round.call(
                     cx,
                     group.id,
                     None,
@@ -66,8 +75,8 @@ impl Agents {
                 continue;
             }
             for server in group.hosts() {
-                if self.can_call(cx, server) {
-                    self.call(cx, group.id, Some(server), &Call::Salvage);
+                if can_call(cx, groups, peers, server) {
+                    round.call(cx, group.id, Some(server), &Call::Salvage);
                 }
             }
         }
@@ -76,7 +85,7 @@ impl Agents {
         } else {
             Stage::Locating
         };
-        Save {
+        Self {
             directory,
             stage,
             reads: VecDeque::new(),
@@ -85,48 +94,48 @@ impl Agents {
 
     /// Takes the next step towards the copies, and at the end returns the manifest, which lists the
     /// backup's contents.
-    pub(super) fn capture(&mut self, cx: &Cx<'_>, save: &mut Save) -> Progress {
-        let results = core::mem::take(&mut self.backups.round.results);
-        let (stage, call) = match save.stage {
+    pub(super) fn capture(&mut self, cx: &Cx<'_>, groups: &Groups, round: &mut Round) -> Progress {
+        let results = core::mem::take(&mut round.results);
+        let (stage, call) = match self.stage {
             Stage::Locating => (
                 Stage::Pausing,
                 Call::Pause {
-                    version: save.directory.table.version,
+                    version: self.directory.table.version,
                 },
             ),
             Stage::Pausing => (Stage::Resuming, Call::Resume),
             Stage::Resuming | Stage::Salvaging => {
-                let mut manifest = save.plan(&results, self.format)?;
-                manifest.id = mix(self.incarnation, cx.now().as_micros());
-                manifest.first_id = manifest.first_id.max(id_at(self.incarnation, cx.now()));
-                save.stage = Stage::Reading;
+                let mut manifest = self.plan(&results, groups.format)?;
+                manifest.id = mix(groups.setup.incarnation, cx.now().as_micros());
+                manifest.first_id = manifest
+                    .first_id
+                    .max(id_at(groups.setup.incarnation, cx.now()));
+                self.stage = Stage::Reading;
                 return Ok(Some(part(&manifest.to_bytes())));
             }
             Stage::Reading => return Err(out_of_order()),
         };
         for ((group, server), _) in results {
-            self.call(cx, group, Some(server), &call);
+            round.call(cx, group, Some(server), &call);
         }
-        save.stage = stage;
+        self.stage = stage;
         Ok(None)
     }
 
-    pub(super) fn next_part(&mut self, cx: &Cx<'_>, save: &mut Save) -> Option<Vec<u8>> {
-        if let Some((_, records)) = self.backups.round.results.pop() {
+    pub(super) fn next_part(&mut self, cx: &Cx<'_>, round: &mut Round) -> Option<Vec<u8>> {
+        if let Some((_, records)) = round.results.pop() {
             if !records.is_empty() {
                 return Some(part(&records));
             }
-            save.reads.pop_front();
+            self.reads.pop_front();
         }
-        let Some(((group, server), call)) = save.reads.front() else {
+        let Some(((group, server), call)) = self.reads.front() else {
             return Some(DONE.into());
         };
-        self.call(cx, *group, Some(*server), call);
+        round.call(cx, *group, Some(*server), call);
         None
     }
-}
 
-impl Save {
     /// Chooses the newest copy of each key bucket, and queues the calls that read the chosen
     /// copies.
     fn plan(&mut self, results: &[(Source, Vec<u8>)], format: Format) -> Result<Manifest, Failure> {

@@ -2,11 +2,13 @@
 //!
 //! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
 
-use super::{Agents, Cx, Defect, Flaw, Flawed};
+use super::{Defect, Flaw, Flawed};
 use crate::envelope::{Content, Envelope};
+use crate::event::Cx;
 use crate::keys::hash;
 use crate::message::{BucketChunk, Endpoint, Entry};
 use crate::replica::Replica;
+use crate::server::{Agents, balance};
 use crate::state::{ALL_RECEIVED, Packed, Scope};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -16,7 +18,7 @@ impl Flawed {
     /// Applies the injected bug to a chunk of a moving bucket, and returns it as an encoded log
     /// entry.
     pub(super) fn inject_chunk_bug(&mut self, mut chunk: BucketChunk<'_>) -> Vec<u8> {
-        let (directory, mut entry) = (Arc::clone(&self.agents.directory), Vec::new());
+        let (directory, mut entry) = (Arc::clone(&self.agents.groups.directory), Vec::new());
         let group = directory.find_group(chunk.from);
         let scope = group.map(|group| Scope::new(&directory, group));
         let packed = scope.and_then(|scope| Some((scope, Packed::read(scope, chunk.bytes)?)));
@@ -40,6 +42,7 @@ impl Flawed {
             };
             let to = Endpoint::Group(chunk.from);
             self.agents
+                .groups
                 .envelopes
                 .push_back((0, Envelope { to, content }));
         }
@@ -85,36 +88,39 @@ impl Flawed {
             agents.balancer.due = None;
         } else if self.defect == Some(Defect::LeadersFlap)
             && agents.balancer.due.is_none()
-            && let Some(leader) = agents.leader(0).filter(|leader| *leader != agents.id)
+            && let Some(leader) = agents
+                .groups
+                .leader(&agents.peers, 0)
+                .filter(|leader| *leader != agents.setup.id)
         {
-            agents.handle_offer(cx, leader, agents.directory.group(0).id, 0);
+            let group = agents.groups.directory.group(0).id;
+            balance::handle_offer(cx, &mut agents.groups, &agents.peers, leader, group, 0);
         }
     }
 
     /// Corrupts the reconfiguration state as the injected bug demands. Called before each flush.
     pub(super) fn inject_change_bug(&mut self, cx: &mut Cx<'_>) {
         let (agents, bug) = (&mut self.agents, self.bug);
-        let directory = Arc::clone(&agents.directory);
-        for group in 0..agents.replicas.len() {
+        let directory = Arc::clone(&agents.groups.directory);
+        for group in 0..agents.groups.replicas.len() {
             let scope = Scope::new(&directory, group);
             if bug == Some(Flaw::DeletedEarly) && scope.group.is_changing {
                 agents
                     .peers
                     .iter_mut()
                     .for_each(|peer| peer.done.extend([scope.group.id]));
-                agents.versions.done.insert(scope.group.id);
             }
             if bug == Some(Flaw::JoinedEarly) {
-                let peers = agents.peers.iter_mut().map(|peer| &mut peer.done);
-                let all = peers.chain([&mut agents.versions.done]);
-                all.for_each(|done| done.extend([scope.group.chain_report()]));
+                for peer in agents.peers.iter_mut() {
+                    peer.done.insert(scope.group.chain_report());
+                }
             }
-            let Some(Replica { state, next, .. }) = &mut agents.replicas[group] else {
+            let Some(Replica { state, next, .. }) = &mut agents.groups.replicas[group] else {
                 continue;
             };
             match bug {
                 Some(Flaw::AnswersNotSent) if scope.group.is_changing => {
-                    state.assignment.steady = (0..agents.peers.len() as u32).collect();
+                    state.assignment.steady = agents.peers.ids().collect();
                 }
                 Some(Flaw::UpgradedLocally)
                     if state.has_begun() && state.settings != scope.agent.settings =>
@@ -133,7 +139,7 @@ impl Flawed {
                 Some(Flaw::NewcomersBegin)
                     if *next == 0
                         && scope.group.initial_voters == 0
-                        && scope.group.voters == [agents.id]
+                        && scope.group.voters == [agents.setup.id]
                         && !self.bootstrapped.contains(&scope.group.id) =>
                 {
                     self.bootstrapped.push(scope.group.id);
@@ -147,12 +153,12 @@ impl Flawed {
 
 /// Replaces a replica with one that believes it is the only initial voter of its group.
 fn bootstrap_alone(agents: &mut Agents, cx: &mut Cx<'_>, group: usize) {
-    let directory = Arc::clone(&agents.directory);
+    let directory = Arc::clone(&agents.groups.directory);
     let mut alone = directory.group(group).clone();
-    let mut env = agents.env(cx, &directory, group);
-    alone.replicas.retain(|host| host.server == agents.id);
+    let mut env = agents.groups.env(cx, &agents.peers, &directory, group);
+    alone.replicas.retain(|host| host.server == agents.setup.id);
     alone.initial_voters = 1;
     env.scope.group = &alone;
-    agents.replicas[group] = Some(Replica::new(env, false, PAUSE));
-    agents.start_replica(cx, group);
+    agents.groups.replicas[group] = Some(Replica::new(env, false, PAUSE));
+    agents.groups.start_replica(cx, &agents.peers, group);
 }

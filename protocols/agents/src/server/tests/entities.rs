@@ -225,7 +225,8 @@ fn metrics_count_a_stuck_call() {
     let (client, supervisor) = (grid.greet(0), grid.supervise(1));
     grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
     grid.exchange(supervisor, "again|1|not now");
-    let gauges = grid.nodes[&1].protocol().entity_gauges();
+    let groups = &grid.nodes[&1].protocol().groups;
+    let gauges = crate::entity_host::gauges(&groups.directory, &groups.replicas);
     let totals = gauges.map(|gauge| {
         (
             gauge.name,

@@ -14,7 +14,7 @@ impl Grid {
     }
 
     fn has_tunnel(&self, from: u32, to: u32) -> bool {
-        self.nodes[&from].protocol().tunnels.get(to).is_some()
+        self.nodes[&from].protocol().peers.tunnel(to).is_some()
     }
 }
 

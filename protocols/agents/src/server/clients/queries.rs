@@ -12,19 +12,19 @@
 mod scans;
 mod watches;
 
-use super::timeouts::TIMEOUT;
-use super::{Agents, Cx, TICK};
+use super::Clients;
 use crate::agent::BucketAddress;
 use crate::envelope::{Content, Envelope};
-use crate::event::{AgentsEvent, Observed};
+use crate::event::{AgentsEvent, Cx, Observed};
 use crate::format::Format;
 use crate::gateway::reads::ReadKind;
 use crate::gateway::{Availability, LEADER_TIMEOUT_FACTOR};
 use crate::keys::GroupId;
 use crate::message::Endpoint;
-use crate::query::{Query, QueryId, QueryResult, ReadReply, Response};
+use crate::query::{Query, QueryId, QueryResult, ReadReply};
 use crate::reply::Reply;
 use crate::request::{Header, Request};
+use crate::server::setup::TICK;
 use crate::trace;
 use crate::types::FRAMED;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -40,9 +40,9 @@ const MAX_BATCH_BYTES: usize = 16 << 10;
 /// A result of up to this many bytes is sent even while replies are held back.
 const SMALL_RESULT: usize = 4 << 10;
 
-impl Agents {
+impl Clients<'_> {
     /// Queues a message if it can bypass the log, and returns whether it can.
-    pub(super) fn queue_read(
+    pub(crate) fn queue_read(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
@@ -50,9 +50,9 @@ impl Agents {
         address: BucketAddress,
         message: &[u8],
     ) -> bool {
-        let agent = &self.directory.agents[agent];
+        let agent = &self.groups.directory.agents[agent];
         // A trace consists of logged messages, so reads are logged while somebody follows one.
-        let bypasses = self.format >= Format::V2
+        let bypasses = self.groups.format >= Format::V2
             && !cx.has_subscribers()
             && agent.kind.is_read(&agent.name, message);
         if bypasses {
@@ -68,8 +68,8 @@ impl Agents {
     }
 
     /// Begins a batch for each client whose reads can go ahead.
-    pub(super) fn start_reads(&mut self, cx: &mut Cx<'_>) {
-        let version = Some(self.directory.table.version);
+    pub(crate) fn start_reads(&mut self, cx: &mut Cx<'_>) {
+        let version = Some(self.groups.directory.table.version);
         if core::mem::replace(&mut self.gateway.readers.version, version) != version {
             self.restart_watches();
         }
@@ -117,7 +117,7 @@ impl Agents {
                 && let ReadKind::Message {
                     address, message, ..
                 } = &read.kind
-                && let Some(group) = self.group_of(Endpoint::Agent(*address))
+                && let Some(group) = self.groups.group_of(Endpoint::Agent(*address))
                 && (by_group.contains_key(&group) || self.can_query(group))
             {
                 size += message.len();
@@ -125,7 +125,7 @@ impl Agents {
                     .entry(group)
                     .or_default()
                     .push((address.bucket, message.clone()));
-                awaited.push_back(self.directory.group(group).id);
+                awaited.push_back(self.groups.directory.group(group).id);
             } else {
                 break;
             }
@@ -144,6 +144,8 @@ impl Agents {
     /// Returns when to give up on a batch. Retries wait ever longer, in case links are just slow.
     fn batch_deadline(&self, now: Instant, failing_since: Option<Instant>) -> Instant {
         now + self
+            .groups
+            .setup
             .times
             .patience(BATCH_TIMEOUT)
             .max(now.since(failing_since.unwrap_or(now)))
@@ -153,63 +155,63 @@ impl Agents {
     /// leaving the group, or has computed other results than the leader, leaves the queries to the
     /// leader.
     fn queries_locally(&self, group: usize) -> bool {
-        self.replicas[group].as_ref().is_some_and(|replica| {
+        self.groups.replicas[group].as_ref().is_some_and(|replica| {
             replica.leads()
                 || replica.follows_log()
-                    && replica.state.assignment.steady.contains(&self.id)
+                    && replica
+                        .state
+                        .assignment
+                        .steady
+                        .contains(&self.groups.setup.id)
                     && !self
                         .gateway
                         .relays
-                        .contains(self.directory.agent_of(group).id)
+                        .contains(self.groups.directory.agent_of(group).id)
         })
     }
 
     fn can_query(&self, group: usize) -> bool {
         // A later local read could show an older state than the leader's reply did.
-        let must_be_local =
-            self.directory.agent_of(group).local_reads && self.replicas[group].is_some();
-        self.queries_locally(group) || !must_be_local && self.routes[group].is_some()
+        let must_be_local = self.groups.directory.agent_of(group).local_reads
+            && self.groups.replicas[group].is_some();
+        self.queries_locally(group) || !must_be_local && self.groups.leaders[group].is_some()
     }
 
-    const fn query_id(&self, batch: u64) -> QueryId {
+    fn query_id(&self, batch: u64) -> QueryId {
         QueryId {
-            server: self.id,
-            incarnation: self.incarnation,
+            server: self.groups.setup.id,
+            incarnation: self.groups.setup.incarnation,
             batch,
         }
     }
 
-    pub(super) fn send_query(&mut self, cx: &mut Cx<'_>, group: usize, batch: u64, query: Query) {
-        let (id, directory) = (self.query_id(batch), Arc::clone(&self.directory));
-        let env = self.env(cx, &directory, group);
+    pub(crate) fn send_query(&mut self, cx: &mut Cx<'_>, group: usize, batch: u64, query: Query) {
+        let (id, directory) = (self.query_id(batch), Arc::clone(&self.groups.directory));
+        let env = self.groups.env(cx, self.peers, &directory, group);
         if self.queries_locally(group)
-            && let Some(replica) = &mut self.replicas[group]
+            && let Some(replica) = &mut self.groups.replicas[group]
         {
-            replica.handle_query(env, id, query, &mut self.outputs);
-            self.dirty.insert(group);
+            replica.handle_query(env, id, query, &mut self.groups.outputs);
+            self.groups.dirty.insert(group);
         } else {
             let (to, content) = (
                 Endpoint::Group(env.scope.group.id),
                 Content::Query { id, query },
             );
-            self.envelopes.push_back((0, Envelope { to, content }));
+            self.groups
+                .envelopes
+                .push_back((0, Envelope { to, content }));
         }
     }
 
-    pub(super) fn handle_response(
+    /// Handles a group's result for the current batch of a client.
+    pub(crate) fn handle_result(
         &mut self,
         cx: &mut Cx<'_>,
-        Response { id, group, result }: Response,
+        client: Conn,
+        group: GroupId,
+        result: QueryResult,
     ) {
-        if id.incarnation != self.incarnation {
-            return;
-        }
-        let Some(&client) = self.gateway.readers.by_batch.get(&id.batch) else {
-            if self.directory.find_group(group) == self.directory.register_group() {
-                self.confirm_denials(cx, id.batch, &result);
-            }
-            return self.entities.handle_page(cx, id.batch, &result);
-        };
         // Many clients may have asked before the first replies used up their memory budget. A read
         // has no effect, so it starts over once there is room.
         if result.size() > SMALL_RESULT && cx.is_backpressured(client) {
@@ -285,7 +287,7 @@ impl Agents {
         } = reply;
         let (request, replies) = self.gateway.answer(client, text);
         if cx.observes()
-            && let Some(agent) = self.directory.agent(address.agent)
+            && let Some(agent) = self.groups.directory.agent(address.agent)
         {
             let observed = Observed {
                 epoch,
@@ -299,7 +301,7 @@ impl Agents {
                 message,
                 marks: Vec::new(),
             };
-            let agent = Arc::clone(&self.directory.agents[agent].name);
+            let agent = Arc::clone(&self.groups.directory.agents[agent].name);
             cx.emit(AgentsEvent::Read {
                 client,
                 agent,
@@ -318,7 +320,7 @@ impl Agents {
     }
 
     /// Hands a client's open reads to the log, ahead of a request that must follow them.
-    pub(super) fn flush_reads(&mut self, cx: &mut Cx<'_>, client: Conn) {
+    pub(crate) fn flush_reads(&mut self, cx: &mut Cx<'_>, client: Conn) {
         let Some(state) = self
             .gateway
             .clients
@@ -377,7 +379,7 @@ impl Agents {
         message: Vec<u8>,
         arrived: Instant,
     ) {
-        let Some(group) = self.group_of(Endpoint::Agent(address)) else {
+        let Some(group) = self.groups.group_of(Endpoint::Agent(address)) else {
             return self.log_read(cx, client, ReadKind::Reply(removed()));
         };
         if let Some(why) = self.gateway.overload(address.agent) {
@@ -393,13 +395,13 @@ impl Agents {
             &Request::new(Header::None, &message),
             address,
         );
-        if self.availability(group) != Availability::Deciding {
+        if self.groups.availability(self.peers, group) != Availability::Deciding {
             self.gateway.backdate(address, arrived);
         }
         if trace::observes(cx) {
             let (sender, agent) = (
                 self.gateway.sender(request),
-                Arc::clone(&self.directory.agent_of(group).name),
+                Arc::clone(&self.groups.directory.agent_of(group).name),
             );
             trace::emit(
                 cx,
@@ -428,9 +430,10 @@ impl Agents {
             }
         };
         let Some(availability) = self
+            .groups
             .directory
             .groups_of(agent)
-            .map(|group| self.availability(group))
+            .map(|group| self.groups.availability(self.peers, group))
             .max()
         else {
             return self.finish_read(cx, client, removed());
@@ -440,7 +443,7 @@ impl Agents {
         } else {
             1
         };
-        if waited < self.times.patience(TIMEOUT).times(factor) {
+        if waited < self.groups.setup.request_timeout().times(factor) {
             self.gateway
                 .begin_batch(client, VecDeque::new(), now + TICK);
         } else {
@@ -453,7 +456,7 @@ impl Agents {
     }
 
     /// Gives up on the batches whose results are overdue, and ends the pauses before retries.
-    pub(super) fn expire_batches(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn expire_batches(&mut self, cx: &mut Cx<'_>) {
         while let Some(&(deadline, client)) = self.gateway.readers.by_deadline.first()
             && deadline <= cx.now()
         {
@@ -472,8 +475,8 @@ impl Agents {
     fn waits_behind_results(&self, client: Conn) -> bool {
         let batch = self.gateway.clients[&client].reads.batch.as_ref();
         batch
-            .and_then(|batch| self.directory.find_group(*batch.awaited.front()?))
-            .and_then(|group| self.replicas[group].as_ref())
+            .and_then(|batch| self.groups.directory.find_group(*batch.awaited.front()?))
+            .and_then(|group| self.groups.replicas[group].as_ref())
             .is_some_and(|replica| replica.queries.have_backlog())
     }
 }

@@ -1,40 +1,40 @@
 //! Local reads: the server answers read-only requests from its own replica, without the log.
 
-use super::{Agents, Cx};
+use super::Clients;
 use crate::agent::BucketAddress;
-use crate::event::AgentsEvent;
+use crate::event::{AgentsEvent, Cx};
 use crate::message::Endpoint;
 use crate::state::Scope;
 use alloc::sync::Arc;
 use chatroom_machine::Conn;
 
-impl Agents {
+impl Clients<'_> {
     /// Answers a read-only request from the local replica. Returns `None` if it must go through the
     /// log.
     ///
     /// The replica may lag behind the leader, but reads are monotonic, because the client's earlier
     /// replies came from the same replica. The client must have no other open request.
-    pub(super) fn read_locally(
+    pub(crate) fn read_locally(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
         (agent, address): (usize, BucketAddress),
         message: &[u8],
     ) -> Option<()> {
-        let directory = Arc::clone(&self.directory);
+        let directory = Arc::clone(&self.groups.directory);
         let agent = &directory.agents[agent];
         if !agent.kind.is_read(&agent.name, message) {
             return None;
         }
-        let group = self.group_of(Endpoint::Agent(address))?;
+        let group = self.groups.group_of(Endpoint::Agent(address))?;
         let (scope, state) = (
             Scope::new(&directory, group),
-            &mut self.replicas[group].as_mut()?.state,
+            &mut self.groups.replicas[group].as_mut()?.state,
         );
         // During a reconfiguration, replies may come from the leader and be ahead of this replica.
         let is_steady = !scope.group.is_changing
             && state.assignment.version == scope.group.version
-            && state.assignment.steady.contains(&self.id);
+            && state.assignment.steady.contains(&self.groups.setup.id);
         let (answer, mut observed) =
             is_steady.then(|| state.peek(scope, address.bucket, message))??;
         let (request, replies) = self.gateway.answer(client, answer);
@@ -54,8 +54,7 @@ impl Agents {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{Agent, AgentSpec, AgentType, Composition, Turn, types};
+    use crate::{Agent, AgentSpec, AgentType, Agents, Composition, Turn, types};
     use alloc::string::String;
     use alloc::vec::Vec;
     use chatroom_core::{Config, MASTERS, Node, Protocol};

@@ -4,25 +4,26 @@
 //! A *format* is a version of the rules by which logs are applied, and a *bucket* is the part of
 //! the store to which a key hashes.
 
-use super::{Agents, Cx};
+use super::Clients;
 use crate::agent::BucketAddress;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::request::Request;
 use chatroom_machine::Conn;
 
-impl Agents {
+impl Clients<'_> {
     /// Returns the bucket for a client's request in the grid's current format, given its `address`
     /// in the latest format. Returns `None` if the request is held back behind the client's earlier
     /// ones.
-    pub(super) fn address_in_current_format(
+    pub(crate) fn address_in_current_format(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
         (agent, address): (usize, BucketAddress),
         request: &Request<'_>,
     ) -> Option<BucketAddress> {
-        if self.format == Format::V0
-            && let Some(buckets) = self.directory.agents[agent].respelled(&request.message)
+        if self.groups.format == Format::V0
+            && let Some(buckets) = self.groups.directory.agents[agent].respelled(&request.message)
         {
             // The grid may adopt format 1 before the request arrives, and then forwards it to the
             // canonical bucket.

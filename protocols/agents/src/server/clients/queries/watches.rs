@@ -3,12 +3,13 @@
 //! The server sends the watch to a replica as a *batch* of one query, which has a deadline.
 
 use crate::agent::BucketAddress;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::gateway::reads::ReadKind;
 use crate::message::Endpoint;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
-use crate::server::{Agents, Cx};
+use crate::server::clients::Clients;
 use crate::types::unframe;
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,9 +22,9 @@ use chatroom_replica::watches::{DEFAULT_WAIT, Watch};
 /// left.
 const REMOTE_WAIT: Duration = Duration::from_millis(1_000);
 
-impl Agents {
+impl Clients<'_> {
     /// Queues a request if it is a watch of a store, and returns whether it is.
-    pub(in crate::server) fn queue_watch(
+    pub(crate) fn queue_watch(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
@@ -33,8 +34,8 @@ impl Agents {
     ) -> bool {
         let (request, _) = unframe(message);
         if (request.starts_with(b"watch ") || request.starts_with(b"wait "))
-            && self.format >= Format::V2
-            && self.directory.agents[agent].kind.is_store()
+            && self.groups.format >= Format::V2
+            && self.groups.directory.agents[agent].kind.is_store()
             && let Some((watch, wait)) = Watch::parse(&to_text(request))
         {
             let read = ReadKind::Watch {
@@ -61,8 +62,8 @@ impl Agents {
         else {
             return;
         };
-        let group = self.group_of(Endpoint::Agent(*address));
-        let Some(group) = group.filter(|group| self.routes[*group].is_some()) else {
+        let group = self.groups.group_of(Endpoint::Agent(*address));
+        let Some(group) = group.filter(|group| self.groups.leaders[*group].is_some()) else {
             return self.retry_read(cx, client);
         };
         let wait = if reads.failing_since.is_some() {
@@ -79,9 +80,11 @@ impl Agents {
             is_framed: cx.is_framed(client),
         };
         let deadline = self.batch_deadline(now, reads.failing_since) + wait;
-        let batch =
-            self.gateway
-                .begin_batch(client, [self.directory.group(group).id].into(), deadline);
+        let batch = self.gateway.begin_batch(
+            client,
+            [self.groups.directory.group(group).id].into(),
+            deadline,
+        );
         self.send_query(cx, group, batch, query);
     }
 
@@ -121,14 +124,14 @@ impl Agents {
 
     /// Ends a client's batch, and withdraws its watch from the local replica. Returns whether
     /// results were outstanding.
-    pub(in crate::server) fn cancel_batch(&mut self, client: Conn) -> bool {
+    pub(crate) fn cancel_batch(&mut self, client: Conn) -> bool {
         let Some(batch) = self.gateway.end_batch(client) else {
             return false;
         };
         let id = self.query_id(batch.number);
         if let Some(ReadKind::Watch { watch, address, .. }) = self.gateway.first_read(client)
-            && let Some(group) = self.directory.home_of(*address)
-            && let Some(replica) = &mut self.replicas[group]
+            && let Some(group) = self.groups.directory.home_of(*address)
+            && let Some(replica) = &mut self.groups.replicas[group]
             && let Some(revision) = replica.queries.cancel_watch(id)
         {
             watch.after = revision;

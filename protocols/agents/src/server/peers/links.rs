@@ -5,10 +5,11 @@
 //! The backlog has a queue, or *lane*, for each agent's *envelopes*: the messages that servers
 //! forward to a leader or a client's server. A *hello* is the handshake between two servers.
 
-use super::{Agents, Cx, FRAME};
+use super::Peers;
 use crate::backlog::{Lane, Request};
 use crate::codec::Read;
 use crate::envelope::{Content, Envelope};
+use crate::event::Cx;
 use crate::frame::Item;
 use crate::keys::GroupId;
 use crate::message::Endpoint;
@@ -16,30 +17,27 @@ use crate::replica::ToReplica;
 use alloc::vec::Vec;
 use chatroom_consensus::Message;
 
-impl Agents {
-    /// Returns how many bytes may be in a link's queue, and how many bytes that an agent has sent
-    /// to one receiver may be unacknowledged.
-    pub(super) const fn window(&self) -> usize {
-        self.lag / 32
-    }
+/// The size in bytes at which a frame to a peer is sent without waiting for more items.
+pub(crate) const FRAME: usize = 32 << 10;
 
+impl Peers {
     /// Returns how large the next item for a peer may be after `staged` bytes. An idle link takes
     /// any size.
     fn room(&self, cx: &Cx<'_>, peer: u32, staged: usize) -> usize {
-        let tunnel = self.tunnels.get(peer);
+        let tunnel = self.tunnel(peer);
         let queued = tunnel.map_or_else(|| cx.queued_for(peer), |tunnel| tunnel.unacknowledged);
         match queued + staged {
             0 => usize::MAX,
-            used => self.window().saturating_sub(used),
+            used => self.setup.window().saturating_sub(used),
         }
     }
 
     /// Adds an item to the next frame for a peer, or to its backlog. Drops it if the peer has sent
     /// no hello yet.
-    pub(super) fn push(&mut self, cx: &mut Cx<'_>, peer: u32, item: &Item<'_>) {
-        let staged = self.peers[peer as usize].frame.len();
+    pub(crate) fn push(&mut self, cx: &mut Cx<'_>, peer: u32, item: &Item<'_>) {
+        let staged = self[peer].frame.len();
         let room = self.room(cx, peer, staged);
-        let session = &mut self.peers[peer as usize];
+        let session = &mut self.sessions[peer as usize];
         if session.hello.is_none() {
             return;
         }
@@ -54,10 +52,10 @@ impl Agents {
     }
 
     fn hold_back(&mut self, peer: u32, item: &Item<'_>, encoded: Vec<u8>) {
-        let (peer, lag) = (peer as usize, self.lag);
+        let lag = self.setup.lag;
         if let Item::Envelope { envelope, .. } = item {
             let agent = self.agent_of_envelope(envelope);
-            self.peers[peer]
+            self[peer]
                 .backlog
                 .offer(Lane::Envelopes { agent }, encoded, lag);
         } else if let Item::Replica(group, message) = item {
@@ -67,23 +65,22 @@ impl Agents {
             if self.is_proposal(message) {
                 // A proposal may be dropped. The leader retransmits it if it needs this peer's
                 // vote, and otherwise the peer catches up later.
-                self.peers[peer].backlog.offer(lane, encoded, lag);
+                self[peer].backlog.offer(lane, encoded, lag);
             } else {
-                self.peers[peer].backlog.push(lane, encoded);
+                self[peer].backlog.push(lane, encoded);
             }
         } else if let Item::Tunnel(_) = item {
-            self.peers[peer].backlog.push(Lane::Tunnels, encoded);
+            self[peer].backlog.push(Lane::Tunnels, encoded);
         } else if let Item::Table { .. } = item {
-            self.peers[peer].backlog.push_barrier(encoded);
+            self[peer].backlog.push_barrier(encoded);
         } else {
-            self.peers[peer].backlog.push_first(encoded);
+            self[peer].backlog.push_first(encoded);
         }
     }
 
     fn is_proposal(&self, mut message: &[u8]) -> bool {
         let generation = message.number();
-        let message =
-            generation.and_then(|_| ToReplica::read(&mut message, self.peers.len() as u32));
+        let message = generation.and_then(|_| ToReplica::read(&mut message, self.count()));
         matches!(message, Some(ToReplica::Consensus(Message::P2a(..))))
     }
 
@@ -109,9 +106,9 @@ impl Agents {
 
     /// Sends the frame for a peer, which may end with a hello, and as much of the backlog as there
     /// is room for.
-    pub(super) fn send(&mut self, cx: &mut Cx<'_>, peer: u32) {
+    pub(crate) fn send(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let room = self.room(cx, peer, 0);
-        let session = &mut self.peers[peer as usize];
+        let session = &mut self.sessions[peer as usize];
         if session.backlog.is_empty() && session.frame.len() <= room {
             return self.transmit(cx, peer);
         }
@@ -123,15 +120,15 @@ impl Agents {
         // On overflow, send everything: the node then closes the link, and reports that the peer
         // fell too far behind. A tunnel must not pass its overflow on to the relay's link.
         let has_overflowed =
-            session.backlog.has_overflowed(self.lag) && self.tunnels.get(peer).is_none();
+            session.backlog.has_overflowed(self.setup.lag) && self.tunnel(peer).is_none();
         loop {
-            let staged = self.peers[peer as usize].frame.len();
+            let staged = self[peer].frame.len();
             let room = if has_overflowed {
                 usize::MAX
             } else {
                 self.room(cx, peer, staged)
             };
-            let session = &mut self.peers[peer as usize];
+            let session = &mut self.sessions[peer as usize];
             let Some(item) = session.backlog.pop(room) else {
                 break;
             };
@@ -146,13 +143,13 @@ impl Agents {
     }
 
     fn transmit(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let frame = &mut self.peers[peer as usize].frame;
-        if frame.is_empty() {
+        if self[peer].frame.is_empty() {
             return;
         }
-        if self.tunnels.get(peer).is_some() {
+        if self.tunnel(peer).is_some() {
             self.transmit_in_tunnel(cx, peer);
         } else {
+            let frame = &mut self[peer].frame;
             cx.send(peer, frame);
             frame.clear();
             frame.shrink_to(2 * FRAME);
@@ -161,7 +158,7 @@ impl Agents {
 
     /// Returns a flow-control key for `message` if its response may be large, as for a Paxos
     /// prepare or a catch-up request.
-    pub(super) fn request_in(&self, group: GroupId, message: &ToReplica) -> Option<Request> {
+    pub(crate) fn request_in(&self, group: GroupId, message: &ToReplica) -> Option<Request> {
         let is_prepare = matches!(message, ToReplica::Consensus(Message::P1a(..)));
         let catches_up = matches!(
             message,
@@ -172,14 +169,5 @@ impl Agents {
             group,
             is_prepare,
         })
-    }
-
-    /// Answers the postponed requests for which links have room.
-    pub(super) fn answer_postponed(&mut self, cx: &mut Cx<'_>) {
-        for peer in 0..self.peers.len() {
-            while let Some((group, message)) = self.peers[peer].backlog.next_request(self.lag) {
-                self.deliver(cx, peer as u32, group, &message);
-            }
-        }
     }
 }

@@ -1,6 +1,6 @@
-//! Begins and ends the sessions with peers, and masks partial partitions: two servers without a
-//! link carry their session in a *tunnel*, through a *relay* that has a session with both. The rest
-//! of the server sees a full mesh among the servers that any path connects.
+//! Masks partial partitions: two servers without a link carry their session in a *tunnel*, through
+//! a *relay* that has a session with both. The rest of the server sees a full mesh among the
+//! servers that any path connects.
 //!
 //! Servers tell their peers with whom they have a session. Of two servers that have none, the one
 //! with the lower id opens the tunnel, through the relay with the shortest path. The relay's
@@ -15,14 +15,14 @@
 //! A tunnel gives way to a link once a frame has arrived on that link. Until then, the link may
 //! work in one direction only.
 
-use super::{Agents, Cx, Peer};
-use crate::event::AgentsEvent;
+use super::{Peer, Peers};
+use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::frame::{Item, Packet, Payload};
 use crate::keys::mix;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use chatroom_core::{MAX_SERVERS, Protocol};
+use chatroom_core::MAX_SERVERS;
 use chatroom_machine::{Duration, Instant};
 
 /// How long a link gets to come up before a tunnel is opened, and the pause after a tunnel was
@@ -41,7 +41,7 @@ pub(super) struct Tunnels {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tunnel {
+pub(crate) struct Tunnel {
     relay: u32,
     id: u64,
     /// How many links it crosses.
@@ -52,96 +52,77 @@ pub(super) struct Tunnel {
     pub(super) unacknowledged: usize,
 }
 
-impl Tunnels {
+/// What a packet means for the session with its origin.
+#[derive(Debug)]
+pub(crate) enum Arrival<'a> {
+    /// A tunnel has opened, and the session begins.
+    Opened,
+    Frame(&'a [u8]),
+    /// The peer has closed the tunnel.
+    Closed,
+}
+
+impl Peers {
     /// Returns the tunnel that carries the session with a peer, if one does.
-    pub(super) fn get(&self, peer: u32) -> Option<&Tunnel> {
-        let tunnel = self.by_peer.get(&peer);
+    pub(crate) fn tunnel(&self, peer: u32) -> Option<&Tunnel> {
+        let tunnel = self.tunnels.by_peer.get(&peer);
         tunnel.filter(|tunnel| tunnel.version.is_some())
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.due.values().copied().min()
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        self.tunnels.due.values().copied().min()
     }
-}
 
-impl Agents {
     /// Returns the version of a peer's messages, or 0 if it is unknown. Unlike the node, this also
     /// knows the peers behind tunnels.
-    pub(super) fn version_of(&self, cx: &Cx<'_>, peer: u32) -> u32 {
-        let tunnel = self.tunnels.get(peer);
+    pub(crate) fn version_of(&self, cx: &Cx<'_>, peer: u32) -> u32 {
+        let tunnel = self.tunnel(peer);
         (tunnel.and_then(|tunnel| tunnel.version)).unwrap_or_else(|| cx.version_of(peer))
     }
 
-    pub(super) fn link_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
+    /// Notes a new link, and returns whether a session begins with it.
+    pub(crate) fn link_up(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
         self.tunnels.linked.insert(peer);
-        if self.tunnels.get(peer).is_none() {
-            return self.begin_session(cx, peer);
+        if self.tunnel(peer).is_none() {
+            return true;
         }
         // Any frame shows the peer that the link works.
         let mut probe = Vec::new();
         Item::Listed(cx.servers()).write(&mut probe);
         cx.send(peer, &probe);
+        false
     }
 
-    pub(super) fn link_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
+    /// Notes the loss of a link, and returns whether a session ends with it.
+    pub(crate) fn link_down(&mut self, peer: u32) -> bool {
         self.tunnels.linked.remove(&peer);
-        if self.tunnels.get(peer).is_none() {
-            self.end_session(cx, peer);
-        }
+        self.tunnel(peer).is_none()
     }
 
-    fn begin_session(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.peers[peer as usize] = Peer {
-            is_up: true,
-            since: cx.now(),
-            ..Peer::default()
-        };
-        self.send_hello(cx, peer);
-    }
-
-    pub(super) fn end_session(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let ended = Peer {
-            since: cx.now(),
-            ..Peer::default()
-        };
-        let session = core::mem::replace(&mut self.peers[peer as usize], ended);
-        self.versions.has_news = true;
-        self.forget_backup_peer(cx.now(), peer);
-        self.pair_all(peer);
-        for group in 0..self.routes.len() {
-            self.forget_leader(group, peer);
-        }
-        if session.hello.is_some() {
-            for other in 0..self.peers.len() as u32 {
-                self.announce_reach(cx, other, peer, 0);
-            }
-        }
-        for server in session.reaches.into_keys() {
-            self.handle_reach(cx, peer, server, 0);
-        }
-        self.schedule_tunnel(cx.now(), peer);
+    pub(crate) fn is_linked(&self, peer: u32) -> bool {
+        self.tunnels.linked.contains(&peer)
     }
 
     /// Returns whether a peer has sent its hello, and knows of tunnels.
     fn supports_tunnels(&self, cx: &Cx<'_>, peer: u32) -> bool {
-        let session = self.peers.get(peer as usize);
+        let session = self.get(peer);
         session.is_some_and(|session| session.hello.is_some())
             && self.version_of(cx, peer) >= Format::V3 as u32
     }
 
     fn hops_to(&self, peer: u32) -> u32 {
-        self.tunnels.get(peer).map_or(1, |tunnel| tunnel.hops)
+        self.tunnel(peer).map_or(1, |tunnel| tunnel.hops)
     }
 
     /// Returns the length of the path to `peer` through `relay`, if there is one.
     fn hops_through(&self, relay: u32, peer: u32) -> Option<u32> {
-        let further = self.peers[relay as usize].reaches.get(&peer)?;
+        let further = self[relay].reaches.get(&peer)?;
         Some(self.hops_to(relay).saturating_add(*further))
     }
 
     /// Offers to relay between a peer whose first hello has just arrived and all others.
-    pub(super) fn offer_relaying(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        for other in 0..self.peers.len() as u32 {
+    pub(crate) fn offer_relaying(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        for other in self.ids() {
             if other != peer && self.supports_tunnels(cx, peer) && self.supports_tunnels(cx, other)
             {
                 self.announce_reach(cx, other, peer, self.hops_to(peer));
@@ -150,64 +131,63 @@ impl Agents {
         }
     }
 
+    /// Withdraws the offers to relay to a peer whose `session` has ended. Returns the servers that
+    /// the peer had offered to relay to.
+    pub(crate) fn stop_relaying(&mut self, cx: &mut Cx<'_>, peer: u32, session: Peer) -> Vec<u32> {
+        if session.hello.is_some() {
+            for other in self.ids() {
+                self.announce_reach(cx, other, peer, 0);
+            }
+        }
+        session.reaches.into_keys().collect()
+    }
+
     fn announce_reach(&mut self, cx: &mut Cx<'_>, to: u32, server: u32, hops: u32) {
         if self.supports_tunnels(cx, to) {
             self.push(cx, to, &Item::Reaches { server, hops });
         }
     }
 
-    /// Notes that a session of `relay` with `server` has begun or, with 0 `hops`, ended.
-    pub(super) fn handle_reach(&mut self, cx: &mut Cx<'_>, relay: u32, server: u32, hops: u32) {
-        let reaches = &mut self.peers[relay as usize].reaches;
+    /// Notes that a session of `relay` with `server` has begun or, with 0 `hops`, ended. Returns
+    /// whether that has broken this server's tunnel to `server`.
+    pub(crate) fn note_reach(&mut self, now: Instant, relay: u32, server: u32, hops: u32) -> bool {
         if hops == 0 {
-            reaches.remove(&server);
+            self[relay].reaches.remove(&server);
             let tunnel = self.tunnels.by_peer.get(&server);
-            if tunnel.is_some_and(|tunnel| tunnel.relay == relay) {
-                self.close_tunnel(cx, server);
-            }
-        } else if server < MAX_SERVERS && server != relay && server != self.id {
-            reaches.insert(server, hops);
-            self.schedule_tunnel(cx.now(), server);
+            return tunnel.is_some_and(|tunnel| tunnel.relay == relay);
         }
-    }
-
-    /// Closes the tunnels to servers that a reloaded file lacks, and considers those that it adds.
-    pub(super) fn resize_tunnels(&mut self, cx: &mut Cx<'_>) {
-        for peer in 0..self.peers.len() as u32 {
-            if peer < cx.servers() {
-                self.schedule_tunnel(cx.now(), peer);
-            } else {
-                self.close_tunnel(cx, peer);
-            }
+        if server < MAX_SERVERS && server != relay && server != self.setup.id {
+            self[relay].reaches.insert(server, hops);
+            self.schedule_tunnel(now, server);
         }
+        false
     }
 
     fn needs_tunnel(&self, peer: u32) -> bool {
-        peer < self.membership.listed
-            && self.peers[peer as usize].hello.is_none()
+        peer < self.listed
+            && self[peer].hello.is_none()
             && !self.tunnels.by_peer.contains_key(&peer)
     }
 
     fn best_relay(&self, peer: u32) -> Option<(u32, u32)> {
-        let relays = 0..self.peers.len() as u32;
+        let relays = self.ids();
         (relays.filter_map(|relay| Some((self.hops_through(relay, peer)?, relay)))).min()
     }
 
-    fn schedule_tunnel(&mut self, now: Instant, peer: u32) {
-        if peer > self.id && self.needs_tunnel(peer) && self.best_relay(peer).is_some() {
-            let due = now + self.times.patience(DELAY);
+    pub(crate) fn schedule_tunnel(&mut self, now: Instant, peer: u32) {
+        if peer > self.setup.id && self.needs_tunnel(peer) && self.best_relay(peer).is_some() {
+            let due = now + self.setup.times.patience(DELAY);
             self.tunnels.due.entry(peer).or_insert(due);
         }
     }
 
-    /// Closes the tunnels whose peers have fallen too far behind, as the node does with links, and
-    /// asks for those that are due and still needed.
-    pub(super) fn maintain_tunnels(&mut self, cx: &mut Cx<'_>) {
-        for peer in Vec::from_iter(self.tunnels.by_peer.keys().copied()) {
-            if self.peers[peer as usize].backlog.has_overflowed(self.lag) {
-                self.close_tunnel(cx, peer);
-            }
-        }
+    /// Returns the peers to which a tunnel is open or asked for.
+    pub(crate) fn tunneled(&self) -> Vec<u32> {
+        self.tunnels.by_peer.keys().copied().collect()
+    }
+
+    /// Asks for the tunnels that are due and still needed.
+    pub(crate) fn open_tunnels(&mut self, cx: &mut Cx<'_>) {
         let due = self.tunnels.due.iter().filter(|(_, at)| **at <= cx.now());
         for peer in Vec::from_iter(due.map(|(peer, _)| *peer)) {
             self.tunnels.due.remove(&peer);
@@ -218,36 +198,33 @@ impl Agents {
                 let tunnel = Tunnel {
                     relay,
                     // Packets for an earlier process may still be under way.
-                    id: mix(self.incarnation, self.tunnels.count),
+                    id: mix(self.setup.incarnation, self.tunnels.count),
                     hops,
                     version: None,
                     unacknowledged: 0,
                 };
                 self.tunnels.by_peer.insert(peer, tunnel);
-                let version = Self::VERSION;
+                let version = Format::LATEST as u32;
                 self.send_packet(cx, peer, tunnel, Payload::Open { version });
             }
         }
     }
 
-    /// Ends the tunnel to a peer, if there is one, and moves their session to a link that is up.
-    pub(super) fn close_tunnel(&mut self, cx: &mut Cx<'_>, peer: u32) {
+    /// Ends the tunnel to a peer, if there is one. Returns whether a session ends with it.
+    pub(crate) fn close_tunnel(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
         let Some(tunnel) = self.tunnels.by_peer.remove(&peer) else {
-            return;
+            return false;
         };
         self.send_packet(cx, peer, tunnel, Payload::Close);
         if tunnel.version.is_none() {
-            return self.schedule_tunnel(cx.now(), peer);
+            self.schedule_tunnel(cx.now(), peer);
         }
-        self.end_session(cx, peer);
-        if self.tunnels.linked.contains(&peer) {
-            self.begin_session(cx, peer);
-        }
+        tunnel.version.is_some()
     }
 
     fn send_packet(&mut self, cx: &mut Cx<'_>, to: u32, tunnel: Tunnel, payload: Payload<'_>) {
         let packet = Packet {
-            from: self.id,
+            from: self.setup.id,
             to,
             id: tunnel.id,
             payload,
@@ -257,7 +234,7 @@ impl Agents {
 
     /// Sends the staged frame for a peer into their tunnel.
     pub(super) fn transmit_in_tunnel(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let frame = core::mem::take(&mut self.peers[peer as usize].frame);
+        let frame = core::mem::take(&mut self[peer].frame);
         if let Some(tunnel) = self.tunnels.by_peer.get_mut(&peer) {
             tunnel.unacknowledged += frame.len();
             let tunnel = *tunnel;
@@ -268,37 +245,47 @@ impl Agents {
     }
 
     /// Handles a packet that has arrived in the session with `sender`, as its relay or its receiver.
-    pub(super) fn handle_packet(&mut self, cx: &mut Cx<'_>, sender: u32, packet: Packet<'_>) {
-        if packet.to != self.id {
+    pub(crate) fn handle_packet<'a>(
+        &mut self,
+        cx: &mut Cx<'_>,
+        sender: u32,
+        packet: Packet<'a>,
+    ) -> Option<Arrival<'a>> {
+        if packet.to != self.setup.id {
             if packet.from == sender && self.supports_tunnels(cx, packet.to) {
                 self.push(cx, packet.to, &Item::Tunnel(packet));
             }
-            return;
+            return None;
         }
         let peer = packet.from;
         let tunnel = self.tunnels.by_peer.get_mut(&peer);
         let tunnel = tunnel.filter(|tunnel| (tunnel.relay, tunnel.id) == (sender, packet.id));
         match (packet.payload, tunnel) {
             (Payload::Open { version } | Payload::Accept { version }, _) => {
-                self.handle_handshake(cx, sender, packet, version);
+                self.handle_handshake(cx, sender, packet, version)
             }
-            (Payload::Close, Some(_)) => self.close_tunnel(cx, peer),
+            (Payload::Close, Some(_)) => Some(Arrival::Closed),
             (Payload::Ack(length), Some(tunnel)) => {
                 tunnel.unacknowledged = tunnel.unacknowledged.saturating_sub(length);
+                None
             }
             (Payload::Frame(frame), Some(&mut tunnel)) if tunnel.version.is_some() => {
                 self.send_packet(cx, peer, tunnel, Payload::Ack(frame.len()));
-                if self.receive_frame(cx, peer, frame).is_none() {
-                    self.close_tunnel(cx, peer);
-                }
+                Some(Arrival::Frame(frame))
             }
             // The rest of a tunnel that has ended.
-            (Payload::Close | Payload::Ack(_) | Payload::Frame(_), _) => {}
+            (Payload::Close | Payload::Ack(_) | Payload::Frame(_), _) => None,
         }
     }
 
-    /// Handles an `Open` or `Accept`: begins a session in the tunnel, or refuses it.
-    fn handle_handshake(&mut self, cx: &mut Cx<'_>, relay: u32, packet: Packet<'_>, version: u32) {
+    /// Handles an `Open` or `Accept`: opens the tunnel, or refuses it.
+    fn handle_handshake(
+        &mut self,
+        cx: &mut Cx<'_>,
+        relay: u32,
+        packet: Packet<'_>,
+        version: u32,
+    ) -> Option<Arrival<'static>> {
         let peer = packet.from;
         let hops = self.hops_through(relay, peer);
         let tunnel = Tunnel {
@@ -312,20 +299,22 @@ impl Agents {
         if !is_request {
             let own = self.tunnels.by_peer.get(&peer);
             if own.is_none_or(|own| (own.relay, own.id, own.version) != (relay, packet.id, None)) {
-                return self.send_packet(cx, peer, tunnel, Payload::Close);
+                self.send_packet(cx, peer, tunnel, Payload::Close);
+                return None;
             }
             self.tunnels.by_peer.remove(&peer);
         }
         // The packet may be older than the end of the relay's session, or than a link.
         if hops.is_none() || !self.needs_tunnel(peer) {
-            return self.send_packet(cx, peer, tunnel, Payload::Close);
+            self.send_packet(cx, peer, tunnel, Payload::Close);
+            return None;
         }
         if is_request {
-            let version = Self::VERSION;
+            let version = Format::LATEST as u32;
             self.send_packet(cx, peer, tunnel, Payload::Accept { version });
         }
         self.tunnels.by_peer.insert(peer, tunnel);
         cx.emit(AgentsEvent::Tunnel { peer, relay });
-        self.begin_session(cx, peer);
+        Some(Arrival::Opened)
     }
 }

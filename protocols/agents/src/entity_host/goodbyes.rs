@@ -2,12 +2,13 @@
 //!
 //! A client can't tell in which buckets it has results, so its server remembers that.
 
+use super::server::Server;
 use crate::agent::BucketAddress;
+use crate::event::Cx;
 use crate::format::Format;
-use crate::server::{Agents, Cx};
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use chatroom_entity_protocol::Command;
 use chatroom_machine::Conn;
 
 /// How many client ids are remembered for a connection. The results of further ones expire with
@@ -28,20 +29,20 @@ impl Visits {
         }
     }
 
-    pub(super) fn take(&mut self, client: Conn) -> BTreeMap<String, BTreeSet<BucketAddress>> {
-        self.0.remove(&client).unwrap_or_default()
+    pub(super) fn forget(&mut self, client: Conn) {
+        self.0.remove(&client);
     }
-}
 
-impl Agents {
     /// Handles the request `bye`. This server's requests to a bucket are applied in order, so none
     /// of the connection's calls can come after it.
-    pub(super) fn say_goodbye(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        for (id, buckets) in self.entities.visits.take(client) {
-            let message = format!("forget\t{id}");
+    pub(super) fn say_goodbye(&mut self, cx: &mut Cx<'_>, server: &mut impl Server, client: Conn) {
+        for (id, buckets) in self.0.remove(&client).unwrap_or_default() {
+            let command = Command::Forget { client: &id }.to_string();
             for address in buckets {
-                if self.format >= Format::V3 && self.directory.agent(address.agent).is_some() {
-                    self.submit_detached(cx, client, address, message.as_bytes());
+                if server.format() >= Format::V3
+                    && server.directory().agent(address.agent).is_some()
+                {
+                    server.submit(cx, client, address, command.as_bytes());
                 }
             }
         }

@@ -6,30 +6,31 @@
 //! is moving is asked for again. So each key is read linearizably, but not all at the same moment.
 
 use crate::agent::BucketAddress;
+use crate::event::Cx;
 use crate::format::Format;
 use crate::gateway::reads::{ReadKind, ShardedScan};
 use crate::keys::{BUCKETS, GroupId};
 use crate::message::Endpoint;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
-use crate::server::{Agents, Cx};
+use crate::server::clients::Clients;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
 use chatroom_store::ScanPage;
 
-impl Agents {
+impl Clients<'_> {
     /// Queues a request if it is a scan of a sharded store, and returns whether it is.
-    pub(in crate::server) fn queue_scan(
+    pub(crate) fn queue_scan(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
         agent: usize,
         message: &[u8],
     ) -> bool {
-        let entry = &self.directory.table.agents[agent];
-        if self.format >= Format::V2
-            && let Some(scan) = self.directory.sharded_scan(agent, message)
+        let entry = &self.groups.directory.table.agents[agent];
+        if self.groups.format >= Format::V2
+            && let Some(scan) = self.groups.directory.sharded_scan(agent, message)
         {
             let scan = ShardedScan {
                 agent: entry.id,
@@ -52,11 +53,11 @@ impl Agents {
         };
         let mut by_group = BTreeMap::<_, Vec<_>>::new();
         for &bucket in &state.missing {
-            let group = self.group_of(Endpoint::Agent(BucketAddress {
+            let group = self.groups.group_of(Endpoint::Agent(BucketAddress {
                 agent: state.agent,
                 bucket,
             }));
-            if let Some(group) = group.filter(|group| self.routes[*group].is_some()) {
+            if let Some(group) = group.filter(|group| self.groups.leaders[*group].is_some()) {
                 by_group.entry(group).or_default().push(bucket);
             }
         }
@@ -65,7 +66,7 @@ impl Agents {
         }
         let awaited = by_group
             .keys()
-            .map(|group| self.directory.group(*group).id)
+            .map(|group| self.groups.directory.group(*group).id)
             .collect();
         let (scan, deadline) = (
             state.scan.clone(),

@@ -3,16 +3,16 @@
 //! A request is a line of text or a length-prefixed *frame*. A *store* is an agent of the key-value
 //! type. In a client *session*, a retried request takes effect only once.
 
-use super::backup::{is_backup_command, is_store_backup};
-use super::denials::Asker;
-use super::{Agents, Cx};
-use crate::agent::BucketAddress;
-use crate::event::AgentsEvent;
+use super::Clients;
+use crate::agent::{BucketAddress, Key};
+use crate::bounds::Backpressure;
+use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::message::Endpoint;
 use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command};
-use crate::state::ISSUING_BUCKET;
+use crate::server::backup::requests::is_store_backup;
+use crate::state::{ISSUING_BUCKET, Stop};
 use crate::trace;
 use crate::types::{FRAMED, unframe};
 use alloc::format;
@@ -23,65 +23,20 @@ use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Role};
 use chatroom_replica::escape::to_text;
 use chatroom_replica::framing;
+use chatroom_replica::state_machine::OLD_RULES;
 
 /// The error with which the server answers a request that it does not submit.
 type Refusal = (ErrorCode, String);
 
-impl Agents {
-    /// Handles a line or frame for the client's agent.
-    pub(super) fn handle_request(&mut self, cx: &mut Cx<'_>, client: Conn, input: &[u8]) {
-        if self.entities.serves(client) {
-            return self.handle_entity_message(cx, client, input);
-        }
-        let Some(agent) = self.require_agent(cx, client) else {
-            return;
-        };
-        let routed = if is_backup_command(input) {
-            self.queue_backup_command(cx, client, input)
-        } else {
-            self.parse_request(cx, client, agent, input)
-                .and_then(|request| self.route_request(cx, client, agent, request))
-        };
-        if let Err((code, why)) = routed {
-            self.refuse_request(cx, client, code, why);
-        }
-    }
-
-    /// Handles a request that was held back until its client's earlier requests were handled, or
-    /// until its session's id was verified.
-    pub(super) fn resume_request(&mut self, cx: &mut Cx<'_>, client: Conn, request: Request<'_>) {
-        if let Some(agent) = self.require_agent(cx, client)
-            && let Err((code, why)) = self.route_request(cx, client, agent, request)
-        {
-            self.refuse_request(cx, client, code, why);
-        }
-    }
-
-    /// Returns the agent that a client has selected, or else the first one. If there is none,
-    /// answers the client's request with an error.
-    fn require_agent(&mut self, cx: &mut Cx<'_>, client: Conn) -> Option<usize> {
-        let first = self.directory.agents.first().map(|agent| &*agent.name);
-        let Some(name) = self.gateway.agent_of(client).or(first) else {
-            let why = "the grid's file has no agents";
-            self.refuse_request(cx, client, ErrorCode::Unavailable, why.into());
-            return None;
-        };
-        let agent = self.directory.find(name);
-        if agent.is_none() {
-            let why = "the agent that was chosen last does not exist";
-            self.deny_chosen(cx, client, Asker::Message, why.into());
-        }
-        agent
-    }
-
-    fn parse_request<'a>(
+impl Clients<'_> {
+    pub(crate) fn parse_request<'a>(
         &mut self,
         cx: &Cx<'_>,
         client: Conn,
         agent: usize,
         input: &'a [u8],
     ) -> Result<Request<'a>, Refusal> {
-        let agent = &self.directory.agents[agent];
+        let agent = &self.groups.directory.agents[agent];
         let (is_store, is_framed) = (agent.kind.is_store(), cx.is_framed(client));
         let invalid = |why| (ErrorCode::Invalid, why);
         // A message that reached the agent unchecked could pose as the result of a handler.
@@ -99,7 +54,7 @@ impl Agents {
         }
         let mut request = Request::parse(input, is_store).map_err(invalid)?;
         let (command, in_session) = (request.message.clone(), request.header != Header::None);
-        let is_escaped = is_framed && is_store && self.format < Format::V2;
+        let is_escaped = is_framed && is_store && self.groups.format < Format::V2;
         if is_framed && is_store {
             let mut message = Vec::with_capacity(command.len() + framing::SPARE);
             message.push(FRAMED);
@@ -148,19 +103,19 @@ impl Agents {
 
     /// Checks the length and encoding of a frame that reaches the agent in the same way as a line.
     fn check_frame(&self, message: &[u8]) -> Result<(), Refusal> {
-        let (length, most) = (message.len(), self.max_message);
+        let (length, most) = (message.len(), self.groups.setup.max_message);
         if length > most {
             let why = format!("a message of {length} bytes: expected at most {most}");
             return Err((ErrorCode::TooLong, why));
         }
-        if self.format < Format::V2 && str::from_utf8(message).is_err() {
+        if self.groups.format < Format::V2 && str::from_utf8(message).is_err() {
             let why = "not every server supports messages other than UTF-8 yet";
             return Err((ErrorCode::Rejected, why.into()));
         }
         Ok(())
     }
 
-    fn route_request(
+    pub(crate) fn route_request(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
@@ -176,14 +131,14 @@ impl Agents {
         else {
             return Ok(());
         };
-        if let Some(loss) = self.loss_at(address) {
+        if let Some(loss) = self.losses.loss_at(self.groups, self.peers, address) {
             return Err((ErrorCode::Unavailable, loss));
         }
         if self.queue_watch(cx, client, agent, address, &request.message) {
             return Ok(());
         }
         if request.header == Header::None
-            && self.directory.agents[agent].local_reads
+            && self.groups.directory.agents[agent].local_reads
             && !self.gateway.owes(client)
             && !self.gateway.relays.contains(address.agent)
             && self
@@ -205,7 +160,7 @@ impl Agents {
             ..address
         };
         if let Header::Once(id) = request.header
-            && self.directory.agents[agent].is_sharded
+            && self.groups.directory.agents[agent].is_sharded
             && !self.is_issued(issuer, id.session)
         {
             let verify = Request::new(
@@ -225,7 +180,7 @@ impl Agents {
             let asked = AgentsEvent::Asked {
                 client,
                 sender: self.gateway.sender(number),
-                agent: Arc::clone(&self.directory.agents[agent].name),
+                agent: Arc::clone(&self.groups.directory.agents[agent].name),
                 message: request.message.into(),
             };
             trace::emit(cx, asked);
@@ -241,13 +196,71 @@ impl Agents {
         Ok(())
     }
 
+    /// Returns the key bucket for a client's message to an agent, or the error with which it is
+    /// refused.
+    pub(crate) fn admit(
+        &self,
+        agent: usize,
+        message: Option<&[u8]>,
+    ) -> Result<BucketAddress, (ErrorCode, String)> {
+        let spec = &self.groups.directory.agents[agent];
+        let name = &spec.name;
+        let stopped = |reason: &Stop| {
+            Err((
+                ErrorCode::Unavailable,
+                format!("{name} has stopped on this server: {reason}"),
+            ))
+        };
+        if spec.is_suspended {
+            return stopped(&Stop::Suspended);
+        }
+        let address = match message {
+            Some(message) => self
+                .groups
+                .directory
+                .address(agent, message)
+                .ok_or_else(|| (ErrorCode::Invalid, spec.why_unroutable(message)))?,
+            // Only a request that opens a session has no message.
+            None => BucketAddress {
+                agent: spec.id,
+                bucket: ISSUING_BUCKET,
+            },
+        };
+        // Before format 2, a sharded store routes only the commands for which `key` returns a
+        // single key.
+        if let Some(message) = message
+            && self.groups.format < Format::V2
+            && spec.is_sharded_store()
+            && (spec.kind.key)(message) == Key::All
+        {
+            return Err((ErrorCode::Unavailable, OLD_RULES.into()));
+        }
+        let Some(group) = self.groups.group_of(Endpoint::Agent(address)) else {
+            return Ok(address);
+        };
+        let Some(replica) = &self.groups.replicas[group] else {
+            return self.groups.why_parked(group).map_or(Ok(address), stopped);
+        };
+        if replica.has_diverged(self.groups.directory.group(group))
+            && self.gateway.relays.contains(address.agent)
+        {
+            Ok(address)
+        } else if let Some(reason) = replica.stopped() {
+            stopped(reason)
+        } else if replica.pressure >= Backpressure::Clients {
+            Err((ErrorCode::Full, replica.state.backlog.refusal(name)))
+        } else {
+            Ok(address)
+        }
+    }
+
     /// Refuses sessions until all servers can apply them.
     fn check_format(&self, header: Header) -> Result<(), Refusal> {
-        if header == Header::None || self.format >= Format::V2 {
+        if header == Header::None || self.groups.format >= Format::V2 {
             return Ok(());
         }
         // A server that has just started may be the only one that does not know the format yet.
-        let code = if header == Header::Open && self.runs_agents() {
+        let code = if header == Header::Open && self.groups.runs_agents() {
             ErrorCode::Rejected
         } else {
             ErrorCode::Unavailable
@@ -258,8 +271,8 @@ impl Agents {
 
     /// Returns whether this server knows that a sharded agent has issued a session's id.
     fn is_issued(&self, issuer: BucketAddress, session: u64) -> bool {
-        let group = self.group_of(Endpoint::Agent(issuer));
-        let replica = group.and_then(|group| self.replicas[group].as_ref());
+        let group = self.groups.group_of(Endpoint::Agent(issuer));
+        let replica = group.and_then(|group| self.groups.replicas[group].as_ref());
         replica.is_some_and(|replica| replica.state.sessions.issued.contains(&session))
             || self.gateway.has_verified(issuer.agent, session)
     }

@@ -5,58 +5,87 @@
 //! bucket. A *bucket* is one instance of an agent's state, and its *move number* grows each time
 //! that it moves to another group.
 
-use super::{Agents, Cx};
+use super::Groups;
 use crate::agent::BucketAddress;
 use crate::envelope::{Content, Envelope, MAX_HOPS};
+use crate::event::Cx;
 use crate::frame::Item;
+use crate::gateway::Availability;
 use crate::keys::GroupId;
 use crate::message::{Endpoint, Entry};
-use alloc::collections::BTreeSet;
+use crate::server::peers::Peers;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_machine::Instant;
 
-impl Agents {
+impl Groups {
     /// Returns the server believed to lead a group. With neither a local replica nor a known
     /// leader, returns any connected server with a replica, which can forward.
-    pub(super) fn leader(&self, group: usize) -> Option<u32> {
+    pub(crate) fn leader(&self, peers: &Peers, group: usize) -> Option<u32> {
         let placed = self.directory.group(group);
         match &self.replicas[group] {
-            Some(replica) if replica.leads() => Some(self.id),
+            Some(replica) if replica.leads() => Some(self.setup.id),
             Some(replica) => Some(placed.replicas.get(replica.leader()? as usize)?.server),
-            None => self.routes[group]
-                .or_else(|| placed.hosts().find(|id| self.peers[*id as usize].is_up)),
+            None => self.leaders[group].or_else(|| placed.hosts().find(|id| peers[*id].is_up)),
         }
     }
 
     /// Records that `peer` no longer leads a group, and falls back to another peer that claims to.
     /// There may be one, because a deposed leader's announcement can arrive after its successor's.
-    pub(super) fn forget_leader(&mut self, group: usize, peer: u32) {
-        if self.routes[group] == Some(peer) {
+    pub(crate) fn forget_leader(&mut self, peers: &Peers, group: usize, peer: u32) {
+        if self.leaders[group] == Some(peer) {
             let id = self.directory.group(group).id;
-            let other = self
-                .peers
+            let other = peers
                 .iter()
                 .position(|session| session.leading.contains(&id));
-            self.routes[group] = other.map(|other| other as u32);
+            self.leaders[group] = other.map(|other| other as u32);
             self.reachable.extend(other.map(|_| Endpoint::Group(id)));
         }
     }
 
     /// Returns whether a group has a leader, or enough replicas to elect one.
-    pub(super) fn may_decide(&self, group: usize) -> bool {
+    pub(crate) fn may_decide(&self, peers: &Peers, group: usize) -> bool {
         let id = self.directory.group(group).id;
         match &self.replicas[group] {
             Some(replica) => replica.leads() || replica.leader().is_some() || replica.elects(),
             None => {
-                self.routes[group].is_some()
-                    || self.peers.iter().any(|peer| peer.electing.contains(&id))
+                self.leaders[group].is_some()
+                    || peers.iter().any(|peer| peer.electing.contains(&id))
             }
         }
     }
 
+    pub(crate) fn availability(&self, peers: &Peers, group: usize) -> Availability {
+        if self.may_decide(peers, group) {
+            return Availability::Deciding;
+        }
+        let placed = self.directory.group(group);
+        let is_up = |server: &&u32| **server == self.setup.id || peers[**server].is_up;
+        let mut up = placed.voters.iter().filter(is_up);
+        let is_chain = placed.chain.is_some() && !self.setup.is_ephemeral;
+        let needed = if is_chain {
+            1
+        } else {
+            placed.voters.len() / 2 + 1
+        };
+        if up.clone().count() < needed {
+            return Availability::NoQuorum;
+        }
+        // A new server creates its replicas once the metadata agent has answered it.
+        let awaits_table = |server: &u32| match &peers[*server].hello {
+            Some(hello) => !hello.runs_agents,
+            None => false,
+        };
+        let is_starting = !self.runs_agents() || up.any(awaits_table);
+        let table = self.directory.register_group();
+        if is_starting && table.is_some_and(|table| self.may_decide(peers, table)) {
+            Availability::Deciding
+        } else {
+            Availability::NoLeader
+        }
+    }
+
     /// Returns the index of the group that an endpoint belongs to, as far as this server knows.
-    pub(super) fn group_of(&self, endpoint: Endpoint) -> Option<usize> {
+    pub(crate) fn group_of(&self, endpoint: Endpoint) -> Option<usize> {
         match endpoint {
             Endpoint::Server(_) => None,
             Endpoint::Group(id) => self.directory.find_group(id),
@@ -68,39 +97,41 @@ impl Agents {
     }
 
     /// Returns the next hop for envelopes to an endpoint.
-    pub(super) fn server_of(&self, endpoint: Endpoint) -> Option<u32> {
+    pub(crate) fn server_of(&self, peers: &Peers, endpoint: Endpoint) -> Option<u32> {
         match endpoint {
             Endpoint::Server(server) => Some(server),
-            Endpoint::Agent(_) | Endpoint::Group(_) => self.leader(self.group_of(endpoint)?),
+            Endpoint::Agent(_) | Endpoint::Group(_) => self.leader(peers, self.group_of(endpoint)?),
         }
     }
 
-    /// Delivers an envelope locally, or forwards it to the next hop. Drops it if there is no route
-    /// or it has made too many hops.
-    pub(super) fn route(&mut self, cx: &mut Cx<'_>, hops: u8, envelope: Envelope) {
-        match self.server_of(envelope.to) {
-            Some(server) if server == self.id => {}
-            Some(server) if hops < MAX_HOPS && (server as usize) < self.peers.len() => {
-                return self.push(
-                    cx,
-                    server,
-                    &Item::Envelope {
-                        hops: hops + 1,
-                        envelope,
-                    },
-                );
+    /// Delivers an envelope to a local replica, or forwards it to the next hop. Drops it if there is
+    /// no route or it has made too many hops. Returns its content if that is for the server itself.
+    pub(crate) fn route(
+        &mut self,
+        cx: &mut Cx<'_>,
+        peers: &mut Peers,
+        hops: u8,
+        envelope: Envelope,
+    ) -> Option<Content> {
+        match self.server_of(peers, envelope.to) {
+            Some(server) if server == self.setup.id => {}
+            Some(server) if hops < MAX_HOPS && server < peers.count() => {
+                let hops = hops + 1;
+                peers.push(cx, server, &Item::Envelope { hops, envelope });
+                return None;
             }
-            Some(_) => return,
-            None => return self.ack_if_removed(&envelope),
+            Some(_) => return None,
+            None => {
+                self.ack_if_removed(&envelope);
+                return None;
+            }
         }
         let Some(group) = self.group_of(envelope.to) else {
-            return self.receive(cx, envelope.content);
+            return Some(envelope.content);
         };
         let directory = Arc::clone(&self.directory);
-        let env = self.env(cx, &directory, group);
-        let Some(replica) = &mut self.replicas[group] else {
-            return;
-        };
+        let env = self.env(cx, peers, &directory, group);
+        let replica = self.replicas[group].as_mut()?;
         match (envelope.content, envelope.to) {
             (Content::Entry(entry), _) => replica.receive(env, entry, &mut self.outputs),
             (Content::Ack { by, at }, Endpoint::Agent(address)) => {
@@ -115,6 +146,7 @@ impl Agents {
             (Content::Ack { .. } | Content::Answer { .. } | Content::Response(_), _) => {}
         }
         self.dirty.insert(group);
+        None
     }
 
     /// Acknowledges a message to an agent that was removed, so that its sender stops
@@ -135,51 +167,9 @@ impl Agents {
         }
     }
 
-    /// Retransmits all unacknowledged messages to the endpoints that `concerns` selects.
-    pub(super) fn send_again(&mut self, now: Instant, concerns: impl Fn(&Self, Endpoint) -> bool) {
-        let mut envelopes = Vec::new();
-        for address in self.gateway.addresses() {
-            if concerns(self, Endpoint::Agent(address)) {
-                self.gateway.send_all(now, address, &mut envelopes);
-            }
-        }
-        self.envelopes
-            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
-        for group in 0..self.replicas.len() {
-            let replica = self.replicas[group].as_ref();
-            let Some(replica) = replica.filter(|replica| replica.is_sending() && replica.leads())
-            else {
-                continue;
-            };
-            let endpoints: BTreeSet<_> = replica
-                .receivers()
-                .filter(|endpoint| concerns(self, *endpoint))
-                .collect();
-            if let Some(replica) = &mut self.replicas[group] {
-                replica.send_again(|endpoint| endpoints.contains(&endpoint));
-                self.dirty.insert(group);
-            }
-        }
-    }
-
-    /// Retransmits to the groups that have a new leader, and to the buckets that have moved.
-    pub(super) fn send_again_to_reachable(&mut self, now: Instant) {
-        if self.reachable.is_empty() {
-            return;
-        }
-        let endpoints = core::mem::take(&mut self.reachable);
-        self.send_again(now, |agents, endpoint| {
-            let group = agents
-                .group_of(endpoint)
-                .map(|group| agents.directory.group(group).id);
-            endpoints.contains(&endpoint)
-                || group.is_some_and(|id| endpoints.contains(&Endpoint::Group(id)))
-        });
-    }
-
     /// Records that a group holds `buckets`, given as (bucket, move number), unless a later move is
     /// known.
-    pub(super) fn note_holder(&mut self, id: GroupId, buckets: &[(u16, u64)]) {
+    pub(crate) fn note_holder(&mut self, id: GroupId, buckets: &[(u16, u64)]) {
         let table_entry = self
             .directory
             .find_group(id)
@@ -204,27 +194,28 @@ impl Agents {
     }
 
     /// Tells all peers that `buckets` have moved to a group which this server leads.
-    pub(super) fn announce_buckets(
+    pub(crate) fn announce_buckets(
         &mut self,
         cx: &mut Cx<'_>,
+        peers: &mut Peers,
         group: usize,
         buckets: Vec<(u16, u64)>,
     ) {
         let id = self.directory.group(group).id;
         self.note_holder(id, &buckets);
         let item = Item::Holds(id, buckets);
-        for peer in 0..self.peers.len() as u32 {
-            self.push(cx, peer, &item);
+        for peer in peers.ids() {
+            peers.push(cx, peer, &item);
         }
     }
 
     /// Tells a peer whether this server leads a group and, if so, which buckets have moved to the
     /// group.
-    pub(super) fn announce(&mut self, cx: &mut Cx<'_>, peer: u32, group: usize) {
+    pub(crate) fn announce(&mut self, cx: &mut Cx<'_>, peers: &mut Peers, peer: u32, group: usize) {
         let id = self.directory.group(group).id;
-        let leads = self.routes[group] == Some(self.id);
+        let leads = self.leaders[group] == Some(self.setup.id);
         let Some(replica) = self.replicas[group].as_ref().filter(|_| leads) else {
-            return self.push(cx, peer, &Item::Follows(id));
+            return peers.push(cx, peer, &Item::Follows(id));
         };
         let (size, reshards) = (
             replica.size,
@@ -236,40 +227,46 @@ impl Agents {
             .map(|(id, (count, _))| (*id, *count));
         let taken: Vec<_> = taken.collect();
         self.sizes.insert(id, size);
-        self.push(cx, peer, &Item::Leads { group: id, size });
+        peers.push(cx, peer, &Item::Leads { group: id, size });
         if !taken.is_empty() {
             self.note_holder(id, &taken);
-            self.push(cx, peer, &Item::Holds(id, taken));
+            peers.push(cx, peer, &Item::Holds(id, taken));
         }
     }
 
     /// Tells the servers without a replica of a group when its election starts and ends, so that
     /// they extend their request timeouts. With slow disks, an election outlasts the short timeout.
-    pub(super) fn announce_election(&mut self, cx: &mut Cx<'_>, group: usize, elects: bool) {
+    pub(crate) fn announce_election(
+        &mut self,
+        cx: &mut Cx<'_>,
+        peers: &mut Peers,
+        group: usize,
+        elects: bool,
+    ) {
         let id = self.directory.group(group).id;
-        let own = &mut self.peers[self.id as usize].electing;
+        let own = &mut peers[self.setup.id].electing;
         let is_news = if elects {
             own.insert(id)
         } else {
             own.remove(&id)
         };
         if is_news {
-            for peer in 0..self.peers.len() as u32 {
+            for peer in peers.ids() {
                 if self.directory.group(group).since(peer).is_none() {
-                    self.push(cx, peer, &Item::Elects(id, elects));
+                    peers.push(cx, peer, &Item::Elects(id, elects));
                 }
             }
         }
     }
 
     /// Tells a peer which local replicas lead, and which are in an election.
-    pub(super) fn announce_all(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        for id in self.peers[self.id as usize].electing.clone() {
-            self.push(cx, peer, &Item::Elects(id, true));
+    pub(crate) fn announce_all(&mut self, cx: &mut Cx<'_>, peers: &mut Peers, peer: u32) {
+        for id in peers[self.setup.id].electing.clone() {
+            peers.push(cx, peer, &Item::Elects(id, true));
         }
         for group in 0..self.replicas.len() {
-            if self.routes[group] == Some(self.id) {
-                self.announce(cx, peer, group);
+            if self.leaders[group] == Some(self.setup.id) {
+                self.announce(cx, peers, peer, group);
             }
         }
     }

@@ -1,0 +1,342 @@
+//! The half of entities that is not replicated: it serves their clients, and hands their calls to
+//! *supervisors*, the clients that run handlers in worker processes. The replicated half is
+//! [`entities`](crate::entities), and docs/entities/ENTITY-PROTOCOL.md specifies the messages.
+//!
+//! A call passes through the host twice:
+//!
+//! 1. [`calls`] submits a client's request to the log of its shard, where it joins a mailbox.
+//! 2. Once it is the oldest there, it has a *ticket*. At the server that [`executors`] chooses,
+//!    [`dispatch`] finds the ticket in the local replica, and gives one of the [`supervisors`] a
+//!    *task*.
+//! 3. [`reports`] checks the supervisor's report, which is then submitted with the ticket.
+//! 4. The log applies it, and replies to the request of step 1. [`connections`] sends the reply with
+//!    the request's *tag*, so replies leave in any order and a slow entity holds up no other.
+//!
+//! Nothing here must survive a crash. Clients repeat their requests, and a ticket stays valid until
+//! one report is applied, so a lost task only runs again.
+//!
+//! [`EntityHost`] owns its state, and knows the rest of its server only as a [`Server`].
+
+mod calls;
+mod connections;
+mod dispatch;
+mod executors;
+mod gauges;
+mod goodbyes;
+mod listings;
+mod reports;
+mod server;
+mod supervisors;
+
+pub(crate) use connections::Waiter;
+pub(crate) use gauges::gauges;
+pub(crate) use server::Server;
+
+use crate::directory::Directory;
+use crate::event::Cx;
+use crate::format::Format;
+use crate::keys::GroupId;
+use crate::query::QueryResult;
+use crate::reply::Reply;
+use alloc::string::String;
+use alloc::vec::Vec;
+use calls::{Calls, EntityRequest};
+use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::reply::{OK, encode_types};
+use chatroom_entity_protocol::{
+    Access, Code, Failure, Inbound, RawRequest, Report, Request, TaskId,
+};
+use chatroom_machine::{Conn, Duration, Instant, Role};
+use connections::Connections;
+use dispatch::Dispatcher;
+use executors::Executors;
+use listings::Listings;
+use reports::Checker;
+use supervisors::Supervisors;
+
+/// The interval of the *sweep*, which looks for timeouts. Timeouts count sweeps instead of time, so
+/// that a server which was paused does not blame others.
+const SWEEP: Duration = Duration::from_millis(1_000);
+
+#[derive(Debug, Default)]
+pub(crate) struct EntityHost {
+    connections: Connections,
+    calls: Calls,
+    listings: Listings,
+    supervisors: Supervisors,
+    executors: Executors,
+    dispatcher: Dispatcher,
+    sweeps_at: Option<Instant>,
+}
+
+/// A request for an entity type that this server does not know. It may just not have heard of the
+/// type yet, so it must decide between [`EntityHost::deny`] and [`EntityHost::ask_to_retry`].
+#[derive(Debug)]
+pub(crate) struct UnknownType {
+    pub(crate) waiter: Waiter,
+    pub(crate) name: String,
+    pub(crate) reason: String,
+}
+
+impl EntityHost {
+    /// Takes over a connection that has sent the greeting of entities.
+    pub(crate) fn connect(&mut self, client: Conn) {
+        self.connections.add(client);
+    }
+
+    pub(crate) fn serves(&self, client: Conn) -> bool {
+        self.connections.contains(client)
+    }
+
+    /// Returns whether a client has open requests.
+    pub(crate) fn owes(&self, client: Conn) -> bool {
+        self.connections.owes(client)
+    }
+
+    /// Takes the tasks of a supervisor that will send no more, so that they are handed out again.
+    pub(crate) fn dismiss(&mut self, client: Conn) {
+        self.dispatcher.release(self.supervisors.dismiss(client));
+    }
+
+    pub(crate) fn disconnect(&mut self, client: Conn) {
+        self.connections.remove(client);
+        self.calls.visits.forget(client);
+        self.dismiss(client);
+    }
+
+    /// Handles a line or frame of a connection that the host [serves](Self::serves).
+    #[must_use]
+    pub(crate) fn handle_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        client: Conn,
+        message: &[u8],
+    ) -> Option<UnknownType> {
+        self.sweeps_at.get_or_insert(cx.now() + SWEEP);
+        self.supervisors.hear(client);
+        match Inbound::parse(message) {
+            Ok(Inbound::Request { tag, request }) => {
+                let waiter = Waiter::new(client, tag);
+                let request = self.connections.open(client).and(request);
+                match request.and_then(|request| self.handle_request(cx, server, &waiter, request))
+                {
+                    Ok(unknown) => return unknown,
+                    Err(failure) => self.connections.fail(cx, &waiter, &failure),
+                }
+            }
+            Ok(Inbound::Report { task, report }) => {
+                self.handle_report(cx, server, client, task?, report)
+            }
+            Err(failure) => cx.refuse_with(client, ErrorCode::Invalid, &failure.reason),
+        }
+        None
+    }
+
+    fn handle_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        waiter: &Waiter,
+        raw: RawRequest<'_>,
+    ) -> Result<Option<UnknownType>, Failure> {
+        check_request(cx, server, waiter.client, raw)?;
+        let directory = server.directory();
+        let agent = raw
+            .entity_type()
+            .and_then(|name| directory.find_entity(name));
+        if let (Some(name), None) = (raw.entity_type(), agent) {
+            return Ok(Some(unknown_type(directory, waiter, name)));
+        }
+        let agent = || agent.expect("the request names a type");
+        let connections = &mut self.connections;
+        match raw.parse(server.format().into())? {
+            Request::Entity { key, operation, .. } => {
+                let request = EntityRequest {
+                    agent: agent(),
+                    key,
+                    operation,
+                    command: raw.to_command(),
+                };
+                self.calls
+                    .submit(cx, server, connections, waiter, &request)?;
+            }
+            Request::Keys { filter, after, .. } => {
+                self.listings
+                    .start(cx, server, waiter, agent(), filter, after)?;
+            }
+            Request::Types => connections.answer(cx, waiter, encode_types(entity_types(directory))),
+            Request::Ping => connections.answer(cx, waiter, OK),
+            Request::Bye => {
+                self.calls.visits.say_goodbye(cx, server, waiter.client);
+                connections.answer(cx, waiter, OK);
+            }
+            Request::Work { window, types } => {
+                self.supervisors.enlist(waiter.client, window, &types);
+                connections.answer(cx, waiter, OK);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Ignores the report if the supervisor does not have the task, which may have been taken from
+    /// it.
+    fn handle_report(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        client: Conn,
+        id: TaskId,
+        report: Result<Report<'_>, Failure>,
+    ) {
+        let Some((run, supervisor)) = self.supervisors.take_run(client, id) else {
+            return;
+        };
+        // If the bucket has left this server, the report can't be checked, and the call runs again.
+        let Some(shard) = server.local_shard(run.address) else {
+            return self.dispatcher.release([run]);
+        };
+        let group = shard.group;
+        let checker = Checker {
+            shard,
+            supervisor,
+            run: &run,
+            coming: self.dispatcher.growth_of(group),
+        };
+        let (command, growth) = checker.command_for(cx, report);
+        let request = server.submit(cx, client, run.address, command.as_bytes());
+        self.dispatcher.begin_logging(request, run, group, growth);
+    }
+
+    /// Handles the reply to a request that the host has [submitted](Server::submit).
+    pub(crate) fn handle_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &impl Server,
+        request: u64,
+        reply: Reply,
+    ) {
+        if !self.dispatcher.end_logging(server, request) {
+            self.calls.finish(cx, &mut self.connections, request, reply);
+        }
+    }
+
+    /// Handles a shard's result for the [query](Server::query) `batch`, if that is still open.
+    pub(crate) fn handle_page(&mut self, cx: &mut Cx<'_>, batch: u64, result: &QueryResult) {
+        self.listings
+            .handle_page(cx, &mut self.connections, batch, result);
+    }
+
+    /// Tells a client that an [`UnknownType`] does not exist.
+    pub(crate) fn deny(&mut self, cx: &mut Cx<'_>, waiter: &Waiter, reason: String) {
+        let failure = Failure::new(Code::NotFound, reason);
+        self.connections.fail(cx, waiter, &failure);
+    }
+
+    /// Tells a client that an [`UnknownType`] may exist.
+    pub(crate) fn ask_to_retry(&mut self, cx: &mut Cx<'_>, waiter: &Waiter, reason: String) {
+        let failure = Failure::new(Code::Unavailable, reason);
+        self.connections.fail(cx, waiter, &failure);
+    }
+
+    /// Returns whether [`review_runnable`](Self::review_runnable) has a change to act on.
+    pub(crate) const fn has_news(&self) -> bool {
+        self.supervisors.have_changed()
+    }
+
+    /// Finds the groups whose calls this server can run. Returns whether they have changed, and the
+    /// peers must be told.
+    pub(crate) fn review_runnable(&mut self, server: &impl Server) -> bool {
+        self.supervisors.review();
+        self.executors.review(server, self.supervisors.types())
+    }
+
+    /// Returns the groups whose calls this server can run.
+    pub(crate) fn runnable(&self) -> &[GroupId] {
+        self.executors.own()
+    }
+
+    /// Notes the groups whose calls a peer can run.
+    pub(crate) fn note_runnable(&mut self, peer: u32, groups: Vec<GroupId>) {
+        self.executors.note(peer, groups);
+    }
+
+    /// Forgets what a peer has announced, because its session has begun or ended.
+    pub(crate) fn forget_peer(&mut self, peer: u32) {
+        self.executors.note(peer, Vec::new());
+    }
+
+    pub(crate) fn has_supervisor(&self, entity_type: &str) -> bool {
+        self.supervisors.types().contains(entity_type)
+    }
+
+    /// Hands out the calls that are ready to run.
+    pub(crate) fn dispatch(&mut self, cx: &mut Cx<'_>, server: &mut impl Server) {
+        self.dispatcher
+            .dispatch(cx, server, &self.executors, &mut self.supervisors);
+    }
+
+    pub(crate) const fn next_timeout(&self) -> Option<Instant> {
+        self.sweeps_at
+    }
+
+    /// Runs the sweep, if it is due.
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Cx<'_>, server: &mut impl Server) {
+        if self.sweeps_at.is_none_or(|at| cx.now() < at) {
+            return;
+        }
+        self.calls
+            .sweep(cx, server, &mut self.connections, &self.executors);
+        self.listings.sweep(cx, &mut self.connections);
+        self.dispatcher.release(self.supervisors.sweep());
+        self.dispatcher.release_unsettled();
+        let is_needed = self.connections.have_open() || self.supervisors.are_present();
+        self.sweeps_at = is_needed.then(|| cx.now() + SWEEP);
+    }
+}
+
+/// Checks that the client may make a request, and that all servers support it.
+fn check_request(
+    cx: &Cx<'_>,
+    server: &impl Server,
+    client: Conn,
+    request: RawRequest<'_>,
+) -> Result<(), Failure> {
+    let role = match request.verb.access() {
+        Access::Read => Role::Read,
+        Access::Write => Role::Speak,
+        Access::Admin => Role::Admin,
+    };
+    if let Some(reason) = cx.refusal(client, role, request.verb.name().as_bytes()) {
+        return Err(Failure::new(Code::Forbidden, reason));
+    }
+    if request.verb.since() > server.format().into() {
+        let reason = "the grid is starting, or not all of its servers have version 0.1.1 or later";
+        return Err(Failure::new(Code::Unavailable, reason));
+    }
+    if request.entity_type().is_some() && (server.format() < Format::V2 || !server.runs_agents()) {
+        let reason = "the grid is starting, or not all of its servers support entities";
+        return Err(Failure::new(Code::Unavailable, reason));
+    }
+    Ok(())
+}
+
+fn entity_types(directory: &Directory) -> impl Iterator<Item = &str> {
+    directory
+        .names()
+        .filter(|name| directory.find_entity(name).is_some())
+}
+
+fn unknown_type(directory: &Directory, waiter: &Waiter, name: &str) -> UnknownType {
+    let known = Vec::from_iter(entity_types(directory).take(20)).join(", ");
+    let expected = if known.is_empty() {
+        "an agent with type = \"entity\""
+    } else {
+        &known
+    };
+    UnknownType {
+        waiter: waiter.clone(),
+        name: name.into(),
+        reason: Failure::unexpected("entity type", name, expected).reason,
+    }
+}

@@ -1,0 +1,193 @@
+//! Hands the calls that are ready to run to this server's supervisors, as *tasks*.
+//!
+//! The replicated state gives each such call a *ticket*, which stays valid until a result is
+//! applied. This server only remembers which tickets it has handed out, so a new leader, or the new
+//! owner of a bucket of keys, needs nothing from the old one.
+
+use super::connections::send;
+use super::executors::Executors;
+use super::server::Server;
+use super::supervisors::{Run, Supervisors};
+use crate::agent::BucketAddress;
+use crate::event::Cx;
+use crate::keys::GroupId;
+use crate::replica::Replica;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use chatroom_entity_protocol::{Assignment, Ticket};
+use core::ops::Bound::{Excluded, Unbounded};
+
+/// A run whose report is on its way through the log.
+#[derive(Debug)]
+struct Logging {
+    run: Run,
+    group: GroupId,
+    growth: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Dispatcher {
+    /// The tickets of the runs that are with a supervisor, in `logging` or in `unsettled`.
+    taken: BTreeSet<(BucketAddress, Ticket)>,
+    /// By request number.
+    logging: BTreeMap<u64, Logging>,
+    /// By how many bytes those reports will grow each replica group.
+    growth: BTreeMap<GroupId, usize>,
+    /// The runs whose reports may be lost. Their calls are handed out again after a pause.
+    unsettled: Vec<Run>,
+    /// The buckets that may have tickets to hand out, each with its replica group.
+    backlog: BTreeSet<(GroupId, u16)>,
+    /// The bucket that was served last. Buckets take turns while the supervisors are busy.
+    cursor: (GroupId, u16),
+    /// Whether tickets were released, so that unchanged buckets may have some to hand out.
+    must_rescan: bool,
+}
+
+impl Dispatcher {
+    pub(super) fn dispatch(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        executors: &Executors,
+        supervisors: &mut Supervisors,
+    ) {
+        if !supervisors.are_present() {
+            return;
+        }
+        self.collect_backlog(server, executors);
+        for _ in 0..self.backlog.len() {
+            if !supervisors.have_room(cx) {
+                break;
+            }
+            let Some((id, bucket)) = self.next_bucket() else {
+                break;
+            };
+            let is_done = match server.directory().find_group(id) {
+                Some(group) if executors.is_local(server, group) => {
+                    self.dispatch_bucket(cx, server, supervisors, group, bucket)
+                }
+                Some(group) => {
+                    // All buckets are looked at again when this server next executes the group.
+                    server.mark_changed(group);
+                    true
+                }
+                None => true,
+            };
+            if is_done {
+                self.backlog.remove(&(id, bucket));
+            }
+        }
+    }
+
+    /// Adds the changed buckets of the groups that this server executes to the backlog.
+    fn collect_backlog(&mut self, server: &mut impl Server, executors: &Executors) {
+        if core::mem::take(&mut self.must_rescan) {
+            for group in 0..server.directory().groups.len() {
+                server.mark_changed(group);
+            }
+        }
+        for &id in executors.own() {
+            if let Some(group) = server.directory().find_group(id)
+                && executors.is_local(server, group)
+            {
+                let changed = server.take_changed(group).into_iter();
+                self.backlog.extend(changed.map(|bucket| (id, bucket)));
+            }
+        }
+    }
+
+    fn next_bucket(&mut self) -> Option<(GroupId, u16)> {
+        let next = self
+            .backlog
+            .range((Excluded(self.cursor), Unbounded))
+            .next();
+        self.cursor = *next.or(self.backlog.first())?;
+        Some(self.cursor)
+    }
+
+    /// Hands out the tickets of a bucket. Returns `false` if some must wait for a supervisor.
+    fn dispatch_bucket(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &impl Server,
+        supervisors: &mut Supervisors,
+        group: usize,
+        bucket: u16,
+    ) -> bool {
+        let Some(Replica { state, .. }) = server.replica(group) else {
+            return true;
+        };
+        let Some(entities) = state.entities(bucket) else {
+            return true;
+        };
+        let agent = server.directory().agent_of(group);
+        let address = BucketAddress {
+            agent: agent.id,
+            bucket,
+        };
+        let epoch = state.buckets[&bucket].epoch;
+        for (number, key) in entities.tickets() {
+            let ticket = Ticket { epoch, number };
+            if self.taken.contains(&(address, ticket)) {
+                continue;
+            }
+            let run = Run {
+                address,
+                key: key.into(),
+                ticket,
+            };
+            let Some((client, id)) = supervisors.assign(cx, &agent.name, run) else {
+                return false;
+            };
+            self.taken.insert((address, ticket));
+            let task = entities
+                .task(&agent.name, key)
+                .expect("a ticket has a call");
+            send(cx, client, Assignment { id, task }.to_string().into());
+        }
+        true
+    }
+
+    /// Notes that the request `number` carries the report of a run, which will grow its group by
+    /// `growth` bytes.
+    pub(super) fn begin_logging(&mut self, number: u64, run: Run, group: GroupId, growth: usize) {
+        *self.growth.entry(group).or_default() += growth;
+        self.logging.insert(number, Logging { run, group, growth });
+    }
+
+    /// Handles the end of a request. Returns `false` if it did not carry a report.
+    pub(super) fn end_logging(&mut self, server: &impl Server, number: u64) -> bool {
+        let Some(Logging { run, group, growth }) = self.logging.remove(&number) else {
+            return false;
+        };
+        match self.growth_of(group) - growth {
+            0 => self.growth.remove(&group),
+            left => self.growth.insert(group, left),
+        };
+        let shard = server.local_shard(run.address);
+        if shard.is_none_or(|shard| shard.entities.is_valid(run.ticket.number)) {
+            self.unsettled.push(run);
+        } else {
+            self.taken.remove(&(run.address, run.ticket));
+        }
+        true
+    }
+
+    pub(super) fn growth_of(&self, group: GroupId) -> usize {
+        self.growth.get(&group).copied().unwrap_or(0)
+    }
+
+    /// Lets the calls of `runs` be handed out again, if their tickets are still valid.
+    pub(super) fn release(&mut self, runs: impl IntoIterator<Item = Run>) {
+        for run in runs {
+            self.taken.remove(&(run.address, run.ticket));
+            self.must_rescan = true;
+        }
+    }
+
+    pub(super) fn release_unsettled(&mut self) {
+        let runs = core::mem::take(&mut self.unsettled);
+        self.release(runs);
+    }
+}

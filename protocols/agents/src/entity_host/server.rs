@@ -1,0 +1,94 @@
+//! All that the host needs of its server.
+
+use crate::agent::BucketAddress;
+use crate::directory::{Agent, Directory};
+use crate::entities::Entities;
+use crate::event::Cx;
+use crate::format::Format;
+use crate::gateway::Availability;
+use crate::keys::GroupId;
+use crate::query::Query;
+use crate::replica::Replica;
+use crate::state::State;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use chatroom_core::ErrorCode;
+use chatroom_machine::Conn;
+use core::ops::Range;
+
+/// A *group* is the replicas of one shard, and is given by its index in the [`Directory`], as is an
+/// agent.
+pub(crate) trait Server {
+    fn id(&self) -> u32;
+
+    /// Returns the format that all servers support.
+    fn format(&self) -> Format;
+
+    /// Returns whether the server has a table of agents that it may act on.
+    fn runs_agents(&self) -> bool;
+
+    /// Returns whether the server is handing over its work, in order to exit.
+    fn is_stopping(&self) -> bool;
+
+    fn directory(&self) -> &Directory;
+
+    /// Returns the group that holds a bucket, as far as the server knows.
+    fn group_of(&self, address: BucketAddress) -> Option<usize>;
+
+    fn leader(&self, group: usize) -> Option<u32>;
+
+    fn availability(&self, group: usize) -> Availability;
+
+    /// Returns the local replica of a group. It may lag behind the leader.
+    fn replica(&self, group: usize) -> Option<&Replica>;
+
+    /// Returns the buckets of a local replica that may have changed since the last call.
+    fn take_changed(&mut self, group: usize) -> BTreeSet<u16>;
+
+    /// Lets all buckets of a local replica count as changed.
+    fn mark_changed(&mut self, group: usize);
+
+    /// Returns the bucket for a client's command, unless the agent has stopped or is congested.
+    fn admit(&self, agent: usize, command: &[u8]) -> Result<BucketAddress, (ErrorCode, String)>;
+
+    /// Returns why a bucket takes no further command: its state is lost, or too many wait for it.
+    fn obstacle(&self, address: BucketAddress) -> Option<String>;
+
+    /// Submits a command to the log of a bucket, and returns its request number. The reply goes to
+    /// [`handle_reply`](super::EntityHost::handle_reply), after `Text(None)` if it is deferred.
+    fn submit(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        address: BucketAddress,
+        command: &[u8],
+    ) -> u64;
+
+    /// Stops waiting for a deferred reply.
+    fn abandon(&mut self, request: u64);
+
+    /// Asks each of `groups` for a linearizable read, and returns the number of this batch. The
+    /// results go to [`handle_page`](super::EntityHost::handle_page).
+    fn query(&mut self, cx: &mut Cx<'_>, groups: Range<usize>, query: &Query) -> u64;
+
+    /// Returns the local replica of the shard that holds a bucket.
+    fn local_shard(&self, address: BucketAddress) -> Option<Shard<'_>> {
+        let group = self.group_of(address)?;
+        let state = &self.replica(group)?.state;
+        Some(Shard {
+            agent: self.directory().agent_of(group),
+            group: self.directory().group(group).id,
+            state,
+            entities: state.entities(address.bucket)?,
+        })
+    }
+}
+
+/// This server's replica of a shard, and the entities in one of its buckets.
+#[derive(Clone, Copy)]
+pub(crate) struct Shard<'a> {
+    pub(super) agent: &'a Agent,
+    pub(super) group: GroupId,
+    pub(super) state: &'a State,
+    pub(super) entities: &'a Entities,
+}

@@ -1,0 +1,144 @@
+//! Tracks this server's *supervisors*, the clients that run entities' handlers, and their tasks.
+
+use crate::agent::BucketAddress;
+use crate::event::Cx;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_entity_protocol::{TaskId, Ticket};
+use chatroom_machine::Conn;
+
+/// After this many sweeps without a message, one a second, a supervisor loses its tasks.
+const MAX_SILENCE: u32 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Supervisors {
+    by_client: BTreeMap<Conn, Supervisor>,
+    /// The entity types for which a supervisor took tasks at the last review.
+    types: BTreeSet<String>,
+    have_changed: bool,
+    last_task: TaskId,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Supervisor {
+    pub(super) types: BTreeSet<String>,
+    window: usize,
+    /// The tasks without a report.
+    runs: BTreeMap<TaskId, Run>,
+    silence: u32,
+}
+
+/// What the host remembers of a task: one run of the oldest call of an entity.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) address: BucketAddress,
+    pub(super) key: String,
+    pub(super) ticket: Ticket,
+}
+
+impl Supervisor {
+    const fn is_active(&self) -> bool {
+        self.window > 0 && self.silence < MAX_SILENCE
+    }
+
+    fn has_room(&self, cx: &Cx<'_>, client: Conn) -> bool {
+        self.is_active() && self.runs.len() < self.window && !cx.is_backpressured(client)
+    }
+}
+
+impl Supervisors {
+    pub(super) fn are_present(&self) -> bool {
+        !self.by_client.is_empty()
+    }
+
+    pub(super) const fn have_changed(&self) -> bool {
+        self.have_changed
+    }
+
+    pub(super) const fn types(&self) -> &BTreeSet<String> {
+        &self.types
+    }
+
+    /// Brings [`types`](Self::types) up to date.
+    pub(super) fn review(&mut self) {
+        if core::mem::take(&mut self.have_changed) {
+            let active = self
+                .by_client
+                .values()
+                .filter(|supervisor| supervisor.is_active());
+            self.types = active
+                .flat_map(|supervisor| supervisor.types.clone())
+                .collect();
+        }
+    }
+
+    /// Handles the request `work`.
+    pub(super) fn enlist(&mut self, client: Conn, window: usize, types: &[&str]) {
+        let supervisor = self.by_client.entry(client).or_default();
+        supervisor.window = window;
+        supervisor.types = types.iter().copied().map(String::from).collect();
+        self.have_changed = true;
+    }
+
+    /// Notes a sign of life from a client, if it is a supervisor.
+    pub(super) fn hear(&mut self, client: Conn) {
+        if let Some(supervisor) = self.by_client.get_mut(&client) {
+            self.have_changed |= core::mem::take(&mut supervisor.silence) >= MAX_SILENCE;
+        }
+    }
+
+    /// Returns whether any supervisor can take another task now.
+    pub(super) fn have_room(&self, cx: &Cx<'_>) -> bool {
+        let mut all = self.by_client.iter();
+        all.any(|(client, supervisor)| supervisor.has_room(cx, *client))
+    }
+
+    /// Gives a run to the least busy supervisor of its type, and returns where to send its task, and
+    /// under which id. Returns `None` if none has room.
+    pub(super) fn assign(
+        &mut self,
+        cx: &Cx<'_>,
+        entity_type: &str,
+        run: Run,
+    ) -> Option<(Conn, TaskId)> {
+        let (&client, supervisor) = self
+            .by_client
+            .iter_mut()
+            .filter(|(client, supervisor)| {
+                supervisor.has_room(cx, **client) && supervisor.types.contains(entity_type)
+            })
+            .min_by_key(|(_, supervisor)| supervisor.runs.len())?;
+        self.last_task.0 += 1;
+        supervisor.runs.insert(self.last_task, run);
+        Some((client, self.last_task))
+    }
+
+    /// Ends a task, if this client is a supervisor that has it.
+    pub(super) fn take_run(&mut self, client: Conn, id: TaskId) -> Option<(Run, &Supervisor)> {
+        let supervisor = self.by_client.get_mut(&client)?;
+        Some((supervisor.runs.remove(&id)?, supervisor))
+    }
+
+    /// Forgets a client, and returns its runs if it was a supervisor.
+    pub(super) fn dismiss(&mut self, client: Conn) -> Vec<Run> {
+        let Some(supervisor) = self.by_client.remove(&client) else {
+            return Vec::new();
+        };
+        self.have_changed = true;
+        supervisor.runs.into_values().collect()
+    }
+
+    /// Takes and returns the runs of the supervisors that have been silent for too long.
+    pub(super) fn sweep(&mut self) -> Vec<Run> {
+        let mut runs = Vec::new();
+        for supervisor in self.by_client.values_mut() {
+            supervisor.silence = supervisor.silence.saturating_add(1);
+            if supervisor.silence == MAX_SILENCE {
+                self.have_changed = true;
+                runs.extend(core::mem::take(&mut supervisor.runs).into_values());
+            }
+        }
+        runs
+    }
+}

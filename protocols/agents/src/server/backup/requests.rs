@@ -1,0 +1,62 @@
+//! The requests with which `chatroom backup` and `chatroom restore` drive a server, and what the
+//! replies have in common.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+
+pub(super) type Failure = (ErrorCode, String);
+
+/// The reply to the client's oldest request, or `None` if that needs another round of calls.
+pub(super) type Progress = Result<Option<Vec<u8>>, Failure>;
+
+/// The last reply of a backup or restore.
+pub(super) const DONE: &[u8] = b"done";
+
+#[derive(Debug)]
+pub(super) enum Request {
+    Backup { is_alone: bool },
+    More,
+    Shards { agent: String },
+    Begin { manifest: Vec<u8> },
+    Part(Vec<u8>),
+    End,
+}
+
+impl Request {
+    pub(super) fn parse(frame: &[u8]) -> Option<Self> {
+        let mut words = frame.splitn(4, |byte| *byte == b' ').skip(1);
+        Some(match (words.next()?, words.next(), words.next()) {
+            (b"backup", None, _) => Self::Backup { is_alone: false },
+            (b"backup", Some(b"alone"), None) => Self::Backup { is_alone: true },
+            (b"backup", Some(b"more"), None) => Self::More,
+            (b"restore", Some(b"shards"), Some(name)) => Self::Shards {
+                agent: String::from_utf8_lossy(name).into(),
+            },
+            (b"restore", Some(b"begin"), Some(manifest)) => Self::Begin {
+                manifest: manifest.into(),
+            },
+            (b"restore", Some(b"part"), Some(part)) => Self::Part(part.into()),
+            (b"restore", Some(b"end"), None) => Self::End,
+            _ => return None,
+        })
+    }
+}
+
+pub(crate) fn is_backup_command(input: &[u8]) -> bool {
+    input.starts_with(b"@grid backup") || input.starts_with(b"@grid restore")
+}
+
+/// Returns whether this is the command `backup` of the standalone store (`--protocol kv`), written
+/// plainly or with a length prefix, as `6-backup`.
+pub(crate) fn is_store_backup(input: &[u8]) -> bool {
+    let command = input.strip_prefix(b"6-").unwrap_or(input);
+    matches!(command.strip_prefix(b"backup"), Some([] | [b' ', ..]))
+}
+
+pub(super) fn out_of_order() -> Failure {
+    (
+        ErrorCode::Expired,
+        "this connection has no backup or restore at that step: begin again".into(),
+    )
+}

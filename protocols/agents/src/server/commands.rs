@@ -1,0 +1,144 @@
+//! Passes each line or frame of a client to the part of the server that serves it.
+
+use super::backup::requests::is_backup_command;
+use super::denials::Asker;
+use super::{Agents, COUNT_LINES, Command};
+use crate::event::Cx;
+use crate::reply::Reply;
+use crate::request::Request;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::GREETING;
+use chatroom_machine::Conn;
+
+impl Agents {
+    /// Handles a client's line: answers or refuses it here, or submits it to its agent.
+    pub(super) fn handle_command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
+        match command {
+            Command::Message(COUNT_LINES) => {
+                self.clients().flush_reads(cx, client);
+                self.gateway.count_lines(client);
+                let replies = self.gateway.reply(client, Reply::text("lines"));
+                self.clients().reply(cx, replies);
+            }
+            Command::Message(GREETING) => {
+                self.entities.connect(client);
+                let replies = self.gateway.reply(client, Reply::text("entities"));
+                self.clients().reply(cx, replies);
+            }
+            Command::Message(line) => self.handle_request(cx, client, line.as_bytes()),
+            Command::Order(order) => self.handle_order(cx, client, order),
+            Command::Choose(name) => {
+                // Select even an unknown name, so that the client's requests don't go to the
+                // previous agent.
+                self.gateway.choose(client, name);
+                if self.groups.directory.find(name).is_none() {
+                    let names: Vec<_> = self.groups.directory.names().take(20).collect();
+                    let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
+                    let (mut clients, _, denials) = self.split();
+                    denials.deny_chosen(cx, &mut clients, client, Asker::Choice, why);
+                }
+            }
+        }
+    }
+
+    /// Returns whether a client that selects no agent talks to a key-value store.
+    pub(super) fn defaults_to_store(&self) -> bool {
+        self.groups
+            .directory
+            .agents
+            .first()
+            .is_some_and(|agent| agent.kind.is_store())
+    }
+
+    /// Returns the fields of the status for a client. A client of the standalone store
+    /// (`--protocol kv`) sends length-prefixed frames and selects no agent. Such a client looks for
+    /// the leader by the field `role`, and rejects a server whose status has the field `leads`, so
+    /// it gets only `role`.
+    pub(super) fn describe_for(&self, cx: &Cx<'_>, client: Conn) -> String {
+        if !cx.is_framed(client)
+            || self.gateway.agent_of(client).is_some()
+            || !self.defaults_to_store()
+        {
+            return self.describe();
+        }
+        let shards = self.groups.directory.table.agents[0].groups.len();
+        let leads = self.groups.replicas[..shards]
+            .iter()
+            .flatten()
+            .any(|replica| replica.leads());
+        format!("role={}", if leads { "leader" } else { "follower" })
+    }
+
+    /// Handles a line or frame for the client's agent.
+    pub(super) fn handle_request(&mut self, cx: &mut Cx<'_>, client: Conn, input: &[u8]) {
+        if self.entities.serves(client) {
+            let (mut clients, entities, denials) = self.split();
+            if let Some(unknown) = entities.handle_message(cx, &mut clients, client, input) {
+                denials.deny_type(cx, &mut clients, entities, unknown);
+            }
+            return;
+        }
+        let Some(agent) = self.require_agent(cx, client) else {
+            return;
+        };
+        let routed = if is_backup_command(input) {
+            let (backups, mut server) = self.backups();
+            backups.queue_command(cx, &mut server, client, input)
+        } else {
+            let mut clients = self.clients();
+            clients
+                .parse_request(cx, client, agent, input)
+                .and_then(|request| clients.route_request(cx, client, agent, request))
+        };
+        if let Err((code, why)) = routed {
+            self.clients().refuse_request(cx, client, code, why);
+        }
+    }
+
+    /// Handles a request that was held back until its client's earlier requests were handled, or
+    /// until its session's id was verified.
+    fn resume_request(&mut self, cx: &mut Cx<'_>, client: Conn, request: Request<'_>) {
+        if let Some(agent) = self.require_agent(cx, client)
+            && let Err((code, why)) = self.clients().route_request(cx, client, agent, request)
+        {
+            self.clients().refuse_request(cx, client, code, why);
+        }
+    }
+
+    /// Returns the agent that a client has selected, or else the first one. If there is none,
+    /// answers the client's request with an error.
+    fn require_agent(&mut self, cx: &mut Cx<'_>, client: Conn) -> Option<usize> {
+        let first = self
+            .groups
+            .directory
+            .agents
+            .first()
+            .map(|agent| &*agent.name);
+        let Some(name) = self.gateway.agent_of(client).or(first) else {
+            let why = "the grid's file has no agents";
+            self.clients()
+                .refuse_request(cx, client, ErrorCode::Unavailable, why.into());
+            return None;
+        };
+        let agent = self.groups.directory.find(name);
+        if agent.is_none() {
+            let why = "the agent that was chosen last does not exist";
+            let (mut clients, _, denials) = self.split();
+            denials.deny_chosen(cx, &mut clients, client, Asker::Message, why.into());
+        }
+        agent
+    }
+
+    /// Reads again from the clients that have room.
+    pub(super) fn unthrottle(&mut self, cx: &mut Cx<'_>) {
+        for client in self.gateway.unthrottle() {
+            cx.throttle(client, false);
+            if let Some(request) = self.gateway.lift_barrier(client) {
+                self.resume_request(cx, client, request);
+            }
+        }
+    }
+}

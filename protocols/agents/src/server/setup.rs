@@ -1,0 +1,64 @@
+//! What a server is configured with. None of it changes while the server runs.
+
+use crate::agent::MAX_MESSAGE;
+use crate::composition::Composition;
+use crate::gateway::LEADER_TIMEOUT_FACTOR;
+use chatroom_core::{Config, Times};
+use chatroom_machine::{Duration, VolumeId};
+
+/// The server's only storage volume, which holds the journal.
+pub(super) const LOG: VolumeId = VolumeId(0);
+/// The interval between ticks, which run only while work is pending.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+/// The value is scaled up if the failure detector's timeout is above its default.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_000);
+
+#[derive(Debug)]
+pub(super) struct Setup {
+    pub(super) id: u32,
+    pub(super) incarnation: u64,
+    pub(super) is_ephemeral: bool,
+    pub(super) times: Times,
+    /// [`Limits::lag`](chatroom_core::Limits::lag), the limit in bytes on a link's send queue, from
+    /// which the bounds of flow control derive.
+    pub(super) lag: usize,
+    /// The maximum size in bytes of a message in a client's frame. From format 2 on, it does not
+    /// apply to key-value stores.
+    pub(super) max_message: usize,
+    /// [`Limits::high_water`](chatroom_core::Limits::high_water) in bytes, which scales the bounds
+    /// on outboxes, timers and snapshot chunks.
+    pub(super) high_water: usize,
+    /// The agents in this server's configuration file. A committed table overrides them.
+    pub(super) file: Composition,
+}
+
+impl Setup {
+    pub(super) fn new(config: &Config<Composition>) -> Self {
+        Self {
+            id: config.id,
+            incarnation: config.incarnation,
+            is_ephemeral: config.ephemeral,
+            times: config.times.clone(),
+            lag: config.limits.lag,
+            max_message: config.limits.text.max(MAX_MESSAGE),
+            high_water: config.limits.high_water,
+            file: config.protocol.clone().with_entity_routes(),
+        }
+    }
+
+    /// Returns how many bytes may be in a link's queue, and how many bytes that an agent has sent
+    /// to one receiver may be unacknowledged.
+    pub(super) const fn window(&self) -> usize {
+        self.lag / 32
+    }
+
+    /// Returns the timeout of a client's request while its agent has neither a leader nor an
+    /// election.
+    pub(super) fn request_timeout(&self) -> Duration {
+        self.times.patience(REQUEST_TIMEOUT)
+    }
+
+    pub(super) fn longest_request_timeout(&self) -> Duration {
+        self.request_timeout().times(LEADER_TIMEOUT_FACTOR)
+    }
+}
