@@ -220,7 +220,7 @@ impl Backups {
                 *work = Some(Work::Save(save));
                 Ok(None)
             }
-            (None, Request::Begin { manifest }) => {
+            (None, Request::Begin { manifest, .. }) => {
                 let restore = Restore::begin(cx, server.groups, round, manifest)?;
                 *work = Some(Work::Restore(restore));
                 Ok(None)
@@ -234,8 +234,8 @@ impl Backups {
                 save.capture(cx, server.groups, round)
             }
             (Some(Work::Save(save)), Request::More) => Ok(save.next_part(cx, round)),
-            (Some(Work::Restore(restore)), Request::Begin { .. }) => {
-                restore.prepare(cx, &mut server.clients(), round)
+            (Some(Work::Restore(restore)), Request::Begin { resumes, .. }) => {
+                restore.prepare(cx, &mut server.clients(), round, *resumes)
             }
             (Some(Work::Restore(restore)), Request::Part(part)) => {
                 restore.load(cx, server.groups, round, part)

@@ -1,6 +1,7 @@
 //! Replies and flow control, on a few servers with small limits whose links carry little at a time.
 
 mod entities;
+mod restores;
 mod sessions;
 mod tunnels;
 

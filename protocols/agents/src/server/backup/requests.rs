@@ -15,10 +15,18 @@ pub(super) const DONE: &[u8] = b"done";
 
 #[derive(Debug)]
 pub(super) enum Request {
-    Backup { is_alone: bool },
+    Backup {
+        is_alone: bool,
+    },
     More,
-    Shards { agent: String },
-    Begin { manifest: Vec<u8> },
+    Shards {
+        agent: String,
+    },
+    /// `begin`, or `resume` if the client has begun this restore before, and may have missed its end.
+    Begin {
+        manifest: Vec<u8>,
+        resumes: bool,
+    },
     Part(Vec<u8>),
     End,
 }
@@ -33,8 +41,9 @@ impl Request {
             (b"restore", Some(b"shards"), Some(name)) => Self::Shards {
                 agent: String::from_utf8_lossy(name).into(),
             },
-            (b"restore", Some(b"begin"), Some(manifest)) => Self::Begin {
+            (b"restore", Some(word @ (b"begin" | b"resume")), Some(manifest)) => Self::Begin {
                 manifest: manifest.into(),
+                resumes: word == b"resume",
             },
             (b"restore", Some(b"part"), Some(part)) => Self::Part(part.into()),
             (b"restore", Some(b"end"), None) => Self::End,

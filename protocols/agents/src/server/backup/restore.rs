@@ -179,11 +179,14 @@ impl Restore {
         round.call(cx, group, None, &call);
     }
 
+    /// Takes the next step towards the groups being ready for their data. If they have all of it
+    /// already, a client that `resumes` is told that it is done, and any other gets an error.
     pub(super) fn prepare(
         &mut self,
         cx: &mut Cx<'_>,
         clients: &mut Clients<'_>,
         round: &mut Round,
+        resumes: bool,
     ) -> Progress {
         let groups = &*clients.groups;
         let results = core::mem::take(&mut round.results);
@@ -198,7 +201,11 @@ impl Restore {
         };
         let (complete, new) = (count([1, 0]), count([0, 1]));
         match self.stage {
+            Stage::Checking if complete == results.len() && resumes => {
+                return Ok(Some(DONE.into()));
+            }
             Stage::Checking if complete == results.len() => {
+                // The command of version 0.1.0 looks for these words.
                 return rejected("this backup has already been restored here, completely");
             }
             // No interruption leaves this, since all groups begin before any completes. The complete
