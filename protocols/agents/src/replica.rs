@@ -36,6 +36,7 @@ mod upload;
 pub(crate) use env::ReplicaEnv;
 pub(crate) use message::ToReplica;
 pub(crate) use outputs::Outputs;
+pub(crate) use readiness::Unready;
 pub(crate) use restoring::slot_of_snapshot;
 pub(crate) use transfer::TransferLimits;
 
@@ -72,13 +73,6 @@ use upload::Uploads;
 
 /// The usual size in bytes of a record, without its value.
 const RECORD_HEADER: usize = 24;
-/// The [reason](Replica::unready_reason) that a replica reports if its group has no quorum.
-pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
-/// The reason that a replica reports if it has [stopped](crate::state::Stop) applying its log.
-pub(crate) const STOPPED: &str = "it has stopped on this server, whose log says why";
-/// The reason that a replica reports if it is healthy, but its handler differs from the leader's.
-/// Its server still counts as ready, or a rolling deploy could never continue.
-pub(crate) const DIVERGED: &str = "it computes other results than its leader";
 
 /// How a group orders its messages.
 #[derive(Debug)]

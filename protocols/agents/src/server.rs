@@ -6,14 +6,17 @@
 //! | [`Setup`] | the configuration |
 //! | [`Peers`] | sessions with other servers, and flow control towards them |
 //! | [`Groups`] | the local replicas, and the routes to all leaders |
+//! | [`Storage`], [`Preload`] | write the journal, and read it at startup |
 //! | [`Losses`] | detects the groups that have lost their state |
+//! | [`Membership`], [`Versions`] | follow the set of servers and the table, and propose changes |
 //! | [`Clients`] | takes a request to its group, and the reply back |
 //! | [`EntityHost`] | serves entities' clients and supervisors |
 //! | [`Denials`], [`Backups`], [`Balancer`], [`Shutdown`] | one feature each |
+//! | [`Report`] | status, readiness and metrics |
 //!
 //! [`Agents`] itself ties them together: [`commands`] and [`inbound`] pass input to a part,
 //! [`scheduler`] runs the parts in turn, [`replicas`] carries out what a replica has asked for, and
-//! [`sessions`] and [`versions`] tell all parts of a new peer or a new table.
+//! [`sessions`] and [`tables`] tell all parts of a new peer or a new table.
 //!
 //! A *group* is the replicas of one shard of an agent, which share a log and hold some of its key
 //! buckets. The *table of agents* is the versioned cluster metadata that places replicas and
@@ -45,6 +48,7 @@ mod sessions;
 mod setup;
 mod shutdown;
 mod storage;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -59,12 +63,9 @@ use crate::entity_host::EntityHost;
 use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::gateway::Gateway;
-use crate::journal::{Journal, Owner, Recovery};
-use crate::replica::{DIVERGED, NO_QUORUM};
 use crate::reply::Reply;
 use crate::request::is_session_command;
 use crate::table::Table;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -76,7 +77,7 @@ use chatroom_core::{
     CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,
 };
 use chatroom_entity_protocol::GREETING;
-use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
+use chatroom_machine::{Conn, Instant, Role, Volume, VolumeId, VolumeKind};
 use clients::{AnswerWarnings, Clients};
 use denials::Denials;
 use groups::Groups;
@@ -84,9 +85,11 @@ use losses::Losses;
 use membership::Membership;
 use peers::Peers;
 use preload::Preload;
-use setup::{LOG, Setup};
+use report::Report;
+use setup::Setup;
 use shutdown::Shutdown;
-use storage::Pacing;
+use storage::Storage;
+use usage::usage_warnings;
 use versions::Versions;
 
 /// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`,
@@ -99,12 +102,6 @@ const MAX_CLIENT_FRAME: usize = (2 << 20) + (64 << 10);
 /// unless the first agent is a key-value store, because a line for another agent may begin with a
 /// digit, as a frame does.
 const FRAMED_GREETING: &[u8] = b"5-codes";
-/// The pause between two chunks of a snapshot, which lets other work run.
-const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
-/// Each journal record has an owner id, which usually names the replica that wrote it. `DISK` and
-/// `TABLE_RECORD` are the ids for the server's own records: its disk id and its table of agents.
-const DISK: Owner = 0;
-const TABLE_RECORD: Owner = 1;
 
 /// The protocol that hosts this server's replicas of the agents in a [`Composition`], and routes
 /// its clients' requests to any agent of the grid.
@@ -129,15 +126,8 @@ pub struct Agents {
     balancer: Balancer,
     versions: Versions,
     membership: Membership,
-    journal: Journal,
-    recovery: Recovery,
+    storage: Storage,
     preload: Preload,
-    pacing: Pacing,
-    disk_is_full: bool,
-    /// The replicas with an unfinished snapshot, each with the journal position that must be
-    /// durable before its next chunk. `works_at` is when the next chunks are due.
-    working: BTreeMap<Owner, u64>,
-    works_at: Option<Instant>,
     /// Set once the server is asked to stop.
     shutdown: Option<Shutdown>,
 }
@@ -156,6 +146,16 @@ impl Agents {
             losses: &self.losses,
         };
         (clients, &mut self.entities, &mut self.denials)
+    }
+
+    const fn report(&self) -> Report<'_> {
+        Report {
+            groups: &self.groups,
+            peers: &self.peers,
+            losses: &self.losses,
+            membership: &self.membership,
+            entities: &self.entities,
+        }
     }
 
     const fn backups(&mut self) -> (&mut Backups, backup::Server<'_>) {
@@ -225,13 +225,8 @@ impl Protocol for Agents {
             balancer: Balancer::new(&config.times),
             versions: Versions::default(),
             membership: Membership::default(),
-            journal: Journal::new(config.limits.high_water),
-            recovery: Recovery::default(),
+            storage: Storage::new(config.limits.high_water),
             preload: Preload::default(),
-            pacing: Pacing::default(),
-            disk_is_full: false,
-            working: BTreeMap::new(),
-            works_at: None,
             shutdown: None,
         }
     }
@@ -332,8 +327,11 @@ impl Protocol for Agents {
     }
 
     fn recovered(&mut self, _: VolumeId, number: u64, record: &[u8]) {
-        if let Some((owner, progress)) = self.journal.recover(&mut self.recovery, number, record) {
-            self.preload(owner, progress);
+        let journal = &mut self.storage.journal;
+        if let Some((owner, progress)) = journal.recover(&mut self.preload.recovery, number, record)
+        {
+            self.preload
+                .handle(&mut self.groups, &mut self.peers, journal, owner, progress);
         } else {
             let servers = self.peers.count();
             self.refusal.refuse_record(record, servers, |_| false);
@@ -356,18 +354,7 @@ impl Protocol for Agents {
     }
 
     fn stored(&mut self, cx: &mut Cx<'_>, _: VolumeId, next: u64) {
-        let (counts, through) = self.journal.stored(next);
-        for (owner, count) in counts {
-            if let Some(&group) = self.groups.owners.get(&owner)
-                && let Some(replica) = &mut self.groups.replicas[group]
-            {
-                replica.handle_stored(count);
-                self.groups.dirty.insert(group);
-            }
-        }
-        if let Some(through) = through {
-            cx.discard(LOG, through);
-        }
+        self.storage.handle_stored(cx, &mut self.groups, next);
         if self
             .groups
             .disk
@@ -381,14 +368,13 @@ impl Protocol for Agents {
                 }
             }
             for peer in self.peers.ids() {
-                self.resend_hello(cx, peer);
+                self.versions
+                    .resend_hello(cx, &mut self.groups, &mut self.peers, peer);
             }
             self.versions.has_news = true;
         }
-        if self.working.values().any(|end| *end <= next) {
-            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
-        }
-        self.report_stored(cx);
+        self.versions
+            .report_stored(cx, &self.groups, &mut self.peers, &self.storage.journal);
     }
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
@@ -438,55 +424,19 @@ impl Protocol for Agents {
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {
-        if let Some(loss) = self.losses.own_loss(&self.groups, &self.peers) {
-            return Some(loss);
-        }
-        if !self.groups.runs_agents() {
-            return Some("it waits for the table of agents".into());
-        }
-        if let Some(problem) = self.membership_problem() {
-            return Some(problem);
-        }
-        let lacking = self.lacking().find(|(_, reason)| *reason != DIVERGED);
-        let (name, reason) = lacking.or_else(|| {
-            Some((
-                self.unsupervised_type()?,
-                "it has no worker: start `chatroom run`",
-            ))
-        })?;
-        Some(format!("agent {name}: {reason}"))
+        self.report().unready()
     }
 
     fn gauges(&self) -> Vec<ProtocolGauge> {
-        let local = self.groups.replicas.iter().flatten();
-        let leads = local.clone().filter(|replica| replica.leads()).count() as u64;
-        let count = local.count() as u64;
-        let quorum = self.lacking().all(|(_, reason)| reason != NO_QUORUM);
-        let lacking = self.lacking().count() as u64;
-        [
-            ("replicas", "Replicas of agents on this server", count),
-            ("leads", "Replicas on this server that lead", leads),
-            (
-                "lacking",
-                "Replicas that could not replace another one",
-                lacking,
-            ),
-            (
-                "quorum",
-                "Whether the replicas on this server all reach enough voters",
-                quorum.into(),
-            ),
-        ]
-        .map(|(name, help, value)| ProtocolGauge::new(name, help, value))
-        .into()
+        self.report().gauges()
     }
 
     fn warnings(&self) -> Vec<chatroom_core::Warning> {
-        self.usage_warnings()
+        usage_warnings(&self.groups)
     }
 
     fn named_gauges(&self) -> Vec<NamedGauge> {
-        self.measure()
+        self.report().measure()
     }
 
     fn flush(&mut self, cx: &mut Cx<'_>) {
@@ -519,7 +469,7 @@ impl Protocol for Agents {
         let (mut clients, entities, _) = self.split();
         clients.expire_batches(cx);
         entities.handle_timeout(cx, &mut clients);
-        if self.works_at.take_if(|at| *at <= now).is_some() {
+        if self.storage.works_at.take_if(|at| *at <= now).is_some() {
             self.work(cx);
         }
         while let Some(group) = self.groups.timers.take_alarm(now) {
@@ -539,7 +489,7 @@ impl Protocol for Agents {
             .chain(self.peers.next_timeout())
             .chain(self.denials.asks_at)
             .chain(self.entities.next_timeout())
-            .chain(self.works_at)
+            .chain(self.storage.works_at)
             .chain(self.gateway.readers.by_deadline.first().map(|(at, _)| *at))
             .min()
     }

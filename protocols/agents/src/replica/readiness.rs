@@ -2,14 +2,44 @@
 //! belongs to a disk: the voter set names each voter's disk id, so a voter that has lost its disk
 //! no longer counts towards a quorum.
 
-use super::{Log, NO_QUORUM, Replica, ReplicaEnv};
+use super::{Log, Replica, ReplicaEnv};
 use crate::keys::mix;
 use crate::state::Scope;
 use chatroom_consensus::Members;
 use chatroom_machine::Instant;
+use core::fmt;
 
 /// A disk id that no disk has.
 const NO_DISK: u64 = u64::MAX;
+
+/// Why a replica is not ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unready {
+    /// It has [stopped](crate::state::Stop) applying its log.
+    Stopped,
+    NoQuorum,
+    NoLeader,
+    Behind,
+    NoVote,
+    NotBegun,
+    /// It is healthy, but its handler differs from the leader's. Its server still counts as ready,
+    /// or a rolling deploy could never continue.
+    Diverged,
+}
+
+impl fmt::Display for Unready {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stopped => "it has stopped on this server, whose log says why",
+            Self::NoQuorum => "too few of its replicas are up",
+            Self::NoLeader => "no leader is known",
+            Self::Behind => "this server is behind",
+            Self::NoVote => "this server has no vote yet",
+            Self::NotBegun => "its replicas have not begun yet",
+            Self::Diverged => "it computes other results than its leader",
+        })
+    }
+}
 
 /// Returns a voter set that can never form a quorum.
 fn nobody() -> Members {
@@ -75,10 +105,10 @@ impl Replica {
     /// Returns why this replica is not ready, or `None` if the group can rely on it while another
     /// replica restarts. Also `None` if it is joining or leaving the voters, or its group is only
     /// being prepared.
-    pub(crate) fn unready_reason(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
+    pub(crate) fn unready_reason(&self, scope: Scope<'_>, server: u32) -> Option<Unready> {
         let has_diverged = self.awaits_deploy(scope.group);
         if self.stopped().is_some() && !has_diverged {
-            return Some(super::STOPPED);
+            return Some(Unready::Stopped);
         }
         let Log::Decided(consensus) = &self.log else {
             return None;
@@ -94,19 +124,19 @@ impl Replica {
         let chain = self.chain.and(group.chain.as_ref());
         let joins = chain.is_some_and(|chain| !chain.is_complete_at(server));
         if !consensus.has_quorum() {
-            Some(NO_QUORUM)
+            Some(Unready::NoQuorum)
         } else if !consensus.knows_leader() {
-            Some("no leader is known")
+            Some(Unready::NoLeader)
         } else if consensus.is_behind() {
-            Some("this server is behind")
+            Some(Unready::Behind)
         } else if !consensus.has_vote() || joins {
-            Some("this server has no vote yet")
+            Some(Unready::NoVote)
         } else if !self.state.has_begun() {
             // Until the log records the disk ids of all initial voters, the group needs every one
             // of them.
-            Some("its replicas have not begun yet")
+            Some(Unready::NotBegun)
         } else {
-            has_diverged.then_some(super::DIVERGED)
+            has_diverged.then_some(Unready::Diverged)
         }
     }
 }

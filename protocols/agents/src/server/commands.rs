@@ -2,10 +2,14 @@
 
 use super::backup::requests::is_backup_command;
 use super::denials::Asker;
+use super::operator::{MAX_TABLE, Order, Planner};
+use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
-use crate::event::Cx;
+use crate::event::{AgentsEvent, Cx};
 use crate::reply::Reply;
 use crate::request::Request;
+use crate::table::{Table, put};
+use crate::trace;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -62,7 +66,7 @@ impl Agents {
             || self.gateway.agent_of(client).is_some()
             || !self.defaults_to_store()
         {
-            return self.describe();
+            return self.report().describe();
         }
         let shards = self.groups.directory.table.agents[0].groups.len();
         let leads = self.groups.replicas[..shards]
@@ -140,5 +144,64 @@ impl Agents {
                 self.resume_request(cx, client, request);
             }
         }
+    }
+
+    fn handle_order(&mut self, cx: &mut Cx<'_>, client: Conn, order: Order<'_>) {
+        let table = &self.groups.directory.table;
+        let answer = match order {
+            Order::Want(what) => {
+                let lines = self.gateway.wants(client);
+                // An oversized description is refused as a whole by `plan` or `apply`.
+                if lines.len() <= MAX_TABLE {
+                    lines.extend([what, "\n"]);
+                }
+                return;
+            }
+            Order::Show => Ok(show(&self.groups, &self.peers, &self.losses)),
+            Order::Trace => {
+                let table = AgentsEvent::Table(table.clone()).to_bytes();
+                cx.subscribe(client);
+                return cx.reply(client, &trace::line(cx.now(), &table.unwrap_or_default()));
+            }
+            Order::Clock => return cx.reply(client, &trace::line(cx.now(), &[])),
+            Order::Plan => self.prepare(client).map(|next| {
+                let size = |group| self.groups.sizes.get(&group).copied().unwrap_or_default();
+                let table = &self.groups.directory.table;
+                let steps = next
+                    .steps(table, &size)
+                    .into_iter()
+                    .map(|step| format!("\t{step}"));
+                format!("plan {}{}", table.version, steps.collect::<String>())
+            }),
+            Order::Apply(version) => {
+                let is_outdated = version.is_some_and(|version| version != table.version);
+                match self.prepare(client) {
+                    Ok(_) if is_outdated => Ok("outdated".into()),
+                    Ok(next) => {
+                        let messages = put(self.setup.id, &next.to_bytes());
+                        self.clients().ask_table(cx, Some(client), messages);
+                        return;
+                    }
+                    Err(refusal) => Err(refusal),
+                }
+            }
+        };
+        let reply = match answer {
+            Ok(text) => Reply::text(text),
+            Err((code, why)) => Reply::Error(code, why),
+        };
+        let replies = self.gateway.reply(client, reply);
+        self.clients().reply(cx, replies);
+    }
+
+    /// Takes a client's desired configuration, and returns the table version that would start the
+    /// change.
+    fn prepare(&mut self, client: Conn) -> Result<Table, (ErrorCode, String)> {
+        let planner = Planner {
+            groups: &self.groups,
+            peers: &self.peers,
+            losses: &self.losses,
+        };
+        planner.prepare(&core::mem::take(self.gateway.wants(client)))
     }
 }

@@ -275,4 +275,52 @@ impl Groups {
             }
         }
     }
+
+    /// Switches to another table's `directory`, keeping the replicas that it still assigns to this
+    /// server. Returns the journal ids of the dropped replicas.
+    pub(super) fn set_directory(
+        &mut self,
+        cx: &Cx<'_>,
+        peers: &Peers,
+        directory: Arc<Directory>,
+    ) -> Vec<Owner> {
+        let before = core::mem::replace(&mut self.directory, Arc::clone(&directory));
+        let count = directory.groups.len();
+        let replicas = core::mem::replace(&mut self.replicas, (0..count).map(|_| None).collect());
+        let routes = core::mem::replace(&mut self.leaders, alloc::vec![None; count]);
+        let mut deleted = self.delete_parked();
+        self.owners.clear();
+        for (was, (replica, route)) in replicas.into_iter().zip(routes).enumerate() {
+            let group = directory.find_group(before.group(was).id);
+            let known = owner(&before, was, self.setup.id).filter(|_| replica.is_some());
+            if let Some(group) = group {
+                self.leaders[group] = route.filter(|leader| *leader != self.setup.id);
+                if let Some(known) =
+                    known.filter(|known| Some(*known) == owner(&directory, group, self.setup.id))
+                {
+                    (self.replicas[group], self.leaders[group]) = (replica, route);
+                    self.owners.insert(known, group);
+                    continue;
+                }
+            }
+            deleted.extend(known);
+            if let Some(replica) = replica {
+                replica.discard(&mut self.garbage);
+            }
+        }
+        self.dirty = self.owners.values().copied().collect();
+        for &group in &self.dirty {
+            let env = self.env(cx, peers, &directory, group);
+            if let Some(replica) = &mut self.replicas[group] {
+                replica.follow_chain(env);
+            }
+        }
+        self.timers.forget_groups();
+        self.sizes
+            .retain(|id, _| directory.find_group(*id).is_some());
+        if directory.table.settled != before.table.settled {
+            self.holders.clear();
+        }
+        deleted
+    }
 }

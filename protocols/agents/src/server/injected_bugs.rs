@@ -567,6 +567,7 @@ impl Protocol for Flawed {
             && let Some(owner) = record.strip_prefix(&[0]).and_then(|mut rest| rest.number())
             && self
                 .agents
+                .preload
                 .recovery
                 .groups
                 .get(&owner)
@@ -692,7 +693,7 @@ impl Protocol for Flawed {
             self.agents.clients().reply(cx, replies);
         }
         if self.has(Flaw::StoredEarly) {
-            let journal = &mut self.agents.journal;
+            let journal = &mut self.agents.storage.journal;
             for (owner, count) in journal.stored(journal.end()).0 {
                 if let Some(&group) = self.agents.groups.owners.get(&owner)
                     && let Some(replica) = &mut self.agents.groups.replicas[group]

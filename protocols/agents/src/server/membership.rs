@@ -5,12 +5,13 @@
 //! on the table alone, so servers work together even if their files list different numbers of
 //! servers, and each can get a new file at its own time.
 
-use super::Agents;
-use super::peers::Peer;
-use crate::composition::Composition;
+use super::groups::Groups;
+use super::peers::{Peer, Peers};
+use super::progress::unfinished;
+use crate::composition::{Composition, REMOVED};
 use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
-use crate::frame::Item;
+
 use crate::table::{Table, servers};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -35,33 +36,12 @@ pub(super) struct Membership {
     better_table_voters: Option<Vec<u32>>,
 }
 
-impl Agents {
-    /// Adopts the number of servers of a reloaded file.
-    pub(super) fn follow_file(&mut self, cx: &mut Cx<'_>) {
-        if self.peers.listed != cx.servers() {
-            self.peers.listed = cx.servers();
-            self.groups
-                .add_peers(&mut self.peers, cx.servers() as usize);
-            for peer in 0..cx.servers() {
-                self.announce_file(cx, peer);
-            }
-            self.resize_tunnels(cx);
-        }
-    }
-
-    pub(super) fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        // The item is neither stored nor passed on, so only its receiver must support it.
-        if self.peers.version_of(cx, peer) >= Format::V2 as u32 {
-            self.peers.push(cx, peer, &Item::Listed(cx.servers()));
-        }
-    }
-
+impl Membership {
     /// Takes note of the servers of a table that was just installed in place of `before`.
-    pub(super) fn follow_table(&mut self, cx: &mut Cx<'_>, before: &Table) {
-        let table = &self.groups.directory.table;
+    pub(super) fn follow_table(&mut self, cx: &mut Cx<'_>, table: &Table, before: &Table) {
         let groups = table.agents.iter().flat_map(|agent| &agent.groups);
-        self.membership.hosts = groups.flat_map(|group| group.hosts()).collect();
-        self.membership.better_table_voters = table.better_table_voters();
+        self.hosts = groups.flat_map(|group| group.hosts()).collect();
+        self.better_table_voters = table.better_table_voters();
         let fragile = |spec| {
             let (zone, count) = table.shared_zone(spec)?;
             (2 * count >= spec.voters).then_some((spec, zone, count))
@@ -81,28 +61,28 @@ impl Agents {
     }
 
     /// Returns why the set of servers keeps this one from being ready, if it does.
-    pub(super) fn membership_problem(&self) -> Option<String> {
-        let unlisted = self.membership.hosts.range(self.peers.listed..);
+    pub(super) fn problem(&self, groups: &Groups, peers: &Peers) -> Option<String> {
+        let unlisted = self.hosts.range(peers.listed..);
         if unlisted.clone().next().is_some() {
             return Some(format!(
                 "there are replicas on {}, which this server's file lacks",
                 servers(unlisted.copied())
             ));
         }
-        let is_moving = self.groups.directory.table.is_settled() && self.can_improve_table_voters();
+        let is_moving =
+            groups.directory.table.is_settled() && self.can_improve_table_voters(groups, peers);
         is_moving.then(|| "the table of agents does not have all its voters yet".into())
     }
 
     /// Returns the servers that were removed from the grid, and have no replicas left.
-    fn removed_servers(&self) -> impl Iterator<Item = u32> {
-        let table = &self.groups.directory.table;
+    fn removed_servers(&self, table: &Table) -> impl Iterator<Item = u32> {
         (0..table.zones.len() as u32)
-            .filter(|id| !table.has_server(*id) && !self.membership.hosts.contains(id))
+            .filter(|id| !table.has_server(*id) && !self.hosts.contains(id))
     }
 
     /// Returns the status field ` removed=[ID,…]`, or nothing if no server was removed.
-    pub(super) fn describe_removed(&self) -> String {
-        let ids = Vec::from_iter(self.removed_servers().map(|id| id.to_string()));
+    pub(super) fn describe_removed(&self, table: &Table) -> String {
+        let ids = Vec::from_iter(self.removed_servers(table).map(|id| id.to_string()));
         if ids.is_empty() {
             String::new()
         } else {
@@ -111,8 +91,8 @@ impl Agents {
     }
 
     /// Returns the metric that tells alerts which peers may stay down.
-    pub(super) fn removed_peers(&self) -> NamedGauge {
-        let removed = self.removed_servers();
+    pub(super) fn removed_peers(&self, table: &Table) -> NamedGauge {
+        let removed = self.removed_servers(table);
         NamedGauge {
             name: "peer_removed",
             help: "1 for each server that was removed from the grid, and has no replicas left",
@@ -121,57 +101,25 @@ impl Agents {
         }
     }
 
-    /// Checks that all servers can carry out a change to the servers and zones of `next`.
-    pub(super) fn check_servers(&self, next: &Table) -> Result<(), (ErrorCode, String)> {
-        let needed = next.servers().last().map_or(0, |last| last + 1);
-        for server in next.servers() {
-            let listed = if server == self.setup.id {
-                Some(self.peers.listed)
-            } else {
-                self.peers.get(server).and_then(|peer| peer.listed)
-            };
-            if let Some(listed) = listed.filter(|listed| *listed < needed) {
-                let why = format!(
-                    "the change needs {needed} servers, and the file of server {server} has \
-                     {listed}: give it the new file, and send it SIGHUP or restart it"
-                );
-                // The server may be reloading its file right now.
-                return Err((ErrorCode::Unavailable, why));
-            }
-        }
-        // An earlier release may compute the next stage, and would place the replicas differently.
-        if self.groups.format < Format::V2
-            && (next.servers().count() < next.zones.len()
-                || next.wanted().any(|spec| next.shared_zone(spec).is_some()))
-        {
-            let why = "no server can be removed, and no voters can share a zone, until all servers run this release";
-            return Err((ErrorCode::Rejected, why.into()));
-        }
-        Ok(())
-    }
-
     /// Returns whether the metadata agent should have other voters, and all of them are running.
-    fn can_improve_table_voters(&self) -> bool {
-        self.groups.format >= Format::V2
-            && (self.membership.better_table_voters.as_ref()).is_some_and(|voters| {
-                voters
-                    .iter()
-                    .all(|id| self.groups.disk_of(&self.peers, *id).is_some())
-            })
-            && !self.setup.is_ephemeral
-            && !self.peers.hellos().any(|(_, hello)| hello.is_ephemeral)
+    fn can_improve_table_voters(&self, groups: &Groups, peers: &Peers) -> bool {
+        groups.format >= Format::V2
+            && (self.better_table_voters.as_ref())
+                .is_some_and(|voters| voters.iter().all(|id| groups.disk_of(peers, *id).is_some()))
+            && !groups.setup.is_ephemeral
+            && !peers.hellos().any(|(_, hello)| hello.is_ephemeral)
     }
 
     /// Returns the table version that starts to move the metadata agent to the voters that it
     /// should have. The agent began with at most three voters, chosen before the servers reported
     /// their zones.
-    pub(super) fn improve_table_voters(&self) -> Option<Table> {
-        let table = &self.groups.directory.table;
-        if !table.is_settled() || !self.can_improve_table_voters() {
+    pub(super) fn improve_table_voters(&self, groups: &Groups, peers: &Peers) -> Option<Table> {
+        let table = &groups.directory.table;
+        if !table.is_settled() || !self.can_improve_table_voters(groups, peers) {
             return None;
         }
         let goal = Composition {
-            types: self.setup.file.types.clone(),
+            types: groups.setup.file.types.clone(),
             has_table: true,
             ..table.composition()
         };
@@ -180,20 +128,83 @@ impl Agents {
 
     /// Returns the table version that lets a reconfiguration go on without the servers that are
     /// down, or `None` if no reconfiguration waits for servers that it can do without.
-    pub(super) fn excuse_absent_servers(&self, now: Instant) -> Option<Table> {
-        if self.groups.format < Format::V2 || self.groups.directory.table.is_settled() {
+    pub(super) fn excuse_absent_servers(
+        &self,
+        groups: &Groups,
+        peers: &Peers,
+        started: Instant,
+        now: Instant,
+    ) -> Option<Table> {
+        if groups.format < Format::V2 || groups.directory.table.is_settled() {
             return None;
         }
         let is_absent = |peer: &Peer| {
             !peer.is_up
-                && now.since(peer.since.max(self.started)) >= self.setup.times.patience(ABSENCE)
+                && now.since(peer.since.max(started)) >= groups.setup.times.patience(ABSENCE)
         };
-        let mut down = self.membership.disks.clone();
-        down.retain(|id, _| *id != self.setup.id && self.peers.get(*id).is_some_and(is_absent));
+        let mut down = self.disks.clone();
+        down.retain(|id, _| *id != groups.setup.id && peers.get(*id).is_some_and(is_absent));
         if down.is_empty() {
             return None;
         }
-        let unfinished = self.unfinished().map(|(group, _)| group).collect();
-        self.groups.directory.table.excuse(&unfinished, &down)
+        let unfinished = unfinished(groups, peers).map(|(group, _)| group).collect();
+        groups.directory.table.excuse(&unfinished, &down)
+    }
+}
+
+/// Checks that all servers can carry out a change to the servers and zones of `next`.
+pub(super) fn check_servers(
+    groups: &Groups,
+    peers: &Peers,
+    next: &Table,
+) -> Result<(), (ErrorCode, String)> {
+    let needed = next.servers().last().map_or(0, |last| last + 1);
+    for server in next.servers() {
+        let listed = if server == groups.setup.id {
+            Some(peers.listed)
+        } else {
+            peers.get(server).and_then(|peer| peer.listed)
+        };
+        if let Some(listed) = listed.filter(|listed| *listed < needed) {
+            let why = format!(
+                "the change needs {needed} servers, and the file of server {server} has \
+                 {listed}: give it the new file, and send it SIGHUP or restart it"
+            );
+            // The server may be reloading its file right now.
+            return Err((ErrorCode::Unavailable, why));
+        }
+    }
+    // An earlier release may compute the next stage, and would place the replicas differently.
+    if groups.format < Format::V2
+        && (next.servers().count() < next.zones.len()
+            || next.wanted().any(|spec| next.shared_zone(spec).is_some()))
+    {
+        let why = "no server can be removed, and no voters can share a zone, until all servers run this release";
+        return Err((ErrorCode::Rejected, why.into()));
+    }
+    Ok(())
+}
+
+/// Fills the empty entries of `zones` with the zone that each server reports, or last reported.
+pub(super) fn add_zones(groups: &Groups, peers: &Peers, zones: &mut [String]) {
+    for (id, zone) in zones
+        .iter_mut()
+        .enumerate()
+        .filter(|(_, zone)| zone.is_empty())
+    {
+        let reported = if id == groups.setup.id as usize {
+            Some(&groups.setup.file.own_zone)
+        } else {
+            peers
+                .get(id as u32)
+                .and_then(|peer| Some(&peer.hello.as_ref()?.zone))
+        };
+        let last = groups
+            .directory
+            .table
+            .zones
+            .get(id)
+            .filter(|zone| *zone != REMOVED && !groups.setup.file.own_zone.is_empty());
+        *zone = reported.or(last).cloned().unwrap_or_default();
     }
 }

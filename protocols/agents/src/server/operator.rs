@@ -4,24 +4,25 @@
 //! A *group* is the replicas of one shard. It is *lost* if too few of its voters still have their
 //! disks.
 
-use super::Agents;
+use super::groups::Groups;
+use super::losses::Losses;
+use super::membership::{add_zones, check_servers};
+use super::peers::Peers;
+use super::progress::MAX_NAMED;
 use crate::composition::{AgentSpec, Composition};
-use crate::event::{AgentsEvent, Cx};
+
 use crate::format::Format;
-use crate::reply::Reply;
+
 use crate::spec_text::{escape, unescape};
-use crate::table::{Table, put};
-use crate::trace;
+use crate::table::Table;
+
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_core::{ErrorCode, MAX_SERVERS};
-use chatroom_machine::Conn;
 
 /// The maximum size in bytes of the lines that describe a change, and of the encoded table.
-const MAX_TABLE: usize = 4 << 20;
-/// How many mistakes or groups an answer names at most.
-pub(super) const MAX_NAMED: usize = 20;
+pub(super) const MAX_TABLE: usize = 4 << 20;
 /// The prefix of the `@grid want` item that restarts an agent's lost groups with an empty state.
 const RESET: &str = "reset ";
 
@@ -115,59 +116,18 @@ impl Composition {
     }
 }
 
-impl Agents {
-    pub(super) fn handle_order(&mut self, cx: &mut Cx<'_>, client: Conn, order: Order<'_>) {
-        let table = &self.groups.directory.table;
-        let answer = match order {
-            Order::Want(what) => {
-                let lines = self.gateway.wants(client);
-                // An oversized description is refused as a whole by `plan` or `apply`.
-                if lines.len() <= MAX_TABLE {
-                    lines.extend([what, "\n"]);
-                }
-                return;
-            }
-            Order::Show => Ok(self.show()),
-            Order::Trace => {
-                let table = AgentsEvent::Table(table.clone()).to_bytes();
-                cx.subscribe(client);
-                return cx.reply(client, &trace::line(cx.now(), &table.unwrap_or_default()));
-            }
-            Order::Clock => return cx.reply(client, &trace::line(cx.now(), &[])),
-            Order::Plan => self.prepare(client).map(|next| {
-                let size = |group| self.groups.sizes.get(&group).copied().unwrap_or_default();
-                let table = &self.groups.directory.table;
-                let steps = next
-                    .steps(table, &size)
-                    .into_iter()
-                    .map(|step| format!("\t{step}"));
-                format!("plan {}{}", table.version, steps.collect::<String>())
-            }),
-            Order::Apply(version) => {
-                let is_outdated = version.is_some_and(|version| version != table.version);
-                match self.prepare(client) {
-                    Ok(_) if is_outdated => Ok("outdated".into()),
-                    Ok(next) => {
-                        let messages = put(self.setup.id, &next.to_bytes());
-                        self.clients().ask_table(cx, Some(client), messages);
-                        return;
-                    }
-                    Err(refusal) => Err(refusal),
-                }
-            }
-        };
-        let reply = match answer {
-            Ok(text) => Reply::text(text),
-            Err((code, why)) => Reply::Error(code, why),
-        };
-        let replies = self.gateway.reply(client, reply);
-        self.clients().reply(cx, replies);
-    }
+/// Checks the configuration that an operator wants against what this server knows of the grid.
+pub(super) struct Planner<'a> {
+    pub(super) groups: &'a Groups,
+    pub(super) peers: &'a Peers,
+    pub(super) losses: &'a Losses,
+}
 
+impl Planner<'_> {
     /// Parses a client's `@grid want` items into the desired composition.
     fn goal(&self, lines: &str) -> Result<Composition, String> {
         let mut goal = Composition {
-            types: self.setup.file.types.clone(),
+            types: self.groups.setup.file.types.clone(),
             zones: alloc::vec![String::new(); self.peers.listed as usize],
             has_table: true,
             ..Composition::default()
@@ -193,7 +153,7 @@ impl Agents {
         if goal.agents.is_empty() {
             return Err("there are no agents: expected at least one".into());
         }
-        self.add_zones(&mut goal.zones);
+        add_zones(self.groups, self.peers, &mut goal.zones);
         Ok(goal)
     }
 
@@ -203,7 +163,7 @@ impl Agents {
         let directory = &self.groups.directory;
         let lost = || {
             self.losses
-                .lost_groups(&self.groups, &self.peers)
+                .lost_groups(self.groups, self.peers)
                 .filter(|group| !directory.group(*group).is_spare)
         };
         for name in names {
@@ -232,7 +192,7 @@ impl Agents {
             if is_named && !is_moving {
                 next.reset(directory.group(group).id);
             } else if is_named || begins_to_move {
-                return Err(self.losses.describe_loss(&self.groups, &self.peers, group));
+                return Err(self.losses.describe_loss(self.groups, self.peers, group));
             }
         }
         Ok(())
@@ -240,17 +200,21 @@ impl Agents {
 
     /// Validates a client's desired configuration, and returns the table version that would start
     /// the change.
-    fn prepare(&mut self, client: Conn) -> Result<Table, (ErrorCode, String)> {
-        let lines = core::mem::take(self.gateway.wants(client));
+    pub(super) fn prepare(&self, lines: &str) -> Result<Table, (ErrorCode, String)> {
         let rejected = |why: String| Err((ErrorCode::Rejected, why));
         let forgets = self
             .peers
             .hellos()
             .find(|(_, hello)| hello.is_ephemeral)
             .map(|(id, _)| id);
-        if !self.setup.file.has_table {
+        if !self.groups.setup.file.has_table {
             return rejected("the agents of this grid can't change".into());
-        } else if let Some(id) = forgets.or(self.setup.is_ephemeral.then_some(self.setup.id)) {
+        } else if let Some(id) = forgets.or(self
+            .groups
+            .setup
+            .is_ephemeral
+            .then_some(self.groups.setup.id))
+        {
             return rejected(format!(
                 "server {id} stores nothing, so the agents can't change: give it --state"
             ));
@@ -258,7 +222,7 @@ impl Agents {
             .groups
             .directory
             .register_group()
-            .and_then(|group| self.losses.loss_of(&self.groups, &self.peers, group))
+            .and_then(|group| self.losses.loss_of(self.groups, self.peers, group))
         {
             return rejected(loss);
         } else if !self.groups.runs_agents() {
@@ -267,7 +231,7 @@ impl Agents {
                 "this server has no table of agents yet".into(),
             ));
         }
-        let goal = self.goal(&lines).map_err(|why| (ErrorCode::Invalid, why))?;
+        let goal = self.goal(lines).map_err(|why| (ErrorCode::Invalid, why))?;
         let count = goal.zones.len() as u32;
         let mut next = self
             .groups
@@ -278,7 +242,7 @@ impl Agents {
                 let mistakes = mistakes.iter().take(MAX_NAMED).map(ToString::to_string);
                 (ErrorCode::Invalid, mistakes.collect::<Vec<_>>().join("\t"))
             })?;
-        self.check_servers(&next)?;
+        check_servers(self.groups, self.peers, &next)?;
         let resets: Vec<_> = lines
             .lines()
             .filter_map(|line| line.strip_prefix(RESET))
@@ -309,7 +273,7 @@ impl Agents {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::Agents;
     use chatroom_core::{Limits, Protocol};
     use chatroom_machine::Role;
 

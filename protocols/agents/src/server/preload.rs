@@ -9,11 +9,12 @@
 //! Other agent types wait for the end of the journal. Their handlers may have changed, and must not
 //! run on a log that a later checkpoint replaces.
 
-use super::groups::owner;
-use super::{Agents, TABLE_RECORD};
+use super::groups::{Groups, owner};
+use super::peers::Peers;
+use super::storage::TABLE_RECORD;
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
-use crate::journal::{Owner, Progress, Recovered};
+use crate::journal::{Journal, Owner, Progress, Recovered, Recovery};
 use crate::replica::{Outputs, Replica, ReplicaEnv, slot_of_snapshot};
 use crate::state::Stop;
 use crate::table::Table;
@@ -24,6 +25,8 @@ use chatroom_machine::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Preload {
+    /// What has been read of the journal, and is not applied yet.
+    pub(super) recovery: Recovery,
     /// The last table that was read.
     directory: Arc<Directory>,
     /// The group index of each local replica of a store in that table.
@@ -40,29 +43,36 @@ struct Preloaded {
     events: Vec<AgentsEvent>,
 }
 
-impl Agents {
+impl Preload {
     /// Acts on a record of `owner` that was just read from the journal.
-    pub(super) fn preload(&mut self, owner: Owner, progress: Progress) {
+    pub(super) fn handle(
+        &mut self,
+        groups: &mut Groups,
+        peers: &mut Peers,
+        journal: &mut Journal,
+        owner: Owner,
+        progress: Progress,
+    ) {
         match progress {
             Progress::Checkpoint if owner == TABLE_RECORD => {
-                self.preload_table();
-                for owner in Vec::from_iter(self.preload.stores.keys().copied()) {
-                    self.preload_store(owner);
+                self.preload_table(groups, peers);
+                for owner in Vec::from_iter(self.stores.keys().copied()) {
+                    self.preload_store(groups, peers, journal, owner);
                 }
             }
             Progress::Checkpoint => {
-                self.preload.replicas.remove(&owner);
-                self.preload_store(owner);
+                self.replicas.remove(&owner);
+                self.preload_store(groups, peers, journal, owner);
             }
-            Progress::Record => self.preload_store(owner),
+            Progress::Record => self.preload_store(groups, peers, journal, owner),
             Progress::FirstChunk => {
                 if let Some(Preloaded {
                     replica,
                     is_valid: true,
                     ..
-                }) = self.preload.replicas.get(&owner)
+                }) = self.replicas.get(&owner)
                     && replica.stopped().is_none()
-                    && self.preload.stores.contains_key(&owner)
+                    && self.stores.contains_key(&owner)
                     && let Some(recovered) = self.recovery.groups.get_mut(&owner)
                 {
                     recovered.skip_checkpoint_if(|chunk| {
@@ -81,14 +91,15 @@ impl Agents {
         owner: Owner,
         replica: &mut Replica,
         recovered: &mut Recovered,
+        outputs: &mut Outputs,
     ) -> Result<bool, Stop> {
-        let is_valid = if let Some(preloaded) = self.preload.replicas.remove(&owner) {
+        let is_valid = if let Some(preloaded) = self.replicas.remove(&owner) {
             *replica = preloaded.replica;
             replica.follow_chain(env);
-            self.groups.outputs.events.extend(preloaded.events);
+            outputs.events.extend(preloaded.events);
             preloaded.is_valid
         } else {
-            replica.restore(env, &mut recovered.chunks, &mut self.groups.outputs)?
+            replica.restore(env, &mut recovered.chunks, outputs)?
         };
         Ok(is_valid
             && recovered
@@ -97,43 +108,45 @@ impl Agents {
                 .all(|record| replica.recover(env, &record)))
     }
 
-    fn preload_table(&mut self) {
-        self.preload.stores.clear();
+    fn preload_table(&mut self, groups: &mut Groups, peers: &mut Peers) {
+        self.stores.clear();
         // An unusable table is reported at the end of the journal, if it is the last.
         let Some(directory) = Table::read(&self.recovery.groups[&TABLE_RECORD].chunks.concat())
-            .and_then(|table| Directory::new(table.into(), &self.setup.file.types).ok())
+            .and_then(|table| Directory::new(table.into(), &groups.setup.file.types).ok())
         else {
             return;
         };
-        self.groups
-            .add_peers(&mut self.peers, directory.table.zones.len());
-        for preloaded in self.preload.replicas.values_mut() {
-            preloaded.replica.add_servers(self.peers.count());
+        groups.add_peers(peers, directory.table.zones.len());
+        for preloaded in self.replicas.values_mut() {
+            preloaded.replica.add_servers(peers.count());
         }
         let stores = (0..directory.groups.len()).filter(|group| {
             let agent = directory.agent_of(*group);
             agent.kind.is_store() && agent.durable && !agent.is_suspended
         });
-        self.preload.stores = stores
-            .filter_map(|group| Some((owner(&directory, group, self.setup.id)?, group)))
+        self.stores = stores
+            .filter_map(|group| Some((owner(&directory, group, groups.setup.id)?, group)))
             .collect();
-        self.preload.directory = Arc::new(directory);
+        self.directory = Arc::new(directory);
     }
 
     /// Restores and applies what has been read of a replica, if the replica belongs to a store.
-    fn preload_store(&mut self, owner: Owner) {
-        let Some(&group) = self.preload.stores.get(&owner) else {
+    fn preload_store(
+        &mut self,
+        groups: &Groups,
+        peers: &Peers,
+        journal: &mut Journal,
+        owner: Owner,
+    ) {
+        let Some(&group) = self.stores.get(&owner) else {
             return;
         };
-        let directory = Arc::clone(&self.preload.directory);
+        let directory = Arc::clone(&self.directory);
         let env = ReplicaEnv {
             format: self.recovery.format,
-            ..self
-                .groups
-                .offline_env(&self.peers, Instant::ZERO, &directory, group)
+            ..groups.offline_env(peers, Instant::ZERO, &directory, group)
         };
-        let new = (!self.preload.replicas.contains_key(&owner))
-            .then(|| self.groups.new_replica(env, true));
+        let new = (!self.replicas.contains_key(&owner)).then(|| groups.new_replica(env, true));
         let Some(recovered) = self
             .recovery
             .groups
@@ -146,10 +159,10 @@ impl Agents {
         let mut outputs = Outputs::default();
         if let Some(mut replica) = new {
             let Ok(is_valid) = replica.restore(env, &mut recovered.chunks, &mut outputs) else {
-                self.preload.stores.remove(&owner);
+                self.stores.remove(&owner);
                 return;
             };
-            self.preload.replicas.insert(
+            self.replicas.insert(
                 owner,
                 Preloaded {
                     replica,
@@ -162,7 +175,7 @@ impl Agents {
             replica,
             is_valid,
             events,
-        }) = self.preload.replicas.get_mut(&owner)
+        }) = self.replicas.get_mut(&owner)
         else {
             return;
         };
@@ -172,7 +185,7 @@ impl Agents {
             replica.replay(env, &mut outputs);
             outputs.answers.clear();
         }
-        self.journal.count_messages(replica.take_message_count());
+        journal.count_messages(replica.take_message_count());
         events.extend(
             outputs
                 .events

@@ -5,6 +5,7 @@
 
 use super::Agents;
 use super::peers::FRAME;
+use super::storage::{DISK, TABLE_RECORD};
 use crate::event::{AgentsEvent, Cx};
 use crate::frame::Item;
 use crate::message::Endpoint;
@@ -49,7 +50,9 @@ impl Agents {
             return;
         };
         replica.run(env, &mut self.groups.outputs);
-        self.journal.count_messages(replica.take_message_count());
+        self.storage
+            .journal
+            .count_messages(replica.take_message_count());
         self.groups.garbage.append(replica.garbage());
         if let Some(reason) = replica.refusal(env) {
             self.refusal.refuse(reason);
@@ -67,8 +70,9 @@ impl Agents {
         let (size, due, elects) = (replica.size, replica.due(env.now), replica.elects());
         self.groups
             .announce_election(cx, &mut self.peers, group, elects);
-        self.announce_stranded(cx, group);
-        self.note_work(cx, group);
+        self.versions
+            .announce_stranded(cx, &self.groups, &mut self.peers, &mut self.losses, group);
+        self.storage.note_work(cx, &self.groups, group);
         self.groups.timers.set_alarm(group, due);
         let (leader, id) = (self.groups.leader(&self.peers, group), env.scope.group.id);
         let before = core::mem::replace(&mut self.groups.leaders[group], leader);
@@ -103,7 +107,7 @@ impl Agents {
             trace::emit(cx, event);
         }
         for (group, what) in outputs.records.drain(..) {
-            self.store(cx, group, what);
+            self.storage.store(cx, &self.groups, group, what);
         }
         for (id, server, range) in outputs.messages.drain(..) {
             self.peers
@@ -204,5 +208,47 @@ impl Agents {
             endpoints.contains(&endpoint)
                 || group.is_some_and(|id| endpoints.contains(&Endpoint::Group(id)))
         });
+    }
+
+    /// Starts the checkpoints that let the journal discard its oldest records, and schedules the
+    /// other background work.
+    pub(super) fn maintain_storage(&mut self, cx: &mut Cx<'_>) {
+        for owner in self.storage.journal.oldest() {
+            if owner == DISK {
+                self.storage.store_disk(cx, &self.groups.disk);
+            } else if owner == TABLE_RECORD {
+                self.storage.store_table(cx, &self.versions.bytes);
+            } else if let Some(&group) = self.groups.owners.get(&owner) {
+                self.checkpoint(cx, group);
+            } else {
+                self.groups
+                    .copy_parked(cx, &mut self.storage.journal, owner);
+            }
+        }
+        self.storage
+            .maintain(cx, &self.groups, &self.versions.bytes);
+    }
+
+    fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {
+        let directory = Arc::clone(&self.groups.directory);
+        let env = self.groups.env(cx, &self.peers, &directory, group);
+        if let Some(replica) = &mut self.groups.replicas[group] {
+            replica.checkpoint(env, &mut self.groups.outputs);
+        }
+        self.dispatch(cx);
+        self.storage.note_work(cx, &self.groups, group);
+    }
+
+    /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
+    pub(super) fn work(&mut self, cx: &mut Cx<'_>) {
+        for owner in self.storage.begin_work(&mut self.groups) {
+            let end = self.storage.journal.end();
+            if self.storage.step(cx, &mut self.groups, &self.peers, owner) {
+                self.dispatch(cx);
+            }
+            if self.storage.journal.end() > end {
+                self.storage.await_durable(owner);
+            }
+        }
     }
 }

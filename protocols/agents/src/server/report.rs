@@ -1,37 +1,51 @@
 //! Reports on a server's replicas, for `status`, readiness and metrics.
 
-use super::Agents;
-use crate::entity_host;
-use crate::replica::STOPPED;
+use super::groups::Groups;
+use super::losses::Losses;
+use super::membership::Membership;
+use super::peers::Peers;
+use super::usage::{describe_usage, usage_gauges};
+use crate::entity_host::{self, EntityHost};
+use crate::replica::Unready;
 use crate::state::Scope;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_core::NamedGauge;
+use chatroom_core::{NamedGauge, ProtocolGauge};
 
 /// The maximum number of names in a list of the status.
 const MAX_NAMES: usize = 200;
 
-impl Agents {
+/// The parts of the server on which it reports.
+pub(super) struct Report<'a> {
+    pub(super) groups: &'a Groups,
+    pub(super) peers: &'a Peers,
+    pub(super) losses: &'a Losses,
+    pub(super) membership: &'a Membership,
+    pub(super) entities: &'a EntityHost,
+}
+
+impl Report<'_> {
     /// Returns the agent name and the reason for each local replica that is not ready.
-    pub(super) fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
+    fn lacking(&self) -> impl Iterator<Item = (&str, Unready)> {
         let replicas = self.groups.replicas.iter().enumerate();
         let running = replicas.filter_map(|(group, replica)| {
-            let reason = replica
-                .as_ref()?
-                .unready_reason(Scope::new(&self.groups.directory, group), self.setup.id)?;
+            let reason = replica.as_ref()?.unready_reason(
+                Scope::new(&self.groups.directory, group),
+                self.groups.setup.id,
+            )?;
             Some((&*self.groups.directory.agent_of(group).name, reason))
         });
         self.groups
             .parked_by_fault()
-            .map(|name| (name, STOPPED))
+            .map(|name| (name, Unready::Stopped))
             .chain(running)
     }
 
     /// Returns an entity type of which this server has a replica, but for which it has no
     /// supervisor.
-    pub(super) fn unsupervised_type(&self) -> Option<&str> {
+    fn unsupervised_type(&self) -> Option<&str> {
         let mut agents = self
             .groups
             .owners
@@ -64,7 +78,7 @@ impl Agents {
         let lacking: Vec<_> = lacking.into_iter().take(MAX_NAMES).collect();
         let lost = self
             .losses
-            .lost_groups(&self.groups, &self.peers)
+            .lost_groups(self.groups, self.peers)
             .take(MAX_NAMES);
         let lost: Vec<_> = lost
             .map(|group| self.groups.directory.name_of(group))
@@ -82,8 +96,9 @@ impl Agents {
             names(true),
             names(false),
             lacking.join(","),
-            self.describe_removed(),
-            self.describe_usage(MAX_NAMES)
+            self.membership
+                .describe_removed(&self.groups.directory.table),
+            describe_usage(self.groups, MAX_NAMES)
         )
     }
 
@@ -133,11 +148,60 @@ impl Agents {
                 label: "agent",
                 values: handled.collect(),
             },
-            self.removed_peers(),
+            self.membership.removed_peers(&self.groups.directory.table),
         ]
         .into_iter()
-        .chain(self.usage_gauges())
+        .chain(usage_gauges(self.groups))
         .chain(entity_host::gauges(&self.groups.directory, &self.groups.replicas))
         .collect()
+    }
+
+    /// Returns why this server is not ready, if it is not.
+    pub(super) fn unready(&self) -> Option<String> {
+        if let Some(loss) = self.losses.own_loss(self.groups, self.peers) {
+            return Some(loss);
+        }
+        if !self.groups.runs_agents() {
+            return Some("it waits for the table of agents".into());
+        }
+        if let Some(problem) = self.membership.problem(self.groups, self.peers) {
+            return Some(problem);
+        }
+        let lacking = self
+            .lacking()
+            .find(|(_, reason)| *reason != Unready::Diverged);
+        if let Some((name, reason)) = lacking {
+            return Some(format!("agent {name}: {reason}"));
+        }
+        let name = self.unsupervised_type()?;
+        Some(format!(
+            "agent {name}: it has no worker: start `chatroom run`"
+        ))
+    }
+
+    pub(super) fn gauges(&self) -> Vec<ProtocolGauge> {
+        let local = self.groups.replicas.iter().flatten();
+        let leads = local.clone().filter(|replica| replica.leads()).count() as u64;
+        let count = local.count() as u64;
+        let quorum = self
+            .lacking()
+            .all(|(_, reason)| reason != Unready::NoQuorum);
+        let lacking = self.lacking().count() as u64;
+        [
+            ("replicas", "Replicas of agents on this server", count),
+            ("leads", "Replicas on this server that lead", leads),
+            (
+                "lacking",
+                "Replicas that could not replace another one",
+                lacking,
+            ),
+            (
+                "quorum",
+                "Whether the replicas on this server all reach enough voters",
+                quorum.into(),
+            ),
+        ]
+        .map(|(name, help, value)| ProtocolGauge::new(name, help, value))
+        .into()
     }
 }

@@ -6,18 +6,15 @@
 use super::Agents;
 use super::clients::NO_ANSWER;
 use super::entities::send_runnable;
+use super::versions::table_needs_ticks;
 use crate::event::Cx;
 use crate::reply::Reply;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::Disk;
 
 /// The maximum number of envelopes and replica runs in one flush, so that network input is not
 /// starved.
 const MAX_STEPS: usize = 10_000;
-/// The limit on unsynced bytes. Above it, replicas neither lead nor accept values until the backlog
-/// has fallen to half the limit.
-const UNSAVED_MAX: usize = 32 << 20;
 
 impl Agents {
     /// Routes envelopes and runs replicas until no work is left or [`MAX_STEPS`] is reached. Then
@@ -63,7 +60,7 @@ impl Agents {
             }
         }
         self.dispatch(cx);
-        if self.table_needs_ticks() || self.gateway.needs_ticks() {
+        if table_needs_ticks(&self.groups) || self.gateway.needs_ticks() {
             self.groups.timers.request_tick(cx.now());
         }
         self.maintain_storage(cx);
@@ -72,7 +69,13 @@ impl Agents {
         }
         let is_busy = self.is_busy();
         if let Some(shutdown) = &mut self.shutdown {
-            shutdown.advance(cx, &mut self.groups, &self.gateway, &self.journal, is_busy);
+            shutdown.advance(
+                cx,
+                &mut self.groups,
+                &self.gateway,
+                &self.storage.journal,
+                is_busy,
+            );
         }
     }
 
@@ -108,17 +111,7 @@ impl Agents {
 
     pub(super) fn tick(&mut self, cx: &mut Cx<'_>) {
         let directory = Arc::clone(&self.groups.directory);
-        let max = if self.disk_is_full {
-            UNSAVED_MAX / 2
-        } else {
-            UNSAVED_MAX
-        };
-        self.disk_is_full = cx.unsaved() > max;
-        let disk = Disk {
-            time: cx.storing_time(),
-            is_full: self.disk_is_full,
-            hangs: cx.disk_hangs(),
-        };
+        let disk = self.storage.check_disk(cx);
         for group in core::mem::take(&mut self.groups.timers.ticking) {
             let env = self.groups.env(cx, &self.peers, &directory, group);
             if let Some(replica) = &mut self.groups.replicas[group] {
@@ -126,7 +119,7 @@ impl Agents {
                 self.groups.dirty.insert(group);
             }
         }
-        if self.table_needs_ticks() {
+        if table_needs_ticks(&self.groups) {
             self.versions.has_news = true;
             self.look_for_done(cx);
         }

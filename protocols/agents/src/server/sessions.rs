@@ -2,16 +2,21 @@
 //! the server that keep something for a session.
 
 use super::Agents;
+use super::entities::send_runnable;
 use super::peers::Arrival;
-use crate::event::Cx;
-use crate::frame::Packet;
+use super::versions::report_done;
+use crate::event::{AgentsEvent, Cx};
+use crate::format::Format;
+use crate::frame::{Hello, Item, Packet};
+use alloc::vec::Vec;
 
 impl Agents {
     pub(super) fn begin_session(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.peers.begin_session(cx.now(), peer);
         self.balancer.forget_peer(peer);
         self.entities.forget_peer(peer);
-        self.send_hello(cx, peer);
+        self.versions
+            .send_hello(cx, &self.groups, &mut self.peers, peer);
     }
 
     pub(super) fn end_session(&mut self, cx: &mut Cx<'_>, peer: u32) {
@@ -74,7 +79,7 @@ impl Agents {
     }
 
     /// Closes the tunnels to servers that a reloaded file lacks, and considers those that it adds.
-    pub(super) fn resize_tunnels(&mut self, cx: &mut Cx<'_>) {
+    fn resize_tunnels(&mut self, cx: &mut Cx<'_>) {
         for peer in self.peers.ids() {
             if peer < cx.servers() {
                 self.peers.schedule_tunnel(cx.now(), peer);
@@ -82,5 +87,67 @@ impl Agents {
                 self.close_tunnel(cx, peer);
             }
         }
+    }
+
+    /// Adopts the number of servers of a reloaded file.
+    pub(super) fn follow_file(&mut self, cx: &mut Cx<'_>) {
+        if self.peers.listed != cx.servers() {
+            self.peers.listed = cx.servers();
+            self.groups
+                .add_peers(&mut self.peers, cx.servers() as usize);
+            for peer in 0..cx.servers() {
+                self.announce_file(cx, peer);
+            }
+            self.resize_tunnels(cx);
+        }
+    }
+
+    fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        // The item is neither stored nor passed on, so only its receiver must support it.
+        if self.peers.version_of(cx, peer) >= Format::V2 as u32 {
+            self.peers.push(cx, peer, &Item::Listed(cx.servers()));
+        }
+    }
+
+    /// Handles a peer's hello, and brings the peer up to date on the format, the table and the
+    /// leaders.
+    pub(super) fn handle_hello(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
+        let version = self.groups.directory.table.version;
+        if hello.version == version && hello.checksum != self.versions.checksum {
+            cx.emit(AgentsEvent::Differs { peer });
+        }
+        let is_first = self.peers[peer].hello.is_none();
+        if is_first
+            && self
+                .losses
+                .recall_earlier_disk(cx, &mut self.groups, peer, &hello)
+        {
+            self.storage.store_disk(cx, &self.groups.disk);
+        }
+        self.peers[peer].hello = Some(hello);
+        self.announce_format(cx, peer);
+        self.announce_file(cx, peer);
+        if is_first {
+            self.peers.offer_relaying(cx, peer);
+        }
+        self.balancer.schedule(cx.now());
+        // The peer repeats its announcements of leaders and elections after each hello.
+        self.peers[peer].leading.clear();
+        self.peers[peer].electing.clear();
+        self.versions.has_news = true;
+        self.versions
+            .send_table(cx, &self.groups, &mut self.peers, peer);
+        self.groups.pair_all(&self.peers, peer);
+        self.groups.announce_all(cx, &mut self.peers, peer);
+        self.losses
+            .announce_all_stranded(cx, &self.groups, &mut self.peers, peer);
+        if !self.entities.runnable().is_empty() {
+            send_runnable(cx, &mut self.peers, peer, self.entities.runnable());
+        }
+        let done: Vec<_> = self.peers[self.setup.id].done.iter().copied().collect();
+        report_done(cx, &self.groups, &mut self.peers, peer, &done);
+        self.send_again(cx.now(), |agents, endpoint| {
+            agents.groups.server_of(&agents.peers, endpoint) == Some(peer)
+        });
     }
 }

@@ -3,14 +3,17 @@
 //! The *journal* is the write-ahead log that all replicas of a server share, and a *checkpoint* is
 //! a snapshot in it. The journal also holds the *table of agents*, the cluster metadata.
 
-use super::groups::{MAX_STEP, owner};
+use super::groups::{Groups, MAX_STEP, OwnDisk, owner};
+use super::peers::Peers;
 use super::setup::LOG;
-use super::{Agents, DISK, SNAPSHOT_PAUSE, TABLE_RECORD};
 use crate::event::Cx;
-use crate::journal::{Owner, ToStore, is_full_chunk};
+use crate::journal::{Journal, Owner, ToStore, is_full_chunk};
 use crate::replica::{Replica, ReplicaEnv};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_consensus::Disk;
+use chatroom_machine::{Duration, Instant};
 
 /// How much faster than the log a checkpoint should grow. Until the checkpoint is complete, each
 /// overwritten value stays in memory.
@@ -19,15 +22,31 @@ const CHECKPOINT_PACE: u64 = 8;
 /// its size, or of the configured byte limit `high_water` if that is larger. This bounds the memory
 /// of a restart, which must buffer the records that precede the first table in the journal.
 const TABLE_INTERVAL: u64 = 16;
+/// The pause between two chunks of a snapshot, which lets other work run.
+const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
+/// Each journal record has an owner id, which usually names the replica that wrote it. `DISK` and
+/// `TABLE_RECORD` are the ids for the server's own records: its disk id and its table of agents.
+pub(super) const DISK: Owner = 0;
+pub(super) const TABLE_RECORD: Owner = 1;
+/// The limit on unsynced bytes. Above it, replicas neither lead nor accept values until the backlog
+/// has fallen to half the limit.
+const UNSAVED_MAX: usize = 32 << 20;
 
-/// What the background work remembers from its last round.
-#[derive(Debug, Default)]
-pub(super) struct Pacing {
-    /// [`Journal::logged`](crate::journal::Journal::logged) at the last step of a checkpoint.
+#[derive(Debug)]
+pub(super) struct Storage {
+    pub(super) journal: Journal,
+    /// Whether the unsynced bytes have exceeded [`UNSAVED_MAX`].
+    is_full: bool,
+    /// The replicas with an unfinished snapshot, each with the journal position that must be
+    /// durable before its next chunk.
+    working: BTreeMap<Owner, u64>,
+    /// When the next chunks are due.
+    pub(super) works_at: Option<Instant>,
+    /// [`Journal::logged`] at the last step of a checkpoint.
     logged_at_step: u64,
     /// The same count when the table was last stored again.
     logged_at_table: u64,
-    /// How many large snapshots are being sent to peers, and how many are being received. Each such
+    /// How many large snapshots were last being sent to peers, and how many received. Each such
     /// transfer holds one of a limited number of permits.
     permits: [usize; 2],
 }
@@ -42,105 +61,159 @@ fn append(cx: &mut Cx<'_>, record: Vec<u8>) -> u64 {
     }
 }
 
-impl Agents {
-    pub(super) fn store(&mut self, cx: &mut Cx<'_>, group: usize, what: ToStore) {
-        if let Some(owner) = owner(&self.groups.directory, group, self.setup.id) {
+impl Storage {
+    pub(super) fn new(high_water: usize) -> Self {
+        Self {
+            journal: Journal::new(high_water),
+            is_full: false,
+            working: BTreeMap::new(),
+            works_at: None,
+            logged_at_step: 0,
+            logged_at_table: 0,
+            permits: [0; 2],
+        }
+    }
+
+    pub(super) fn store(&mut self, cx: &mut Cx<'_>, groups: &Groups, group: usize, what: ToStore) {
+        if let Some(owner) = owner(&groups.directory, group, groups.setup.id) {
             let is_chunk = matches!(what, ToStore::Chunk(_));
             self.journal.store(owner, what, |record| append(cx, record));
             if is_chunk
-                && self.groups.replicas[group].as_ref().is_some_and(|replica| {
+                && groups.replicas[group].as_ref().is_some_and(|replica| {
                     replica.has_work() || replica.snapshot_progress().is_some()
                 })
             {
-                self.working.insert(owner, self.journal.end());
+                self.await_durable(owner);
             }
         }
     }
 
-    /// Starts the checkpoints that are due, and schedules the other background work.
-    pub(super) fn maintain_storage(&mut self, cx: &mut Cx<'_>) {
-        for owner in self.journal.oldest() {
-            self.store_again(cx, owner);
-        }
-        let (table, logged) = (self.versions.bytes.len(), self.journal.logged);
-        if table > 0
-            && logged - self.pacing.logged_at_table
-                > TABLE_INTERVAL * table.max(self.setup.high_water) as u64
-        {
-            self.pacing.logged_at_table = logged;
-            self.store_own(cx, TABLE_RECORD);
-        }
-        if !self.groups.garbage.is_empty() || self.pacing.permits != self.groups.transfers.in_use()
-        {
-            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
+    /// Stores the identity of the disk, and returns the position of the last record.
+    pub(super) fn store_disk(&mut self, cx: &mut Cx<'_>, disk: &OwnDisk) -> u64 {
+        let mut bytes = Vec::new();
+        disk.write(&mut bytes);
+        self.store_whole(cx, DISK, bytes);
+        self.journal.end() - 1
+    }
+
+    pub(super) fn store_table(&mut self, cx: &mut Cx<'_>, table: &[u8]) {
+        self.store_whole(cx, TABLE_RECORD, table.into());
+    }
+
+    fn store_whole(&mut self, cx: &mut Cx<'_>, owner: Owner, bytes: Vec<u8>) {
+        let end = ToStore::End(bytes.len());
+        for part in [ToStore::Begin, ToStore::Chunk(bytes), end] {
+            self.journal
+                .store(owner, part, |record| cx.store(LOG, record));
         }
     }
 
-    /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
-    pub(super) fn work(&mut self, cx: &mut Cx<'_>) {
-        self.groups.garbage.step();
-        let permits = self.groups.transfers.in_use();
-        if core::mem::replace(&mut self.pacing.permits, permits) != permits {
-            // The replicas that wait for a permit are among those that need ticks.
-            self.groups.dirty.extend(&self.groups.timers.ticking);
+    /// Tells the replicas that the records before `next` are durable, and discards those that
+    /// checkpoints have replaced.
+    pub(super) fn handle_stored(&mut self, cx: &mut Cx<'_>, groups: &mut Groups, next: u64) {
+        let (counts, through) = self.journal.stored(next);
+        for (owner, count) in counts {
+            if let Some(&group) = groups.owners.get(&owner)
+                && let Some(replica) = &mut groups.replicas[group]
+            {
+                replica.handle_stored(count);
+                groups.dirty.insert(group);
+            }
         }
-        let (directory, durable) = (Arc::clone(&self.groups.directory), self.journal.durable);
-        let ready = self.working.iter().filter(|(_, end)| **end <= durable);
-        for owner in Vec::from_iter(ready.map(|(owner, _)| *owner)) {
-            self.working.remove(&owner);
-            let Some(&group) = self.groups.owners.get(&owner) else {
-                continue;
-            };
-            let (env, end) = (
-                self.groups.env(cx, &self.peers, &directory, group),
-                self.journal.end(),
-            );
-            if let Some(replica) = &mut self.groups.replicas[group] {
-                let logged = self.journal.logged
-                    - core::mem::replace(&mut self.pacing.logged_at_step, self.journal.logged);
-                let paced =
-                    (CHECKPOINT_PACE * logged).min(MAX_STEP.min(3 * self.setup.high_water) as u64);
-                let chunk_size = env.chunk_size.max(paced as usize);
-                replica.work(ReplicaEnv { chunk_size, ..env }, &mut self.groups.outputs);
-                self.groups.dirty.insert(group);
-            }
-            self.dispatch(cx);
-            if self.journal.end() > end {
-                self.working.insert(owner, self.journal.end());
-            }
+        if let Some(through) = through {
+            cx.discard(LOG, through);
+        }
+        if self.working.values().any(|end| *end <= next) {
+            self.schedule_work(cx);
         }
     }
 
-    /// Writes a checkpoint for `owner`, so that the journal can discard its older records.
-    fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
-        if [DISK, TABLE_RECORD].contains(&owner) {
-            self.store_own(cx, owner);
-        } else if let Some(&group) = self.groups.owners.get(&owner) {
-            self.checkpoint(cx, group);
+    /// Returns how the disk is doing, for the replicas' next tick.
+    pub(super) fn check_disk(&mut self, cx: &Cx<'_>) -> Disk {
+        let max = if self.is_full {
+            UNSAVED_MAX / 2
         } else {
-            self.groups.copy_parked(cx, &mut self.journal, owner);
+            UNSAVED_MAX
+        };
+        self.is_full = cx.unsaved() > max;
+        Disk {
+            time: cx.storing_time(),
+            is_full: self.is_full,
+            hangs: cx.disk_hangs(),
         }
     }
 
-    pub(super) fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {
-        let directory = Arc::clone(&self.groups.directory);
-        let env = self.groups.env(cx, &self.peers, &directory, group);
-        if let Some(replica) = &mut self.groups.replicas[group] {
-            replica.checkpoint(env, &mut self.groups.outputs);
+    /// Stores the encoded `table` again if that is due, and schedules the other background work.
+    pub(super) fn maintain(&mut self, cx: &mut Cx<'_>, groups: &Groups, table: &[u8]) {
+        let interval = TABLE_INTERVAL * table.len().max(groups.setup.high_water) as u64;
+        if !table.is_empty() && self.journal.logged - self.logged_at_table > interval {
+            self.logged_at_table = self.journal.logged;
+            self.store_table(cx, table);
         }
-        self.dispatch(cx);
-        self.note_work(cx, group);
+        if !groups.garbage.is_empty() || self.permits != groups.transfers.in_use() {
+            self.schedule_work(cx);
+        }
     }
 
     /// Schedules a replica's next snapshot chunk, if it has an unfinished snapshot.
-    pub(super) fn note_work(&mut self, cx: &Cx<'_>, group: usize) {
-        if self.groups.replicas[group]
+    pub(super) fn note_work(&mut self, cx: &Cx<'_>, groups: &Groups, group: usize) {
+        if groups.replicas[group]
             .as_ref()
             .is_some_and(Replica::has_work)
-            && let Some(owner) = owner(&self.groups.directory, group, self.setup.id)
+            && let Some(owner) = owner(&groups.directory, group, groups.setup.id)
             && *self.working.entry(owner).or_default() <= self.journal.durable
         {
-            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
+            self.schedule_work(cx);
         }
+    }
+
+    fn schedule_work(&mut self, cx: &Cx<'_>) {
+        self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
+    }
+
+    /// Begins a round of background work. Returns the replicas whose previous chunk is durable.
+    pub(super) fn begin_work(&mut self, groups: &mut Groups) -> Vec<Owner> {
+        groups.garbage.step();
+        let permits = groups.transfers.in_use();
+        if core::mem::replace(&mut self.permits, permits) != permits {
+            // The replicas that wait for a permit are among those that need ticks.
+            groups.dirty.extend(&groups.timers.ticking);
+        }
+        let ready = self
+            .working
+            .iter()
+            .filter(|(_, end)| **end <= self.journal.durable);
+        ready.map(|(owner, _)| *owner).collect()
+    }
+
+    /// Lets a replica write its next chunks into its outputs. Returns whether it still exists.
+    pub(super) fn step(
+        &mut self,
+        cx: &Cx<'_>,
+        groups: &mut Groups,
+        peers: &Peers,
+        owner: Owner,
+    ) -> bool {
+        self.working.remove(&owner);
+        let Some(&group) = groups.owners.get(&owner) else {
+            return false;
+        };
+        let directory = Arc::clone(&groups.directory);
+        let env = groups.env(cx, peers, &directory, group);
+        if let Some(replica) = &mut groups.replicas[group] {
+            let logged = self.journal.logged - self.logged_at_step;
+            self.logged_at_step = self.journal.logged;
+            let paced =
+                (CHECKPOINT_PACE * logged).min(MAX_STEP.min(3 * groups.setup.high_water) as u64);
+            let chunk_size = env.chunk_size.max(paced as usize);
+            replica.work(ReplicaEnv { chunk_size, ..env }, &mut groups.outputs);
+            groups.dirty.insert(group);
+        }
+        true
+    }
+
+    /// Makes a replica's next step wait until all records so far are durable.
+    pub(super) fn await_durable(&mut self, owner: Owner) {
+        self.working.insert(owner, self.journal.end());
     }
 }

@@ -8,7 +8,7 @@
 //! In a grid of several releases, the servers of the oldest one see their own latest format
 //! supported, and the others adopt it from them.
 
-use super::{Agents, DISK};
+use super::Agents;
 use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::frame::Item;
@@ -50,9 +50,9 @@ impl Agents {
         if format <= self.groups.format {
             return;
         }
-        (self.groups.format, self.journal.format) = (format, format);
+        (self.groups.format, self.storage.journal.format) = (format, format);
         if !self.setup.is_ephemeral {
-            self.store_own(cx, DISK);
+            self.storage.store_disk(cx, &self.groups.disk);
         }
         for peer in self.peers.ids() {
             if self.peers[peer].hello.is_some() && !self.exclude_if_outdated(cx, peer) {

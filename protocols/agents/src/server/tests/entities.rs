@@ -2,6 +2,7 @@
 
 use super::{End, Grid, spec};
 use crate::AgentSpec;
+use crate::server::usage::usage_gauges;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -195,7 +196,7 @@ fn a_goodbye_leaves_nothing_in_any_shard() {
         grid.exchange(supervisor, &format!("done|{number}|return|ok|1"));
     }
     let used = |grid: &Grid| {
-        let [used, _] = grid.nodes[&2].protocol().usage_gauges();
+        let [used, _] = usage_gauges(&grid.nodes[&2].protocol().groups);
         used.values.iter().map(|(_, bytes)| bytes).sum::<u64>()
     };
     assert!(used(&grid) > 0);
