@@ -308,15 +308,16 @@ mod tests {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         listener.bind(&any.into()).unwrap();
         let address = listener.local_addr().unwrap().as_socket().unwrap();
-        let soon = Duration::from_millis(100);
-        let refused = connect(address, soon).unwrap_err();
+        let long = Duration::from_secs(30);
+        let refused = connect(address, long).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
 
         listener.listen(0).unwrap();
         let dead = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let client = connect(&[dead, address][..], soon).unwrap();
+        let client = connect(&[dead, address][..], long).unwrap();
         assert!(client.nodelay().unwrap() && !SockRef::from(&client).nonblocking().unwrap());
         // The queue of the listener has room for one connection, so the system drops further ones.
+        let soon = Duration::from_millis(100);
         let late = (0..4).find_map(|_| connect(address, soon).err()).unwrap();
         assert_eq!(late.kind(), io::ErrorKind::TimedOut);
     }

@@ -2,7 +2,8 @@
 #![cfg(unix)]
 
 use crate::server::{
-    GridFile, Server, Signal, TIMEOUT, chatroom, host, on, run, run_with, text, until,
+    GridFile, SLOW_SUSPICION, Server, Signal, TIMEOUT, chatroom, host, on, repeat_if_stalled, run,
+    run_with, text, until,
 };
 use chatroom_client::{Agent, Chat, Config, Error, ErrorCode, Event, Store, Tls, Txn};
 use std::fs;
@@ -26,7 +27,7 @@ impl Service {
         } else {
             GridFile::new(&text)
         };
-        let mut options = "--log error".to_owned();
+        let mut options = format!("--log error {SLOW_SUSPICION}");
         if !head.is_empty() || !tail.is_empty() {
             options += &format!(" --state {}", file.folder().display());
         }
@@ -67,36 +68,38 @@ fn code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> ErrorCode {
 
 #[test]
 fn store_takes_any_bytes_and_splits_scans() -> Result<(), Error> {
-    let grid = Service::store();
-    let mut store = Store::new(grid.config());
-    let all: Vec<u8> = (0..=255).collect();
-    for word in [&b"-"[..], b"%-", b"3-a", b" a b ", b"\n", &all] {
-        assert!(store.create(word, word)? && !store.create(word, "")?);
-        assert!(store.cas(word, word, "")? && !store.cas(word, word, "x")?);
-        assert_eq!(store.get(word)?, Some(vec![]));
-        assert!(store.cas(word, "", word)? && !store.delete_if(word, "")?);
+    repeat_if_stalled(|| {
+        let grid = Service::store();
+        let mut store = Store::new(grid.config());
+        let all: Vec<u8> = (0..=255).collect();
+        for word in [&b"-"[..], b"%-", b"3-a", b" a b ", b"\n", &all] {
+            assert!(store.create(word, word)? && !store.create(word, "")?);
+            assert!(store.cas(word, word, "")? && !store.cas(word, word, "x")?);
+            assert_eq!(store.get(word)?, Some(vec![]));
+            assert!(store.cas(word, "", word)? && !store.delete_if(word, "")?);
+            assert_eq!(
+                store.scan(word).next().unwrap()?,
+                (word.into(), word.into())
+            );
+            assert!(store.delete_if(word, word)? && !store.delete(word)?);
+            assert_eq!(store.get(word)?, None);
+        }
+        let pair = |at| (vec![b'\n', at], vec![at; 20_000]);
+        let pairs: Vec<_> = (30..42).map(pair).collect();
+        for (key, value) in &pairs {
+            store.put(key, value)?;
+        }
+        assert_eq!(store.scan("").collect::<Result<Vec<_>, _>>()?, pairs);
+        assert_eq!(store.command(&[b"put", b"a b", b""])?, b"ok");
+        assert_eq!(store.query(&[b"get", b"a b"])?, b"value 0-");
+        assert_eq!(code(store.put("", "x")), ErrorCode::Invalid);
         assert_eq!(
-            store.scan(word).next().unwrap()?,
-            (word.into(), word.into())
+            code(store.put("x", vec![b'x'; 3 << 20])),
+            ErrorCode::TooLong
         );
-        assert!(store.delete_if(word, word)? && !store.delete(word)?);
-        assert_eq!(store.get(word)?, None);
-    }
-    let pair = |at| (vec![b'\n', at], vec![at; 20_000]);
-    let pairs: Vec<_> = (30..42).map(pair).collect();
-    for (key, value) in &pairs {
-        store.put(key, value)?;
-    }
-    assert_eq!(store.scan("").collect::<Result<Vec<_>, _>>()?, pairs);
-    assert_eq!(store.command(&[b"put", b"a b", b""])?, b"ok");
-    assert_eq!(store.query(&[b"get", b"a b"])?, b"value 0-");
-    assert_eq!(code(store.put("", "x")), ErrorCode::Invalid);
-    assert_eq!(
-        code(store.put("x", vec![b'x'; 3 << 20])),
-        ErrorCode::TooLong
-    );
-    assert!(store.delete("a b")?);
-    Ok(())
+        assert!(store.delete("a b")?);
+        Ok(())
+    })
 }
 
 #[test]
@@ -175,30 +178,41 @@ fn documented_example_runs() -> Result<(), Error> {
 
 #[test]
 fn chats_go_on_at_another_server() -> Result<(), Error> {
-    for head in ["", "order = \"total\""] {
-        let mut grid = Service::start(head, "", false);
-        let mut chat = Chat::new(grid.config().follow_leader(false));
-        for address in &grid.addresses {
-            let mut one = Chat::new(Config::new([address])?);
-            until("all are up", || one.alive() == Ok(vec![0, 1, 2]));
+    repeat_if_stalled(|| {
+        for head in ["", "order = \"total\""] {
+            let mut grid = Service::start(head, "", false);
+            let mut chat = Chat::new(grid.config().follow_leader(false));
+            for address in &grid.addresses {
+                let mut one = Chat::new(Config::new([address])?);
+                until("all are up", || one.alive() == Ok(vec![0, 1, 2]));
+            }
+            chat.say("one, two")?;
+            assert_eq!(code(chat.say("a\ncrash")), ErrorCode::Invalid);
+            assert_eq!(code(chat.say(&"x".repeat(70_000))), ErrorCode::TooLong);
+            assert_eq!(chat.log()?, "one, two");
+            let delivered = |sender, text: &str| Event::Delivered {
+                sender,
+                text: text.into(),
+            };
+            let events = chat.watch(100)?.map(Result::unwrap);
+            let mut events = events.filter(|event| !matches!(event, Event::Up(_) | Event::Down(_)));
+            assert_eq!(events.next(), Some(delivered(0, "one, two")));
+            // Otherwise the watcher could get the message again there.
+            grid.servers[1]
+                .master()
+                .wait_for("get", "messages one, two");
+            grid.kill(chat.server()?);
+            assert_eq!(events.next(), Some(Event::Reconnected));
+            if !head.is_empty() {
+                // A message is sent only once, and could time out during an election.
+                let leads = |server: &Server| server.master().ask("status").contains("role=leader");
+                until("one leads", || grid.servers[1..].iter().any(leads));
+            }
+            chat.say("three")?;
+            assert_eq!(events.next(), Some(delivered(1, "three")));
         }
-        chat.say("one, two")?;
-        assert_eq!(code(chat.say("a\ncrash")), ErrorCode::Invalid);
-        assert_eq!(code(chat.say(&"x".repeat(70_000))), ErrorCode::TooLong);
-        assert_eq!(chat.log()?, "one, two");
-        let delivered = |sender, text: &str| Event::Delivered {
-            sender,
-            text: text.into(),
-        };
-        let events = chat.watch(100)?.map(Result::unwrap);
-        let mut events = events.filter(|event| !matches!(event, Event::Up(_) | Event::Down(_)));
-        assert_eq!(events.next(), Some(delivered(0, "one, two")));
-        grid.kill(chat.server()?);
-        assert_eq!(events.next(), Some(Event::Reconnected));
-        chat.say("three")?;
-        assert_eq!(events.next(), Some(delivered(1, "three")));
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 #[test]
@@ -330,22 +344,24 @@ fn shell_tells_outcomes_by_exit_status() -> Result<(), Error> {
 
 #[test]
 fn shell_reports_a_change_without_an_answer_as_uncertain() {
-    let listener = std::net::TcpListener::bind((host(), 0)).unwrap();
-    let address = listener.local_addr().unwrap();
-    let server = std::thread::spawn(move || {
-        let (mut socket, _) = listener.accept().unwrap();
-        for (request, reply) in [
-            ("5-codes6-status", "5-codes11-status id=0"),
-            ("7-session", "9-session 7"),
-        ] {
-            let mut received = vec![0; request.len()];
-            std::io::Read::read_exact(&mut socket, &mut received).unwrap();
-            assert_eq!(text(&received), request);
-            socket.write_all(reply.as_bytes()).unwrap();
-        }
-        std::io::copy(&mut socket, &mut std::io::sink())
+    repeat_if_stalled(|| {
+        let listener = std::net::TcpListener::bind((host(), 0)).unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            for (request, reply) in [
+                ("5-codes6-status", "5-codes11-status id=0"),
+                ("7-session", "9-session 7"),
+            ] {
+                let mut received = vec![0; request.len()];
+                std::io::Read::read_exact(&mut socket, &mut received).unwrap();
+                assert_eq!(text(&received), request);
+                socket.write_all(reply.as_bytes()).unwrap();
+            }
+            std::io::copy(&mut socket, &mut std::io::sink())
+        });
+        let done = run(&format!("kv put a 1 --timeout 2s --server {address}"));
+        assert_eq!(done.status.code(), Some(4), "{}", text(&done.stderr));
+        server.join().unwrap().unwrap();
     });
-    let done = run(&format!("kv put a 1 --timeout 2s --server {address}"));
-    assert_eq!(done.status.code(), Some(4), "{}", text(&done.stderr));
-    server.join().unwrap().unwrap();
 }

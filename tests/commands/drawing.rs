@@ -1,7 +1,7 @@
 //! `replay --format`, tested from outside: real servers are recorded, and their recordings are
 //! drawn.
 
-use crate::server::{Server, Signal, chatroom, folder, host, text};
+use crate::server::{SLOW_SUSPICION, Server, Signal, chatroom, folder, host, text};
 use chatroom_chat::{ChatServer, Config, MASTERS};
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_record::Recorder;
@@ -19,7 +19,10 @@ fn record(folder: &Path, ids: usize, n: usize, name: &str) -> Vec<PathBuf> {
     let file = |id| folder.join(format!("{name}{id}"));
     let start = |id| {
         let (runtime, file) = (["std", "smol"][id % 2], file(id));
-        let options = format!("--runtime {runtime} --record {}", file.display());
+        let options = format!(
+            "--runtime {runtime} {SLOW_SUSPICION} --record {}",
+            file.display()
+        );
         Server::new(host, id, n, &options)
     };
     let mut servers: Vec<_> = (0..ids).map(start).collect();

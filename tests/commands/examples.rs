@@ -6,8 +6,8 @@
 mod shop;
 
 use crate::server::{
-    BINARY, GridFile, Master, Server, Signal, TIMEOUT, folder, host, http, master_port, on,
-    program, serve, text, wait_for,
+    BINARY, GridFile, Master, SLOW_SUSPICION, Server, Signal, TIMEOUT, folder, host, http,
+    master_port, on, program, serve, text, wait_for,
 };
 use std::fs;
 use std::path::Path;
@@ -89,7 +89,9 @@ fn the_shop_sells_what_it_has_although_a_server_dies() {
     let shop = include_str!("../../examples/shop/shop.toml");
     let file = GridFile::new(&shop.replace("127.0.0.1", &host.to_string()));
     let server = |id, runtime: &str| {
-        let arguments = format!("serve {id} --runtime {runtime} --log off --grid {file} --state");
+        let arguments = format!(
+            "serve {id} --runtime {runtime} --log off {SLOW_SUSPICION} --grid {file} --state"
+        );
         let mut command = example("shop", &arguments);
         command.arg(file.folder());
         Server::spawn(command, host, master_port(id))

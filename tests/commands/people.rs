@@ -1,6 +1,8 @@
 //! Chat clients keep working when a server dies: the shell commands, the piped chat, and IRC.
 
-use crate::server::{self, Group, Lines, Process, TIMEOUT, chatroom, connect, run, run_with, text};
+use crate::server::{
+    self, Group, Lines, Process, SLOW_SUSPICION, TIMEOUT, chatroom, connect, run, run_with, text,
+};
 use std::io::Write;
 use std::process::Stdio;
 
@@ -37,7 +39,7 @@ fn until(output: &Lines, end: &str) -> Vec<String> {
 }
 
 fn grid(servers: usize) -> Group {
-    let grid = Group::new(servers, "");
+    let grid = Group::new(servers, SLOW_SUSPICION);
     grid.wait_connected();
     grid
 }

@@ -1,7 +1,7 @@
 //! `serve --record` and `replay`, tested from outside: the recording of a server's whole run
 //! replays identically, on every runtime and however the server ended.
 
-use crate::server::{Group, Signal, chatroom, files, folder, wait_for};
+use crate::server::{Group, SLOW_SUSPICION, Signal, chatroom, files, folder, wait_for};
 use chatroom_chat::{ChatServer, Config, MASTERS};
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_record::Recorder;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Output;
 
 fn recorded(runtimes: &[&str]) -> Group {
-    let options = |runtime| format!("--runtime {runtime} --record {{folder}}");
+    let options = |runtime| format!("--runtime {runtime} --record {{folder}} {SLOW_SUSPICION}");
     Group::each(runtimes.iter().map(options))
 }
 

@@ -2,7 +2,7 @@
 //! signals.
 
 use crate::server::{
-    RUNTIMES, Server, Signal, chatroom, folder, host, run, serve, text, until, wrapped,
+    RUNTIMES, Server, Signal, chatroom, folder, host, run, serve, skipped, text, until, wrapped,
 };
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -149,7 +149,7 @@ fn every_variable_in_the_sources_is_known() {
         .output()
         .map(|output| text(&output.stdout).to_owned())
     else {
-        return eprintln!("git can't be run here, so the sources are not searched");
+        return skipped("the variables in the sources: git can't be run here");
     };
     let mut names: Vec<_> = found.lines().filter(|name| !name.ends_with('_')).collect();
     names.sort_unstable();
@@ -254,8 +254,8 @@ fn too_few_threads_are_reported_in_one_sentence() {
     };
     let probe = limited(9, "--version").stdout(Stdio::null()).status();
     if !probe.is_ok_and(|status| status.success()) {
-        return eprintln!(
-            "this needs root, setpriv, prlimit and a binary that all may run: left out"
+        return skipped(
+            "too few threads: needs root, setpriv, prlimit and a binary that all may run",
         );
     }
     for (runtime, arguments, needs) in [

@@ -1,7 +1,9 @@
 //! `grid what-if`, on recordings of a program with own agents.
 #![cfg(all(unix, feature = "tools"))]
 
-use crate::server::{BINARY, Server, Signal, folder, host, master_port, program, wait_for};
+use crate::server::{
+    BINARY, SLOW_SUSPICION, Server, Signal, folder, host, master_port, program, wait_for,
+};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -29,7 +31,7 @@ fn talk(server: &Server, lines: &str, replies: usize) {
 
 fn record(folder: &Path, host: Ipv4Addr) {
     let serve = |id| format!("serve {id} --grid shop.toml --state state --record {id}.rec");
-    let command = |id| shop(folder, &(serve(id) + " --log off"));
+    let command = |id| shop(folder, &(serve(id) + " --log off " + SLOW_SUSPICION));
     let servers = [0, 1, 2].map(|id| Server::spawn(command(id), host, master_port(id)));
     talk(&servers[0], "codes\nagent stock\nadd tea 2\nadd milk 1", 3);
     talk(&servers[1], "buy tea", 1);
@@ -102,7 +104,7 @@ fn record_doors_and_store(folder: &Path, host: Ipv4Addr) -> Server {
     .unwrap();
     let serve = shop(
         folder,
-        "serve 0 --grid ids.toml --state state --record 0.rec --log off",
+        &format!("serve 0 --grid ids.toml --state state --record 0.rec --log off {SLOW_SUSPICION}"),
     );
     let server = Server::spawn(serve, host, port);
     let mut client = server.master();

@@ -12,8 +12,8 @@
 //! short run only checks that newcomers are served.
 
 use crate::grid::raw_client::begin_to_connect;
-use crate::grid::server::{Server, Signal, TIMEOUT, host, program, serve};
-use crate::grid::{Kind, binary, strict, within};
+use crate::grid::server::{Server, Signal, TIMEOUT, host, program, serve, skipped};
+use crate::grid::{Kind, binary, within};
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_reuseaddr, set_socket_timeout};
 use rustix::net::{
@@ -174,8 +174,8 @@ fn measure(kind: Kind, newcomer: Newcomer, same_source: bool, a_second: u32, num
         at(99).as_secs_f64() * 1e3,
         at(100).as_secs_f64() * 1e3,
     );
-    if strict() && !same_source && reached > 0.95 * f64::from(a_second) {
-        assert!(at(100) <= BOUND, "a new client waited for {:?}", at(100));
+    if !same_source && reached > 0.95 * f64::from(a_second) {
+        within("the slowest newcomer is served", at(100), BOUND);
     }
 }
 
@@ -186,8 +186,9 @@ fn the_accept_queue_holds_3000_waiting_clients() {
     const WAITING: usize = 3000;
     let most = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     if most.trim().parse::<usize>().unwrap() <= WAITING {
-        eprintln!("skipped: net.core.somaxconn is {}", most.trim());
-        return;
+        return skipped(&format!(
+            "a full accept queue: net.core.somaxconn is {most}"
+        ));
     }
     for kind in [Kind::Std, Kind::Smol] {
         let (server, source) = (start(kind), host());
@@ -196,7 +197,7 @@ fn the_accept_queue_holds_3000_waiting_clients() {
         let waiting: Vec<_> = (0..WAITING)
             .map(|_| begin_to_connect(host, MASTERS))
             .collect();
-        let next = dial(host, MASTERS, Some(source), Duration::from_millis(900));
+        let next = dial(host, MASTERS, Some(source), TIMEOUT);
         server.signal(Signal::CONT);
         assert!(next.is_some(), "{kind:?}: the accept queue was full");
         let took = Newcomer::Master.wait_until_served(host, Some(source));

@@ -46,6 +46,7 @@ class Bench(unittest.TestCase):
         self.folder = tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, self.folder)
         copy_tools(self.folder)
+        self.change("master.py", 'default="3"', 'default="30"')     # the start limit, for a busy machine
         self.write("process", '#!/bin/sh\nexec "%s" "%s" "$@"\n' % (sys.executable, FAKE), 0o755)
         self.grid = self.path("grid")
         os.mkdir(self.grid)
@@ -74,6 +75,12 @@ class Bench(unittest.TestCase):
         with open(self.path(name), "wb") as out:
             out.write(text if isinstance(text, bytes) else text.encode("utf-8"))
         os.chmod(self.path(name), mode)
+
+    def change(self, name, old, new):
+        with open(self.path(name)) as source:
+            text = source.read()
+        self.assertIn(old, text)
+        self.write(name, text.replace(old, new))
 
     def environment(self, modes="", **more):
         held = dict((name, value) for name, value in os.environ.items()

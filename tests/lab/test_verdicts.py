@@ -23,17 +23,10 @@ class Verdicts(Bench):
         shutil.copy(os.path.join(LAB, "student.py"), self.path("ann"))
         self.write("ann/process", "#!/bin/sh\n" + SERVER)
         self.case("0 start 1 10000\n0 alive\n", "alive 0\n")
-        self.change("master.py", 'default="3"', 'default="30"')     # the start limit, for a busy machine
 
     def case(self, script, output):
         self.write("cases/one.input", script)
         self.write("cases/one.output", output)
-
-    def change(self, name, old, new):
-        with open(self.path(name)) as source:
-            text = source.read()
-        self.assertIn(old, text)
-        self.write(name, text.replace(old, new))
 
     def expect(self, points, reason="", options=(), **variables):
         """Marks the submission, and returns what the grader printed."""

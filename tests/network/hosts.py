@@ -26,7 +26,7 @@ import threading
 import time
 
 import emulator
-from kit import PROGRAM, until, wait_connected
+from kit import PROGRAM, TIMEOUT, until, wait_connected
 
 SKIPPED = 77
 COUNT = 3
@@ -96,7 +96,7 @@ class Chat(Hosts):
             for number, host in enumerate(self.network.hosts):
                 self.start(number)
                 self.servers.append(Server(number, host))
-            self.wait_connected(5)
+            self.wait_connected(TIMEOUT)
         except BaseException:
             self.close()
             raise

@@ -13,7 +13,7 @@ mod grid;
 
 use grid::permit::{Permit, Weight};
 use grid::pump::{Pump, complete, is_ascending, numbers};
-use grid::server::{BINARY, INSIDE, in_namespaces, link_port, skipped};
+use grid::server::{BINARY, INSIDE, in_namespaces, link_port, repeat_if_stalled, skipped};
 use grid::{Kind, RecordedGrid, all, long_timeouts, strict, until, within};
 use rustix::net::sockopt::set_socket_linger;
 use std::collections::BTreeMap;
@@ -330,7 +330,7 @@ fn on_emulated_network(script: &str, options: &[&str], kind: Kind) -> bool {
 fn run_on_hosts(scenario: &str, kind: Kind) {
     // Everything takes longer on a busy machine.
     let second = if strict() { "1.05" } else { "15" };
-    on_emulated_network("hosts.py", &[scenario, "--second", second], kind);
+    repeat_if_stalled(|| on_emulated_network("hosts.py", &[scenario, "--second", second], kind));
 }
 
 fn no_message_is_lost_with_packet_loss(kind: Kind) {
@@ -368,7 +368,7 @@ fn a_replicated_store_is_linearizable_on_a_bad_network(kind: Kind) {
         "{} on_{runtime}::{name} --exact --nocapture",
         test.display()
     );
-    on_emulated_network("hosts.py", &["store", "--clients", &clients], kind);
+    repeat_if_stalled(|| on_emulated_network("hosts.py", &["store", "--clients", &clients], kind));
 }
 
 fn shutdown_over_a_slow_network_delivers_what_it_can(kind: Kind) {
@@ -381,7 +381,7 @@ fn shutdown_over_a_slow_network_delivers_what_it_can(kind: Kind) {
         &narrow[..narrow.len() - last],
         &narrow[..2],
     ] {
-        if !on_emulated_network("shutdown.py", network, kind) {
+        if !repeat_if_stalled(|| on_emulated_network("shutdown.py", network, kind)) {
             return;
         }
     }

@@ -1,8 +1,8 @@
 //! Grids defined by a file, with an address for each server, and the errors for invalid files.
 
 use crate::server::{
-    GridFile, Lines, Process, RUNTIMES, Server, Signal, chatroom, host, in_namespaces, on, run,
-    text, wait_for, wrapped,
+    GridFile, Lines, Process, RUNTIMES, SLOW_SUSPICION, Server, Signal, chatroom, host,
+    in_namespaces, on, repeat_if_stalled, run, text, wait_for, wrapped,
 };
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -41,8 +41,13 @@ fn peers_dial_the_configured_address() {
             .replace("id = 0", &format!("id = 0\naddress = \"{address}\""))
             .replace("id = 2", &format!("id = 2\nroute = {{ 0 = \"{route}\" }}"));
         let file = GridFile::new(&text);
-        let servers =
-            [0, 1, 2].map(|id| file.server(hosts[id], id, &format!("--runtime {runtime}")));
+        let servers = [0, 1, 2].map(|id| {
+            file.server(
+                hosts[id],
+                id,
+                &format!("--runtime {runtime} {SLOW_SUSPICION}"),
+            )
+        });
         let mut masters = servers.each_ref().map(Server::master);
         masters[1].wait_for("alive", "alive 1,2");
         relay(to_all, (hosts[0], 3000));
@@ -137,20 +142,22 @@ fn any_server_shows_the_status_of_the_group() {
 /// As after Ctrl-Z and `fg`: Linux then interrupts a read that has a timeout.
 #[test]
 fn status_goes_on_waiting_after_it_was_suspended() {
-    let listener = TcpListener::bind((host(), 0)).unwrap();
-    let mut status = chatroom(&format!("status {}", listener.local_addr().unwrap()));
-    let mut status = Process::start(status.stderr(Stdio::piped())).unwrap();
-    let errors = Lines::new(status.stderr.take().unwrap());
-    let (server, _) = listener.accept().unwrap();
-    Lines::new(server.try_clone().unwrap()).wait_for(&["status"]);
-    // The test can't observe when the command has begun its read.
-    for _ in 0..10 {
-        status.stop();
-        status.signal(Signal::CONT);
-    }
-    (&server).write_all(b"late\n").unwrap();
-    let errors = errors.finish();
-    assert!(errors[0].ends_with("reply \"late\""), "{errors:?}");
+    repeat_if_stalled(|| {
+        let listener = TcpListener::bind((host(), 0)).unwrap();
+        let mut status = chatroom(&format!("status {}", listener.local_addr().unwrap()));
+        let mut status = Process::start(status.stderr(Stdio::piped())).unwrap();
+        let errors = Lines::new(status.stderr.take().unwrap());
+        let (server, _) = listener.accept().unwrap();
+        Lines::new(server.try_clone().unwrap()).wait_for(&["status"]);
+        // The test can't observe when the command has begun its read.
+        for _ in 0..10 {
+            status.stop();
+            status.signal(Signal::CONT);
+        }
+        (&server).write_all(b"late\n").unwrap();
+        let errors = errors.finish();
+        assert!(errors[0].ends_with("reply \"late\""), "{errors:?}");
+    });
 }
 
 #[test]
@@ -294,7 +301,7 @@ fn ambiguous_server_selection_is_an_error() {
 fn sighup_applies_membership_changes() {
     for runtime in RUNTIMES {
         let [zero, one, two, moved] = [host(), host(), host(), host()];
-        let options = format!("--log info --runtime {runtime}");
+        let options = format!("--log info --runtime {runtime} {SLOW_SUSPICION}");
         let file = GridFile::new(&on(&[zero, one]));
         let start = |host, id| file.logged(host, id, &options);
         let reload = |servers: [&(Server, Lines); 2], logged: &str| {
@@ -359,7 +366,7 @@ fn sighup_with_an_invalid_file_changes_nothing() {
     let hosts = [host(), host()];
     let good = on(&hosts);
     let file = GridFile::new(&good);
-    let (server, log) = file.logged(hosts[0], 0, "");
+    let (server, log) = file.logged(hosts[0], 0, SLOW_SUSPICION);
     let (other, other_log) = file.logged(hosts[1], 1, "--log info");
     let mut master = server.master();
     master.wait_for("alive", "alive 0,1");
@@ -448,7 +455,7 @@ fn three_hosts() {
     let common = "name = \"hosts\"\nlisten = \"0.0.0.0:3000\"\nmasters = \"0.0.0.0:10000\"\nexpose = true\ninsecure = true\n";
     let file = GridFile::new(&(common.to_owned() + &servers.collect::<String>()));
     let serve = |id: u8, address: u8, runtime: &str| {
-        let arguments = file.serve(id.into(), &format!("--runtime {runtime}"));
+        let arguments = file.serve(id.into(), &format!("--runtime {runtime} {SLOW_SUSPICION}"));
         let command = wrapped(&["ip", "netns", "exec", &format!("host{id}")], &arguments);
         Server::spawn(command, Ipv4Addr::new(10, 84, id, address), 10_000)
     };

@@ -2,7 +2,8 @@
 //! closed connections and configuration mistakes, and that nobody can flood it.
 
 use crate::server::{
-    Lines, RUNTIMES, Server, Signal, TIMEOUT, chatroom, host, master_port, serve, until,
+    Lines, RUNTIMES, Server, Signal, TIMEOUT, chatroom, host, master_port, repeat_if_stalled,
+    serve, until,
 };
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -66,10 +67,10 @@ fn the_start_logs_addresses_and_expected_peers() {
 #[test]
 fn a_missing_peer_is_logged_once() {
     let host = host();
+    let begin = Instant::now();
     // At the default level, with peers that this server dials and peers that dial it.
     let (_server, log) = logged(host, 1, 30, "");
     let _met = Server::new(host, 2, 30, "--log off");
-    let begin = Instant::now();
     let dialled = format!("this server dials it at {host}:3000");
     log.wait_for(&[
         "WARN peer 0 has not come up within 10 s of the start: ",
@@ -93,37 +94,39 @@ fn a_missing_peer_is_logged_once() {
 
 #[test]
 fn every_close_is_logged_with_its_reason() {
-    for runtime in RUNTIMES {
-        let host = host();
-        let options = format!("--log info --runtime {runtime} --max-masters 2");
-        let (server, log) = logged(host, 1, 3, &options);
-        server.connect(10_001).write_all(b"alive\n").unwrap();
-        for (lines, level, reason) in [
-            ("\u{ff}".repeat(70_000), "WARN", "a line that is too long"),
-            ("what?\n".into(), "WARN", "the peer did not identify itself"),
-            ("ping 2\nmsg 2\n".into(), "WARN", "a malformed line"),
-            (
-                "ping 0\n".into(),
-                "WARN",
-                "dialled by a server with a lower id",
-            ),
-            ("ping 1\n".into(), "WARN", "this server's own id"),
-            ("ping 7\n".into(), "WARN", "an id outside the grid"),
-            (String::new(), "INFO", "no valid line in time"),
-        ] {
-            send_until_closed(host, 3001, &lines);
-            log.wait_for(&[level, "server=1", &format!("reason={reason}")]);
+    repeat_if_stalled(|| {
+        for runtime in RUNTIMES {
+            let host = host();
+            let options = format!("--log info --runtime {runtime} --max-masters 2");
+            let (server, log) = logged(host, 1, 3, &options);
+            server.connect(10_001).write_all(b"alive\n").unwrap();
+            for (lines, level, reason) in [
+                ("\u{ff}".repeat(70_000), "WARN", "a line that is too long"),
+                ("what?\n".into(), "WARN", "the peer did not identify itself"),
+                ("ping 2\nmsg 2\n".into(), "WARN", "a malformed line"),
+                (
+                    "ping 0\n".into(),
+                    "WARN",
+                    "dialled by a server with a lower id",
+                ),
+                ("ping 1\n".into(), "WARN", "this server's own id"),
+                ("ping 7\n".into(), "WARN", "an id outside the grid"),
+                (String::new(), "INFO", "no valid line in time"),
+            ] {
+                send_until_closed(host, 3001, &lines);
+                log.wait_for(&[level, "server=1", &format!("reason={reason}")]);
+            }
+            drop(server.connect(3001));
+            log.wait_for(&["INFO connection closed server=1", "reason=end of stream"]);
         }
-        drop(server.connect(3001));
-        log.wait_for(&["INFO connection closed server=1", "reason=end of stream"]);
-    }
+    });
 }
 
 #[test]
 fn a_connection_closed_at_a_limit_is_logged() {
     std::thread::scope(|scope| {
         for runtime in RUNTIMES {
-            scope.spawn(move || check_limits_are_logged(runtime));
+            scope.spawn(move || repeat_if_stalled(|| check_limits_are_logged(runtime)));
         }
     });
 }
@@ -185,20 +188,24 @@ fn check_limits_are_logged(runtime: &str) {
 fn repeated_events_are_rate_limited() {
     for runtime in RUNTIMES {
         let host = host();
-        let (server, log) = logged(host, 0, 4, &format!("--log info --runtime {runtime}"));
-        log.wait_for(&["listening"]);
         let begin = Instant::now();
-        let mut attacks = 0;
-        while begin.elapsed() < Duration::from_secs(3) {
+        let options = format!("--log info --runtime {runtime} --greeting 25000");
+        let (server, log) = logged(host, 0, 4, &options);
+        log.wait_for(&["listening"]);
+        let attacks = 200;
+        for _ in 0..attacks {
             send_until_closed(host, 3000, "ping 3\nping 1\n");
             send_until_closed(host, 3000, "ping 9\n");
-            attacks += 1;
         }
-        assert!(attacks > 100, "{attacks}");
         log.wait_for(&["WARN peer 3 ", "the id of another server"]);
         server.signal(Signal::TERM);
         let lines = log.finish().len();
-        assert!(lines < 40, "{lines} lines of {attacks} attacks: {log:#?}");
+        // The limit applies to each period of 10 s.
+        let periods = 1 + begin.elapsed().as_secs() as usize / 10;
+        assert!(
+            lines < 40 * periods,
+            "{lines} lines of {attacks} attacks: {log:#?}"
+        );
         // Every event is either logged or counted as left out.
         for (what, level) in [
             ("peer up", "INFO"),
@@ -270,28 +277,30 @@ fn servers_with_other_timeouts_stay_linked_and_warn() {
 
 #[test]
 fn peers_that_announce_no_timeouts_cause_hints() {
-    let (server, log) = logged(host(), 0, 2, "--heartbeat 200 --suspicion 400");
-    // A third-party server 1 is silent after its first line, until it is suspected.
-    for _ in 0..2 {
-        let mut peer = server.connect(3000);
-        peer.write_all(b"ping 1\n").unwrap();
-        let _ = peer.read_to_end(&mut Vec::new());
-    }
-    log.wait_for(&[
-        "WARN peer 1 was silent for more than 400 ms, 2 times within 60 s: ",
-        "is its --heartbeat longer than the --suspicion of this server",
-    ]);
-    // A third-party server 0 closes each session.
-    let host = host();
-    let peer = TcpListener::bind((host, 3000)).unwrap();
-    let (_server, log) = logged(host, 1, 2, "--heartbeat 3000 --suspicion 6000");
-    for _ in 0..5 {
-        let mut session = peer.accept().unwrap().0;
-        session.write_all(b"ping 0\n").unwrap();
-        session.read_exact(&mut [0; 7]).unwrap();
-    }
-    log.wait_for(&[
-        "WARN peer 0 ended its session 5 times within 60 s: ",
-        "is its --suspicion shorter than the --heartbeat of this server?",
-    ]);
+    repeat_if_stalled(|| {
+        let (server, log) = logged(host(), 0, 2, "--heartbeat 200 --suspicion 400");
+        // A third-party server 1 is silent after its first line, until it is suspected.
+        for _ in 0..2 {
+            let mut peer = server.connect(3000);
+            peer.write_all(b"ping 1\n").unwrap();
+            let _ = peer.read_to_end(&mut Vec::new());
+        }
+        log.wait_for(&[
+            "WARN peer 1 was silent for more than 400 ms, 2 times within 60 s: ",
+            "is its --heartbeat longer than the --suspicion of this server",
+        ]);
+        // A third-party server 0 closes each session.
+        let host = host();
+        let peer = TcpListener::bind((host, 3000)).unwrap();
+        let (_server, log) = logged(host, 1, 2, "--heartbeat 3000 --suspicion 6000");
+        for _ in 0..5 {
+            let mut session = peer.accept().unwrap().0;
+            session.write_all(b"ping 0\n").unwrap();
+            session.read_exact(&mut [0; 7]).unwrap();
+        }
+        log.wait_for(&[
+            "WARN peer 0 ended its session 5 times within 60 s: ",
+            "is its --suspicion shorter than the --heartbeat of this server?",
+        ]);
+    });
 }

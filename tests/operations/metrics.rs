@@ -2,8 +2,8 @@
 //! that a hostile scraper disturbs nothing else.
 
 use crate::server::{
-    Group, RUNTIMES, Server, chatroom, command, host, http, resident, run_with, text, until,
-    wait_for,
+    Group, RUNTIMES, SLOW_SUSPICION, Server, chatroom, command, host, http, resident, run_with,
+    skipped, text, until, wait_for, within,
 };
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -188,7 +188,7 @@ fn metrics_of_a_replicated_log_match_its_status() {
 #[test]
 fn each_peer_has_separate_metrics() {
     for runtime in RUNTIMES {
-        let mut grid = Group::metered(runtime, 3, "");
+        let mut grid = Group::metered(runtime, 3, SLOW_SUSPICION);
         grid.wait_for_metrics(1, "both peers are up", |value| {
             value("peer_up{peer=\"0\"}") == 1.0 && value("peer_up{peer=\"2\"}") == 1.0
         });
@@ -203,7 +203,8 @@ fn each_peer_has_separate_metrics() {
                 "chatroom_peer_round_trip_seconds{{peer=\"{peer}\"}}"
             ))
         };
-        assert!(trip(0).is_some_and(|seconds| (0.0..1.0).contains(seconds)));
+        let took = Duration::from_secs_f64(*trip(0).expect("a round trip"));
+        within("a round trip", took, Duration::from_secs(1));
         assert_eq!(trip(2), None);
     }
 }
@@ -239,7 +240,7 @@ fn process_metrics_match_the_kernel() {
 
 #[test]
 fn the_format_follows_the_accept_header() {
-    let grid = Group::metered("std", 2, "");
+    let grid = Group::metered("std", 2, SLOW_SUSPICION);
     grid.wait_for_metrics(0, "the peer is up", |value| value("peers") == 1.0);
     let (head, open) = grid.answer(0, OPEN);
     let kind = "\r\nContent-Type: application/openmetrics-text; version=1.0.0; charset=utf-8\r\n";
@@ -286,7 +287,7 @@ fn check_by_promtool(plain: &str) {
     let mut tool = command("promtool");
     let output = match run_with(tool.args(["check", "metrics"]), plain.as_bytes()) {
         Ok(output) => output,
-        Err(e) => return eprintln!("promtool can't be run here, so it checks nothing: {e}"),
+        Err(e) => return skipped(&format!("the check by promtool: {e}")),
     };
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said);
@@ -372,18 +373,14 @@ fn silent_connections_do_not_delay_health_checks() {
     let answer = grid.http(0, "GET /healthz HTTP/1.1\r\n\r\n");
     assert!(answer.is_some_and(|answer| answer.ends_with("\r\n\r\nok\n")));
     // Silent clients are given up after two seconds.
-    assert!(
-        begin.elapsed() < Duration::from_secs(1),
-        "{:?}",
-        begin.elapsed()
-    );
+    within("a health check", begin.elapsed(), Duration::from_secs(1));
     drop(silent);
 }
 
 #[test]
 fn stalled_scrapers_do_not_block_the_server() {
     for runtime in RUNTIMES {
-        let grid = Group::metered(runtime, 2, "");
+        let grid = Group::metered(runtime, 2, SLOW_SUSPICION);
         grid.wait_for_metrics(0, "the peer is up", |value| value("peers") == 1.0);
         let strangers: Vec<_> = (0..24)
             .map(|i| {
@@ -417,7 +414,7 @@ fn stalled_scrapers_do_not_block_the_server() {
 
 #[test]
 fn a_server_is_ready_with_a_majority_and_live_without_one() {
-    let grid = Group::metered("std", 2, "");
+    let grid = Group::metered("std", 2, SLOW_SUSPICION);
     grid.wait_for_metrics(0, "the server is ready", |value| value("ready") == 1.0);
     let health = |options: &str| {
         let mut command = chatroom(&format!("health {options}"));

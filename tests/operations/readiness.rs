@@ -5,8 +5,8 @@
 mod hangs;
 
 use crate::server::{
-    BINARY, GridFile, Group, RUNTIMES, Server, host, http, link_port, master_port, program, run,
-    text, wait_for,
+    BINARY, GridFile, Group, RUNTIMES, SLOW_SUSPICION, Server, host, http, link_port, master_port,
+    program, run, text, wait_for,
 };
 use std::fs;
 
@@ -46,6 +46,14 @@ impl Group {
         let output = run(&format!("status {}", ports.join(" ")));
         (output.status.code(), text(&output.stdout).to_owned())
     }
+
+    /// Waits until `chatroom status` fails, and names `problem`.
+    fn wait_for_problem(&self, problem: &str) {
+        wait_for(
+            || self.status(),
+            |(code, said)| *code == Some(1) && said.contains(problem),
+        );
+    }
 }
 
 #[test]
@@ -56,7 +64,7 @@ fn a_server_without_a_vote_is_not_ready() {
         ));
         (0..3).for_each(|id| group.wait_until_ready(id));
         group.wait_for(0, "put a 1", "ok");
-        assert_eq!(group.status().0, Some(0), "{}", group.status().1);
+        wait_for(|| group.status(), |(code, _)| *code == Some(0));
 
         group.kill(0);
         group.lose_files(0);
@@ -66,11 +74,7 @@ fn a_server_without_a_vote_is_not_ready() {
             assert!(!is_ready, "it has no vote");
             said.contains("`replace 0`")
         });
-        let (code, said) = group.status();
-        assert!(
-            code == Some(1) && said.contains("! not ready: no vote"),
-            "{said}"
-        );
+        group.wait_for_problem("! not ready: no vote");
         group.wait_for(1, "replace 0", "ok");
         group.wait_until_ready(0);
 
@@ -83,8 +87,7 @@ fn a_server_without_a_vote_is_not_ready() {
         for id in 0..3 {
             group.wait_for_health(id, |is_ready, said| !is_ready && said.contains("no quorum"));
         }
-        let (code, said) = group.status();
-        assert!(code == Some(1) && said.contains("no quorum"), "{said}");
+        group.wait_for_problem("no quorum");
         let live = run(&format!("health --live {}:9100", group.host));
         assert!(
             live.status.success(),
@@ -146,7 +149,8 @@ fn a_blocked_commit_is_not_ready() {
         assert_eq!(group.status().0, Some(1));
     }
     // After all servers of three-phase commit have failed, recovery needs the one that failed last.
-    let mut group = Group::with_health_checks("--protocol commit --commit 3pc --state {folder}");
+    let options = format!("--protocol commit --commit 3pc --state {{folder}} {SLOW_SUSPICION}");
+    let mut group = Group::with_health_checks(&options);
     (0..3).for_each(|id| group.wait_until_ready(id));
     group.wait_for(0, "add a u", "ack commit");
     group.kill(0);

@@ -2,8 +2,8 @@
 #![cfg(unix)]
 
 use crate::server::{
-    self, GridFile, RUNTIMES, Server, Signal, TIMEOUT, chatroom, connect, host, http, on, resident,
-    run, run_with, text, wait_for,
+    self, GridFile, RUNTIMES, SLOW_SUSPICION, Server, Signal, TIMEOUT, chatroom, connect, host,
+    http, on, resident, run, run_with, text, wait_for, within,
 };
 use chatroom_tls::rustls::client::ResolvesClientCert;
 use chatroom_tls::rustls::pki_types::ServerName;
@@ -85,7 +85,7 @@ impl SecuredGrid {
         [0, 1, 2].map(|id| {
             let host = self.hosts[id];
             let options = format!("--log info --metrics {host}:{METRICS} --record {at}/{id}.rec");
-            self.server(host, id, &options)
+            self.server(host, id, &format!("{options} {SLOW_SUSPICION}"))
         })
     }
 
@@ -575,8 +575,13 @@ fn certificates_can_be_renewed_and_revoked_at_run_time() {
     let certificate = grid.path("test-node-2.pem");
     grid.cert(&format!("revoke test {}", certificate.display()));
     for master in &mut masters[..2] {
-        master.limit = Duration::from_secs(5);
+        let begin = Instant::now();
         master.wait_for("alive", "alive 0,1");
+        within(
+            "a revoked server is dropped",
+            begin.elapsed(),
+            Duration::from_secs(5),
+        );
     }
 }
 

@@ -1,8 +1,8 @@
 //! A grid of agents is upgraded one server at a time, under load.
 
 use crate::server::{
-    BINARY, GridFile, Server, Signal, host, link_port, master_port, program, releases, until,
-    wait_for,
+    BINARY, GridFile, Server, Signal, host, link_port, master_port, program, releases,
+    repeat_if_stalled, until, wait_for,
 };
 use crate::{ask, master, metrics_port, wait_until_ready};
 use std::net::Ipv4Addr;
@@ -189,6 +189,6 @@ fn upgrading_agents_loses_nothing() {
         .iter()
         .filter(|release| release.commit != "01babe3")
     {
-        upgrade(&release.binary);
+        repeat_if_stalled(|| upgrade(&release.binary));
     }
 }

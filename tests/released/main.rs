@@ -11,8 +11,8 @@ mod server;
 mod steps;
 
 use server::{
-    BINARY, Master, Server, Signal, folder, host, http, master_port, program, releases, serve,
-    until, wait_for,
+    BINARY, Master, Server, Signal, folder, host, http, master_port, program, releases,
+    repeat_if_stalled, serve, until, wait_for, within,
 };
 use std::net::{Ipv4Addr, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -61,7 +61,7 @@ fn wait_until_ready(grid: &str, servers: &mut [Server]) {
 }
 
 /// The time between two acknowledgements within which a server must have been replaced as the
-/// leader or coordinator, on a busy machine too.
+/// leader or coordinator.
 const FAILOVER: Duration = Duration::from_secs(5);
 
 /// What a client writes, numbered from 1, and what must be there in the end.
@@ -287,9 +287,8 @@ fn replace_each(load: Load, options: &str, old: &Path) {
     for server in &servers {
         writer.check(server, count);
     }
-    let gap = writer.longest_gap;
-    eprintln!("{load:?} {options}: {count} writes, the longest gap was {gap:.1?}");
-    assert!(gap < FAILOVER, "{load:?} {options}: {gap:?}");
+    let what = format!("{options}: the longest gap among {count} writes");
+    within(&what, writer.longest_gap, FAILOVER);
 }
 
 /// Waits until the client has written some more.
@@ -316,7 +315,8 @@ fn replacing_one_server_after_the_other_loses_nothing() {
         eprintln!("from {}", release.commit);
         thread::scope(|scope| {
             for (load, options) in loads {
-                scope.spawn(move || replace_each(load, options, &release.binary));
+                let replace = move || replace_each(load, options, &release.binary);
+                scope.spawn(move || repeat_if_stalled(replace));
             }
         });
     }

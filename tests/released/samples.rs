@@ -1,13 +1,18 @@
 //! Makes working copies of state that earlier releases stored, and checks that of release 01babe3.
 
 use crate::ask;
-use crate::server::{Folder, Server, chatroom, files, folder, host, text, wait_for};
+use crate::server::{
+    Folder, Server, chatroom, files, folder, host, repeat_if_stalled, skipped, text, wait_for,
+};
 use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
+
+/// Where samples keep large files.
+const ARCHIVES: [&str; 2] = ["state.tar.xz", "files.tar.xz"];
 
 /// A copy of a sample, removed on drop, whose servers have a loopback address of their own.
 pub(crate) struct Sample {
@@ -26,7 +31,7 @@ impl Sample {
             .args([from, &folder])
             .status();
         assert!(copied.unwrap().success());
-        for archive in ["state.tar.xz", "files.tar.xz"] {
+        for archive in ARCHIVES {
             if folder.join(archive).exists() {
                 let mut tar = Command::new("tar");
                 let unpacked = tar.args(["-xJf", archive]).current_dir(&*folder);
@@ -137,10 +142,16 @@ pub(crate) fn check_each(commit: &str, check: impl Fn(&Sample) + Sync) -> usize 
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let mut folders = files(&all.join(commit));
     folders.retain(|path| path.is_dir());
+    let has_xz = Command::new("xz").arg("--version").output().is_ok();
     let next = AtomicUsize::new(0);
     let check_next = || {
         while let Some(folder) = folders.get(next.fetch_add(1, Ordering::Relaxed)) {
-            check(&Sample::new(folder));
+            if !has_xz && ARCHIVES.iter().any(|name| folder.join(name).exists()) {
+                skipped(&format!("the sample {}: it needs xz", folder.display()));
+                continue;
+            }
+            // The servers run with the timeouts that the sample names, and many steps ask once.
+            repeat_if_stalled(|| check(&Sample::new(folder)));
         }
     };
     // They spend most of the time waiting for elections.

@@ -72,11 +72,6 @@ pub fn http(host: Ipv4Addr, port: u16, request: &str) -> Option<String> {
     io::read_to_string(socket).ok()
 }
 
-/// Prints a notice that the test harness does not capture.
-pub fn skipped(why: &str) {
-    let _ = writeln!(io::stderr(), "SKIPPED {}", why.trim_end());
-}
-
 /// An earlier release.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Release {
@@ -128,7 +123,10 @@ pub fn in_namespaces(name: &str, flags: &str, setup: &str, probe: &str, test: im
         command.args([flags, "sh", "-ec", &format!("{setup}\n{script}")]);
         command
     };
-    let allowed = unshare(probe).output().unwrap();
+    let allowed = match unshare(probe).output() {
+        Ok(output) => output,
+        Err(error) => return skipped(&format!("{name}: cannot run unshare: {error}")),
+    };
     if !allowed.status.success() {
         return skipped(&format!("{name}: {}", text(&allowed.stderr)));
     }

@@ -7,8 +7,8 @@ mod past;
 mod privacy;
 
 use crate::server::{
-    self, GridFile, Group, RUNTIMES, Server, Signal, folder, host, run, serve, text, until,
-    wait_for,
+    self, GridFile, Group, RUNTIMES, SLOW_SUSPICION, Server, Signal, folder, host, run, serve,
+    text, until, wait_for,
 };
 use std::fs;
 use std::io::{BufRead, Read};
@@ -16,7 +16,7 @@ use std::path::Path;
 
 /// Starts three servers that keep their state in files.
 fn durable(options: &str) -> Group {
-    Group::new(3, &format!("{options} --state {{folder}}"))
+    Group::new(3, &format!("{options} --state {{folder}} {SLOW_SUSPICION}"))
 }
 
 fn store(runtime: &str) -> Group {
@@ -182,7 +182,8 @@ fn files_of_another_algorithm_of_commit_are_refused() {
 #[test]
 fn servers_with_different_limits_decide_together() {
     for runtime in RUNTIMES {
-        let options = format!("--protocol kv --runtime {runtime} --state {{folder}}");
+        let options =
+            format!("--protocol kv --runtime {runtime} --state {{folder}} {SLOW_SUSPICION}");
         let small = format!("{options} --max-text 1000");
         let mut group = Group::each([options.clone(), options, small]);
         group.wait_for(0, "put a 1", "ok");

@@ -1,82 +1,89 @@
 //! Short soak tests, which verify that the harnesses run their checks and find no violation. Long
 //! ones are separate programs, `chatroom-soak` and `chatroom-soak-kv`.
 
+use chatroom_kit::{repeat_if_stalled, strict};
 use chatroom_soak::{Runtimes, Settings, run, store};
 use std::path::PathBuf;
 use std::time::Duration;
 
 #[test]
 fn short_soak_finds_no_violation() {
-    let report = run(&Settings {
-        binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
-        servers: 4,
-        time: Duration::from_secs(10),
-        checkpoint: Duration::from_secs(4),
-        runtimes: Runtimes::Mixed,
-        seed: 5,
-        strict: std::env::var_os("CHATROOM_STRICT").is_some_and(|value| value == "1"),
-    })
-    .unwrap();
-    let ledger = &report.ledger;
-    assert_eq!(ledger.violations, 0, "{report}");
-    // The harness has checked log entries, replies, deaths, and servers that ran throughout.
-    assert!(ledger.entries > 500, "{report}");
-    assert!(ledger.replies > 8, "{report}");
-    assert!(ledger.deaths.count > 0, "{report}");
-    let permanent = report
-        .permanent
-        .iter()
-        .filter(|series| series.first.is_some());
-    assert_eq!(permanent.count(), 2, "{report}");
+    repeat_if_stalled(|| {
+        let report = run(&Settings {
+            binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+            servers: 4,
+            time: Duration::from_secs(10),
+            checkpoint: Duration::from_secs(4),
+            runtimes: Runtimes::Mixed,
+            seed: 5,
+            strict: strict(),
+        })
+        .unwrap();
+        let ledger = &report.ledger;
+        assert_eq!(ledger.violations, 0, "{report}");
+        // The harness has checked log entries, replies, deaths, and servers that ran throughout.
+        assert!(ledger.entries > 500, "{report}");
+        assert!(ledger.replies > 8, "{report}");
+        assert!(ledger.deaths.count > 0, "{report}");
+        let permanent = report
+            .permanent
+            .iter()
+            .filter(|series| series.first.is_some());
+        assert_eq!(permanent.count(), 2, "{report}");
+    });
 }
 
 #[test]
 fn store_is_linearizable_under_faults() {
-    for runtime in ["std", "smol"] {
-        let report = store::run(&store::Settings {
-            binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
-            servers: 3,
-            runtime: runtime.into(),
-            clients: 5,
-            pause: Duration::from_millis(2),
-            python: "python3".into(),
-            time: Duration::from_secs(5),
-            seed: 3,
-        })
-        .unwrap();
-        assert!(report.violations.is_empty(), "{runtime}: {report}");
-        // Next to four busy threads, 340 requests are answered.
-        assert!(
-            report.judged > 0 && report.answered > 100,
-            "{runtime}: {report}"
-        );
-        assert!(report.kills > 0 && report.cuts > 0, "{runtime}: {report}");
-        assert!(
-            report.rolling > 0 && report.watched > 0,
-            "{runtime}: {report}"
-        );
-    }
+    repeat_if_stalled(|| {
+        for runtime in ["std", "smol"] {
+            let report = store::run(&store::Settings {
+                binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+                servers: 3,
+                runtime: runtime.into(),
+                clients: 5,
+                pause: Duration::from_millis(2),
+                python: "python3".into(),
+                time: Duration::from_secs(5),
+                seed: 3,
+            })
+            .unwrap();
+            assert!(report.violations.is_empty(), "{runtime}: {report}");
+            // Next to four busy threads, 340 requests are answered.
+            assert!(
+                report.judged > 0 && report.answered > 100,
+                "{runtime}: {report}"
+            );
+            assert!(report.kills > 0 && report.cuts > 0, "{runtime}: {report}");
+            assert!(
+                report.rolling > 0 && report.watched > 0,
+                "{runtime}: {report}"
+            );
+        }
+    });
 }
 
 #[test]
 fn agents_do_what_their_code_says_under_faults_and_changes() {
-    for runtime in ["std", "smol"] {
-        let report = store::run_agents(&store::Settings {
-            binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
-            servers: 4,
-            runtime: runtime.into(),
-            clients: 4,
-            pause: Duration::from_millis(5),
-            python: PathBuf::new(),
-            time: Duration::from_secs(4),
-            seed: 3,
-        })
-        .unwrap();
-        assert!(report.violations.is_empty(), "{runtime}: {report}");
-        assert!(
-            report.answered > 20 && report.changes > 0,
-            "{runtime}: {report}"
-        );
-        assert!(report.kills > 0 && report.cuts > 0, "{runtime}: {report}");
-    }
+    repeat_if_stalled(|| {
+        for runtime in ["std", "smol"] {
+            let report = store::run_agents(&store::Settings {
+                binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+                servers: 4,
+                runtime: runtime.into(),
+                clients: 4,
+                pause: Duration::from_millis(5),
+                python: PathBuf::new(),
+                time: Duration::from_secs(4),
+                seed: 3,
+            })
+            .unwrap();
+            assert!(report.violations.is_empty(), "{runtime}: {report}");
+            assert!(
+                report.answered > 20 && report.changes > 0,
+                "{runtime}: {report}"
+            );
+            assert!(report.kills > 0 && report.cuts > 0, "{runtime}: {report}");
+        }
+    });
 }

@@ -19,8 +19,6 @@ from support import KV, Service
 
 AGENTS = '[agent.whole]\ntype = "kv"\nvoters = 3\n[agent.sharded]\ntype = "kv"\nvoters = 3\nshards = 3\n'
 HOUR, MIB = 3_600_000, 1 << 20
-# Otherwise a server that stalls loses its links, and fails the open requests of clients that never retry.
-PATIENT = "suspicion = 4000"
 # After this many seconds without a reply, the client libraries try the next server.
 FIRST_ATTEMPT = 1
 CASES = itertools.count()
@@ -29,8 +27,8 @@ SERVERS = {}
 
 def setUpModule():
     owner = types.SimpleNamespace(addCleanup=unittest.addModuleCleanup)
-    SERVERS[None] = Service(owner, f"{KV}\n{PATIENT}\nmax-message = {4 * MIB}").addresses
-    SERVERS["whole"] = SERVERS["sharded"] = Service(owner, PATIENT, AGENTS).addresses
+    SERVERS[None] = Service(owner, f"{KV}\nmax-message = {4 * MIB}").addresses
+    SERVERS["whole"] = SERVERS["sharded"] = Service(owner, tail=AGENTS).addresses
 
 
 class Base:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
 
-from kit import ENVIRONMENT, Servers, until
+from kit import ENVIRONMENT, SLOW_SUSPICION, Servers, until
 
 AGENT = '[agent.store]\ntype = "kv"\nshards = {}\nwithout = ["scan"]\nattrs.quota = "10KiB"\n'
 # With a key of two bytes, the pair has 1 KiB.
@@ -19,7 +19,7 @@ class Quota(unittest.TestCase):
         with Servers(1) as grid, (grid.folder / "log").open("w") as log:
 
             def start() -> None:
-                grid.start(0, "--state", "state", "--log", "warn", stderr=log)
+                grid.start(0, "--state", "state", "--log", "warn", *SLOW_SUSPICION, stderr=log)
                 until(lambda: grid.ask(0, "stat absent") == "none", "the store")
 
             def stats() -> list[str]:

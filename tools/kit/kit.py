@@ -9,21 +9,33 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ.get("CHATROOM_TEST_BINARY") or ROOT / "target/release/chatroom").resolve()
 # The time limit for what must happen, on a busy machine too, in seconds.
 TIMEOUT = 30
+# The option for servers of a test that is not about failure detection, so that a stall breaks no link.
+SLOW_SUSPICION = ("--suspicion", "4000")
+# Whether speed is asserted, which needs an idle machine. `.ci/strict` sets the variable.
+STRICT = os.environ.get("CHATROOM_STRICT") == "1"
+# A thread that wakes this many seconds late shows that the machine has stalled.
+STALL = 0.2
+# The most runs of a test that stalls disturb.
+ATTEMPTS = 5
 # Loopback addresses that nobody else uses, so that all grids can have the same ports.
 HOSTS = (f"127.{64 | os.getpid() >> 8 & 63}.{os.getpid() & 255}.{n % 256}" for n in itertools.count(1))
 LINKS, MASTERS = 3000, 10000
 # Without the variables that would give options to a server.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("CHATROOM_")}
+
+T = TypeVar("T")
 
 
 def until(holds: Callable[[], object], what: str, patience: float = TIMEOUT) -> float:
@@ -36,6 +48,38 @@ def until(holds: Callable[[], object], what: str, patience: float = TIMEOUT) -> 
         # Short waits are measured precisely.
         time.sleep(min(max(waited / 50, 0.0005), 0.005))
     return time.perf_counter() - begin
+
+
+def within(what: str, took: float, bound: float) -> None:
+    """Asserts a bound in seconds if `STRICT`. A test that relies on this must be listed in `.ci/strict`."""
+    if STRICT and took > bound:
+        raise AssertionError(f"{what}: {took:.2f} s: expected at most {bound:g} s")
+
+
+def repeat_if_stalled(test: Callable[[], T]) -> T:
+    """Runs a test, and runs it again if it fails and the machine stalled meanwhile.
+
+    This is for tests that must beat a timeout of the program which they cannot lengthen: after a stall, the
+    program is right to time out. Other tests wait for conditions instead."""
+
+    def watch(ended: threading.Event, wakeups: list[float]) -> None:
+        while not ended.wait(STALL / 10):
+            wakeups.append(time.monotonic())
+
+    for _ in range(1, ATTEMPTS):
+        ended, wakeups = threading.Event(), [time.monotonic()]
+        threading.Thread(target=watch, args=(ended, wakeups)).start()
+        try:
+            return test()
+        except Exception as failure:
+            times = [*wakeups, time.monotonic()]
+            stall = max(times[at] - times[at - 1] for at in range(1, len(times)))
+            if stall < STALL:
+                raise
+            print(f"{failure!r}: the machine stalled for {stall:.1f} s, so the test runs again", file=sys.stderr)
+        finally:
+            ended.set()
+    return test()
 
 
 def connect(host: str, port: int, patience: float = TIMEOUT) -> socket.socket:

@@ -10,7 +10,7 @@ from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/kit"))
 
-from kit import ROOT, TIMEOUT, Servers, until
+from kit import ROOT, SLOW_SUSPICION, TIMEOUT, Servers, until
 
 import chatroom
 import chatroom.aio
@@ -21,9 +21,9 @@ PROGRAM = max(filter(Path.is_file, BUILDS), key=lambda path: path.stat().st_mtim
 KV = 'protocol = "kv"'
 
 
-def patient():
-    """Returns a patch with which a client waits a quarter of its timeout for a slow server, instead of a second."""
-    return mock.patch("chatroom._link._PATIENCE", TIMEOUT)
+def first_attempt(seconds):
+    """Returns a patch with which a client waits this long for a slow server, or a quarter of its timeout."""
+    return mock.patch("chatroom._link._PATIENCE", seconds)
 
 
 def silent(test, accepts=True):
@@ -61,6 +61,9 @@ class Service(Servers):
         self.start_all("--log", "error", *(["--state", "."] if head or tail else []))
         if not tls:
             until(self.is_ready, "all servers are ready")
+
+    def command(self, number, *options):
+        return super().command(number, *options, *SLOW_SUSPICION)
 
     def is_ready(self):
         up = f"up=[{','.join(map(str, range(self.count)))}]"
@@ -107,6 +110,11 @@ class Awaited:
 
 
 class Blocking(unittest.TestCase):
+    def run(self, result=None):
+        # Otherwise a stall of a second makes a client leave its server, and doubt whether its call took effect.
+        with first_attempt(TIMEOUT):
+            return super().run(result)
+
     def client(self, kind, *args, timeout=TIMEOUT, **kwargs):
         return self.closing(getattr(chatroom, kind)(*args, timeout=timeout, **kwargs))
 

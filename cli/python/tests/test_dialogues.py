@@ -1,6 +1,7 @@
 """Plays the server of each dialogue that the client in Rust is tested with too."""
 
 import contextlib
+import functools
 import socket
 import socketserver
 import threading
@@ -8,6 +9,9 @@ import time
 from unittest import mock
 
 import support
+
+# isort: split
+from kit import repeat_if_stalled, within
 
 import chatroom
 
@@ -94,7 +98,7 @@ class Dialogues:
             outcome = "ok" if perform(client) else "wrong"
         except chatroom.Error as error:
             outcome = error.code
-        self.assertLess(time.monotonic() - began, 2 * client.timeout)
+        within(title, time.monotonic() - began, 2 * client.timeout)
         expected = (title.partition(":")[0], [], waits)
         self.assertEqual((outcome, server.unexpected, len(server.left)), expected)
 
@@ -103,9 +107,9 @@ class Dialogues:
         for dialogue in DIALOGUES:
             # In the others, an attempt that timed out would repeat a request against the script.
             needs_timeout = "hangs" in dialogue or "(ok after" in dialogue
-            patience = contextlib.nullcontext() if needs_timeout else support.patient()
-            with self.subTest(dialogue.partition("\n")[0]), patience:
-                self.play(dialogue)
+            timeout = support.first_attempt(1 if needs_timeout else support.TIMEOUT)
+            with self.subTest(dialogue.partition("\n")[0]), timeout:
+                repeat_if_stalled(functools.partial(self.play, dialogue))
 
     def test_wrong_arguments_are_named(self):
         for wrong in ["", "host", ":1", "a:0", "a:65536", "::1", "http://a:1", "a..b:1"]:
@@ -115,18 +119,19 @@ class Dialogues:
         self.assertRaises(chatroom.InvalidError, self.client, "Agent", "1", "a\ncrash")
 
     def test_lookup_that_hangs_ends_with_the_time_limit(self):
-        released = threading.Event()
+        released, returned = threading.Event(), threading.Event()
         self.addCleanup(released.set)
 
         def look_up(host, port, family=0, type=0, proto=0, flags=0):
             if not flags & socket.AI_NUMERICHOST:
                 released.wait(support.TIMEOUT)
+                returned.set()
             raise socket.gaierror
 
-        began, store = time.monotonic(), self.client("Store", "slow.invalid:1", timeout=0.1)
+        store = self.client("Store", "slow.invalid:1", timeout=0.1)
         with mock.patch("socket.getaddrinfo", look_up):
             self.assertRaises(chatroom.UnavailableError, store.get, "k")
-        self.assertLess(time.monotonic() - began, support.TIMEOUT / 2)
+        self.assertFalse(returned.is_set())
 
 
 class TestBlocking(Dialogues, support.Blocking):

@@ -10,7 +10,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import support
-from support import KV, Service, patient, until
+from support import KV, Service, first_attempt, until
 
 import chatroom
 from chatroom import Event, Txn
@@ -55,6 +55,7 @@ class Services:
         watch.close()
         self.assertEqual(list(watch), [])
 
+    @first_attempt(1)
     def test_client_follows_the_leader_and_leaves_a_stopped_one(self):
         grid = Service(self, KV)
         all_ = grid.addresses
@@ -74,7 +75,6 @@ class Services:
         self.assertTrue(store.cas("a", "1", "2"))
         self.assertNotEqual(store.server(), first)
 
-    @patient()
     def test_chats_go_on_at_another_server(self):
         for head in ["", 'order = "total"']:
             grid = Service(self, head)
@@ -164,7 +164,6 @@ class TestBlocking(Services, support.Blocking):
         for names in [[], [client, named], [node, ("URI", "urn:a")], [named, ("DNS", "b")]]:
             self.assertRaises(chatroom.ForbiddenError, tls.check, {"subjectAltName": names})
 
-    @patient()
     def test_watcher_of_a_chat_leaves_a_stopped_server(self):
         grid = Service(self)
         events = self.closing(self.client("Chat", grid.addresses).watch())

@@ -150,7 +150,7 @@ mod tests {
         });
         let elapsed = begin.elapsed();
         assert!(elapsed >= 2 * CHECK_INTERVAL, "{elapsed:?}");
-        assert!(elapsed < 10 * CHECK_INTERVAL, "{elapsed:?}");
+        chatroom_kit::within("a change is detected", elapsed, 10 * CHECK_INTERVAL);
     }
 
     #[test]

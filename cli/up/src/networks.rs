@@ -298,16 +298,18 @@ mod system {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+    use chatroom_kit::skipped;
     use std::io::{Read, Write};
 
     #[test]
     fn networks_are_separate_and_reachable() {
         // Tests run on threads, so only root can create networks here.
         if !rustix::process::geteuid().is_root() {
-            return;
+            return skipped("separate networks: the test needs root");
         }
-        let Ok(networks) = Networks::new(2) else {
-            return;
+        let networks = match Networks::new(2) {
+            Ok(networks) => networks,
+            Err(error) => return skipped(&format!("separate networks: {error}")),
         };
         let (one, two) = (networks.of(0), networks.of(1));
         assert!(one.listening_ports().unwrap().is_empty());

@@ -1,6 +1,6 @@
 //! Tests of new connections, and of the cost of an idle run.
 
-use super::{Plan, Running, Runtime, expect_echo, run_blocked};
+use super::{Counts, Plan, Running, Runtime, expect_echo, run_blocked, until};
 use crate::system;
 use crate::testing::{ECHO, ToyEvent};
 use chatroom_machine::{Disconnect, Duration};
@@ -12,7 +12,7 @@ use std::process;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
-use std::time::Duration as StdDuration;
+use std::time::{Duration as StdDuration, Instant};
 
 /// Set in the process in which a single case runs.
 const CHILD: &str = "CHATROOM_TEST_ALONE";
@@ -79,6 +79,16 @@ pub fn input_is_read_before_the_next_accept<R: Runtime>() {
     }
 }
 
+/// Waits until the runtime has finished its work, and hardly calls the machine any more.
+#[track_caller]
+fn expect_no_wakeups(counts: &Counts) {
+    until("at most 10 calls of `poll_timeout` in 300 ms", || {
+        let before = counts.poll_timeout.load(Relaxed);
+        thread::sleep(StdDuration::from_millis(300));
+        counts.poll_timeout.load(Relaxed) - before <= 10
+    });
+}
+
 #[allow(missing_docs)]
 pub fn no_timeout_causes_no_wakeups<R: Runtime>() {
     let plan = Plan {
@@ -90,12 +100,7 @@ pub fn no_timeout_causes_no_wakeups<R: Runtime>() {
     // Make sure that a timer has fired before.
     let _silent = running.dial(0);
     running.expect_event(ToyEvent::Silent);
-    // Let the runtime finish the work that the timer caused.
-    thread::sleep(StdDuration::from_secs(1));
-    let before = counts.poll_timeout.load(Relaxed);
-    thread::sleep(StdDuration::from_millis(300));
-    let calls = counts.poll_timeout.load(Relaxed) - before;
-    assert!(calls <= 10, "`poll_timeout` was called {calls} times");
+    expect_no_wakeups(&counts);
     running.stop();
 }
 
@@ -112,12 +117,7 @@ pub fn no_timeout_causes_no_wakeups_with_connections<R: Runtime>() {
     let mut open = running.dial(0);
     expect_echo(&mut open, b"there");
     running.expect_event(ToyEvent::Once);
-    // Let the runtime finish the work that the timer caused.
-    thread::sleep(StdDuration::from_millis(300));
-    let before = counts.poll_timeout.load(Relaxed);
-    thread::sleep(StdDuration::from_millis(300));
-    let calls = counts.poll_timeout.load(Relaxed) - before;
-    assert!(calls <= 10, "`poll_timeout` was called {calls} times");
+    expect_no_wakeups(&counts);
     expect_echo(&mut open, b"still there");
     running.stop();
 }
@@ -134,12 +134,7 @@ pub fn half_closed_connection_causes_no_wakeups<R: Runtime>() {
     let socket = running.dial(1);
     socket.shutdown(Shutdown::Write).unwrap();
     running.expect_event(ToyEvent::Disconnected(Disconnect::Finished));
-    // Wait until the socket's buffers are full.
-    thread::sleep(StdDuration::from_millis(300));
-    let before = counts.poll_timeout.load(Relaxed);
-    thread::sleep(StdDuration::from_millis(300));
-    let calls = counts.poll_timeout.load(Relaxed) - before;
-    assert!(calls <= 10, "`poll_timeout` was called {calls} times");
+    expect_no_wakeups(&counts);
     // Unread input makes the system reset the connection.
     drop(socket);
     running.expect_event(ToyEvent::Disconnected(Disconnect::Broken));
@@ -167,10 +162,14 @@ pub fn failed_accept_pauses_the_listener<R: Runtime>() {
     }
     // One descriptor for the client. There is none for the other end.
     files.pop();
+    let begin = Instant::now();
     let mut waits = running.dial(0);
-    thread::sleep(StdDuration::from_millis(500));
-    let failed = counts.handle_accept_failed.load(Relaxed);
-    assert!((1..=6).contains(&failed), "`accept` failed {failed} times");
+    until("`accept` fails 6 times", || {
+        counts.handle_accept_failed.load(Relaxed) >= 6
+    });
+    // There is a pause of 100 ms after each failure.
+    let took = begin.elapsed();
+    assert!(took >= StdDuration::from_millis(500), "it took {took:?}");
     drop(files);
     expect_echo(&mut waits, b"let in");
     running.stop();

@@ -1,5 +1,6 @@
 //! Tests of how runs and connections end.
 
+use super::timing::{repeat_if_stalled, within};
 use super::{LONG, Plan, Running, Runtime, expect_echo, pattern};
 use crate::Outcome;
 use crate::system;
@@ -21,8 +22,7 @@ pub fn stop_interrupts_a_blocked_write<R: Runtime>() {
     let begin = Instant::now();
     running.stopper.request();
     running.expect_outcome(Outcome::Unfinished);
-    let took = begin.elapsed();
-    assert!(took < Duration::from_secs(5), "it took {took:?}");
+    within("the run ends", begin.elapsed(), Duration::from_secs(5));
 }
 
 #[allow(missing_docs)]
@@ -46,7 +46,7 @@ pub fn crash_ends_the_run<R: Runtime>() {
 /// delay a graceful shutdown.
 #[allow(missing_docs)]
 pub fn crash_does_not_wait_for_lingering_connections<R: Runtime>() {
-    let ends_promptly = || {
+    let time_to_end = || {
         let running = Running::new::<R>(Plan::default());
         let mut lingering = running.dial(0);
         lingering.write_all(b"bye").unwrap();
@@ -63,10 +63,9 @@ pub fn crash_does_not_wait_for_lingering_connections<R: Runtime>() {
         running.expect_outcome(Outcome::Crash);
         let took = begin.elapsed();
         sender.join().unwrap();
-        took < Duration::from_millis(100)
+        took
     };
-    // A busy machine may delay some of the attempts.
-    assert!((0..5).any(|_| ends_promptly()));
+    ends_within(Duration::from_millis(100), time_to_end);
 }
 
 #[allow(missing_docs)]
@@ -137,19 +136,19 @@ fn stop_with_slow_readers<R: Runtime>(count: usize) {
 
 #[allow(missing_docs)]
 pub fn shutdown_waits_for_a_slow_reader<R: Runtime>() {
-    stop_with_slow_readers::<R>(1);
+    repeat_if_stalled(|| stop_with_slow_readers::<R>(1));
 }
 
 #[allow(missing_docs)]
 pub fn shutdown_waits_for_many_slow_readers<R: Runtime>() {
-    stop_with_slow_readers::<R>(70);
+    repeat_if_stalled(|| stop_with_slow_readers::<R>(70));
 }
 
 /// The peer neither reads nor closes, but its host has received everything. If the system cannot
 /// tell that, the end takes the 250 ms that every peer gets.
 #[allow(missing_docs)]
 pub fn shutdown_does_not_wait_for_acknowledged_data<R: Runtime>() {
-    let ends_promptly = || {
+    let time_to_end = || {
         let running = Running::new::<R>(Plan::default());
         let mut socket = running.dial(0);
         socket.write_all(b"there").unwrap();
@@ -165,13 +164,18 @@ pub fn shutdown_does_not_wait_for_acknowledged_data<R: Runtime>() {
         }
         let begin = Instant::now();
         running.stop();
-        let bound = if system::REPORTS_ACKNOWLEDGED {
-            200
-        } else {
-            450
-        };
-        begin.elapsed() < Duration::from_millis(bound)
+        begin.elapsed()
     };
-    // A busy machine may delay some of the attempts.
-    assert!((0..5).any(|_| ends_promptly()));
+    let bound = if system::REPORTS_ACKNOWLEDGED {
+        200
+    } else {
+        450
+    };
+    ends_within(Duration::from_millis(bound), time_to_end);
+}
+
+/// Checks the fastest of five runs, since even an idle machine may delay some of them.
+fn ends_within(bound: Duration, time_to_end: impl Fn() -> Duration) {
+    let fastest = (0..5).map(|_| time_to_end()).min().unwrap();
+    within("the run ends", fastest, bound);
 }

@@ -4,6 +4,7 @@
 mod arrivals;
 mod ends;
 mod storage;
+mod timing;
 mod toy;
 
 pub use arrivals::*;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration as StdDuration, Instant as StdInstant};
+use timing::repeat_if_stalled;
 
 /// The time limit for every expected event.
 const LONG: StdDuration = StdDuration::from_secs(30);
@@ -188,6 +190,16 @@ impl Running {
     fn stop(self) {
         self.stopper.request();
         self.expect_outcome(Outcome::Done);
+    }
+}
+
+/// Waits until `holds` returns true.
+#[track_caller]
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let begin = StdInstant::now();
+    while !holds() {
+        assert!(begin.elapsed() < LONG, "not in time: {what}");
+        thread::sleep(StdDuration::from_millis(2));
     }
 }
 
@@ -383,32 +395,34 @@ fn run_blocked<R: Runtime>(plan: Plan) -> (Running, Sender<()>) {
 
 #[allow(missing_docs)]
 pub fn unread_input_prevents_suspicion<R: Runtime>() {
-    let silence = StdDuration::from_millis(1000);
-    for _ in 0..3 {
-        let (running, go) = run_blocked::<R>(Plan {
-            silence: Some(Duration::from_millis(1000)),
-            ..Plan::default()
-        });
-        let mut sockets: Vec<_> = (0..8).map(|_| running.dial(0)).collect();
-        sockets[0].write_all(b"stand still").unwrap();
-        running.expect_event(ToyEvent::Bytes(11));
-        for socket in &mut sockets {
-            socket.write_all(b"x").unwrap();
-        }
-        // After this, every connection would count as silent without those bytes.
-        thread::sleep(silence + StdDuration::from_millis(100));
-        go.send(()).unwrap();
-        let mut bytes = 0;
-        while bytes < sockets.len() {
-            let event = running.events.recv_timeout(LONG).unwrap();
-            if let ToyEvent::Bytes(count) = event {
-                bytes += count;
-            } else {
-                assert_eq!(event, ToyEvent::Accepted(ECHO));
+    repeat_if_stalled(|| {
+        let silence = StdDuration::from_millis(1000);
+        for _ in 0..3 {
+            let (running, go) = run_blocked::<R>(Plan {
+                silence: Some(Duration::from_millis(1000)),
+                ..Plan::default()
+            });
+            let mut sockets: Vec<_> = (0..8).map(|_| running.dial(0)).collect();
+            sockets[0].write_all(b"stand still").unwrap();
+            running.expect_event(ToyEvent::Bytes(11));
+            for socket in &mut sockets {
+                socket.write_all(b"x").unwrap();
             }
+            // After this, every connection would count as silent without those bytes.
+            thread::sleep(silence + StdDuration::from_millis(100));
+            go.send(()).unwrap();
+            let mut bytes = 0;
+            while bytes < sockets.len() {
+                let event = running.events.recv_timeout(LONG).unwrap();
+                if let ToyEvent::Bytes(count) = event {
+                    bytes += count;
+                } else {
+                    assert_eq!(event, ToyEvent::Accepted(ECHO));
+                }
+            }
+            running.stop();
         }
-        running.stop();
-    }
+    });
 }
 
 #[allow(missing_docs)]

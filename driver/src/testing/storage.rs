@@ -1,6 +1,7 @@
 //! Tests of a machine's files on a real file system, for all runtimes.
 //! [`storage_suite!`](crate::storage_suite) generates them.
 
+use super::timing::repeat_if_stalled;
 use super::{LONG, Runtime, host, listener};
 use crate::{Addresses, Error, NoObserver, Outcome, Remotes, Stop, Stopper};
 use chatroom_storage::testing::{Counter, CounterConfig};
@@ -494,7 +495,9 @@ pub fn full_file_system_loses_no_acknowledged_record<R: Runtime>() {
         command.status().is_ok_and(|status| status.success())
     };
     if !mount("size=256k") {
-        println!("not tried: a tmpfs can't be mounted here");
+        // Unlike `eprintln!`, this is not captured by the test harness.
+        let notice = b"SKIPPED a full file system: a tmpfs can't be mounted here\n";
+        std::io::stderr().write_all(notice).unwrap();
         return;
     }
     let _unmount = Unmount(&state.0);
@@ -571,20 +574,22 @@ pub fn files_have_one_server_whatever_their_names<R: Runtime>() {
 /// releases its locks one at a time, and so does a forked child when it calls `exec`.
 #[allow(missing_docs)]
 pub fn server_waits_for_the_files_of_one_that_ends<R: Runtime>() {
-    let state = Temporary::new();
-    let server = RunningServer::new::<R>(&state.0, config());
-    let mut ledger = Ledger::default();
-    ledger.add_until(server.host, 100);
-    server.stop();
-    let log = fs::File::open(segment(&state.0)).unwrap();
-    log.lock().unwrap();
-    let server = RunningServer::new::<R>(&state.0, config());
-    // The server listens before it opens its files.
-    let mut client = Client::new(server.host, 0);
-    thread::sleep(Duration::from_millis(20));
-    log.unlock().unwrap();
-    ledger.check(&client.ids());
-    server.stop();
+    repeat_if_stalled(|| {
+        let state = Temporary::new();
+        let server = RunningServer::new::<R>(&state.0, config());
+        let mut ledger = Ledger::default();
+        ledger.add_until(server.host, 100);
+        server.stop();
+        let log = fs::File::open(segment(&state.0)).unwrap();
+        log.lock().unwrap();
+        let server = RunningServer::new::<R>(&state.0, config());
+        // The server listens before it opens its files.
+        let mut client = Client::new(server.host, 0);
+        thread::sleep(Duration::from_millis(20));
+        log.unlock().unwrap();
+        ledger.check(&client.ids());
+        server.stop();
+    });
 }
 
 #[allow(missing_docs)]

@@ -4,20 +4,13 @@
 use crate::credentials;
 use chatroom_chat::{ChatServer, Config, LINKS};
 use chatroom_driver::{Addresses, NoObserver, Outcome, Stop};
-use chatroom_machine::{Checked, Checks};
+use chatroom_kit::{TIMEOUT, connect, host, link_port, master_port, until};
+use chatroom_machine::{Checked, Checks, Duration};
 use chatroom_tls::rustls::{ClientConnection, StreamOwned, pki_types::ServerName};
 use chatroom_tls::{Holder, Layer, Role, Rules, Secured};
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::thread;
-use std::time::{Duration, Instant};
-
-fn free(count: usize) -> Vec<SocketAddr> {
-    let listeners: Vec<_> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
-    listeners.iter().map(|l| l.local_addr().unwrap()).collect()
-}
 
 #[test]
 fn servers_and_clients_communicate_and_keep_the_contract() {
@@ -30,12 +23,14 @@ fn servers_and_clients_communicate_and_keep_the_contract() {
         ],
     );
 
-    let addresses = free(4);
-    let (links, masters) = addresses.split_at(2);
+    let host = host();
+    let links = [0, 1].map(|id| SocketAddr::from((host, link_port(id))));
+    let masters = [0, 1].map(|id| SocketAddr::from((host, master_port(id))));
     let mut servers = Vec::new();
     for (id, node) in [(0, zero), (1, one)] {
         let mut config = Config::new(id, 2);
         config.incarnation = 7;
+        config.times.suspicion = Duration::from_millis(25_000);
         let rules = Rules {
             grid: "test".to_owned(),
             links: Some(LINKS),
@@ -59,17 +54,8 @@ fn servers_and_clients_communicate_and_keep_the_contract() {
         servers.push((stopper, thread));
     }
 
-    let begin = Instant::now();
     let mut clients = [0, 1].map(|id| {
-        let socket = loop {
-            match TcpStream::connect(masters[id]) {
-                Ok(socket) => break socket,
-                Err(error) => assert!(begin.elapsed() < Duration::from_secs(30), "{error}"),
-            }
-        };
-        socket
-            .set_read_timeout(Some(Duration::from_secs(30)))
-            .unwrap();
+        let socket = connect(masters[id], TIMEOUT).unwrap();
         let name = ServerName::try_from("node").unwrap();
         let tls = ClientConnection::new(client.client(), name).unwrap();
         BufReader::new(StreamOwned::new(tls, socket))
@@ -80,9 +66,9 @@ fn servers_and_clients_communicate_and_keep_the_contract() {
         clients[id].read_line(&mut reply).unwrap();
         reply
     };
-    while request(0, "alive") != "alive 0,1\n" || request(1, "alive") != "alive 0,1\n" {
-        assert!(begin.elapsed() < Duration::from_secs(30));
-    }
+    until("both are up", || {
+        (0..2).all(|id| request(id, "alive") == "alive 0,1\n")
+    });
     // More than the layer encrypts ahead, in both directions.
     let text = "x".repeat(60_000);
     let mut expected = String::from("messages ");
@@ -90,9 +76,9 @@ fn servers_and_clients_communicate_and_keep_the_contract() {
         let separator = if i == 0 { "" } else { "," };
         expected += &format!("{separator}{i}{text}");
         assert!(request(i % 2, &format!("broadcast {i}{text}\nalive")).starts_with("alive "));
-        while request(1 - i % 2, "get").len() != expected.len() + 1 {
-            assert!(begin.elapsed() < Duration::from_secs(30));
-        }
+        until("the message arrives", || {
+            request(1 - i % 2, "get").len() == expected.len() + 1
+        });
     }
     assert_eq!(request(0, "get").trim_end(), expected);
     drop(clients);

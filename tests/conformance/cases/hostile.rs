@@ -2,7 +2,10 @@
 
 use crate::grid::pump::{Pump, complete, text};
 use crate::grid::raw_client::{RawClient, begin_to_connect};
-use crate::grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until, within};
+use crate::grid::server::wait_for;
+use crate::grid::{
+    Kind, RecordedGrid, all, link_port, long_timeouts, master_port, strict, until, within,
+};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
@@ -60,6 +63,7 @@ pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
     const MASTERS: usize = 32;
     let options = format!("{} --max-clients {MASTERS}", long_timeouts());
     let grid = RecordedGrid::connected(&all(kind, 1), &options);
+    let since = Instant::now();
     let mut idle: Vec<_> = (0..MASTERS).map(|_| grid.master(0)).collect();
     // The client that `RecordedGrid::connected` used has left, but keeps its connection slot until
     // the server notices.
@@ -69,15 +73,11 @@ pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
             reply == "alive 0"
         });
     }
-    let since = Instant::now();
     let mut refused = grid.master(0);
     let reply = refused.ask("alive");
     assert!(reply.starts_with("error "), "{reply}");
     assert_eq!(refused.read_line(), None, "it is closed");
-    assert!(
-        since.elapsed() < 8 * SECOND,
-        "a master was evicted too early"
-    );
+    within("a client is refused", since.elapsed(), 8 * SECOND);
     until("an idle master is evicted", || {
         grid.master(0).ask("alive") == "alive 0"
     });
@@ -164,8 +164,10 @@ fn flooded(kind: Kind, a_second: u32) {
         let (mut slowest, mut served) = (Duration::ZERO, 0);
         while begin.elapsed() < TIME {
             let came = Instant::now();
-            let mut master = grid.master(0);
-            assert!(master.alive().contains(&0));
+            // On a busy machine a client may be silent for so long that the flood evicts it.
+            let ask = || grid.master(0).try_ask("alive");
+            let reply = wait_for(ask, |reply| reply.is_ok() || strict()).unwrap();
+            assert!(reply.starts_with("alive 0"), "{reply}");
             slowest = slowest.max(came.elapsed());
             served += 1;
             steady.send(&format!("broadcast {}", text(0, served - 1)));
@@ -185,7 +187,6 @@ fn flooded(kind: Kind, a_second: u32) {
     });
     eprintln!("{made} silent connections; {served} masters, the slowest in {slowest:.1?}");
     within("a new client is served", slowest, SECOND);
-    assert!(slowest < 3 * SECOND, "a new client waited for {slowest:?}");
     complete(&grid, 1, &[(0, served)]);
 }
 
@@ -203,7 +204,6 @@ fn connects_with_accepts(kind: Kind, accepts: u32) {
     grid.start_all();
     let took = grid.wait_connected();
     within("16 servers are connected", took, 5 * SECOND);
-    assert!(took < 20 * SECOND, "{took:?}");
     grid.check_delivery(0, &grid.others(0));
     grid.check_delivery(15, &grid.others(15));
 }

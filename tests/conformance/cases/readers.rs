@@ -172,12 +172,16 @@ fn slow_readers_stay_connected(kind: Kind, rate: f64) {
             "{count} broadcasts of 4 kB in {:.1?}: {read:?} were read",
             begin.elapsed()
         );
+        until("each reader has read something", || {
+            slow.iter()
+                .chain([&fast])
+                .all(|reader| reader.count.load(Relaxed) > 0)
+        });
         assert_eq!(grid.master(0).alive(), [0, 1, 2, 3]);
     });
     for reader in slow.iter().chain([&fast]) {
         let fault = reader.fault.lock().unwrap().clone();
         assert_eq!(fault, None, "reader {}", reader.id);
-        assert!(reader.count.load(Relaxed) > 0, "{} read nothing", reader.id);
     }
     assert!(
         watch.events("down").is_empty(),
@@ -244,8 +248,8 @@ pub(crate) fn peers_that_ping_but_never_read_are_dropped(kind: Kind) {
         }
         grid.wait_alive_at(0, &[0, 1, 2, 3]);
         let beside = pour();
-        eprintln!("32 MB: {alone:.1?} alone, {beside:.1?} beside two that do not read");
-        assert!(beside <= 4 * alone + Duration::from_secs(3), "{beside:?}");
+        let bound = 4 * alone + Duration::from_secs(3);
+        within("32 MB beside two peers that do not read", beside, bound);
         grid.wait_alive_at(0, &[0, 1]);
     });
     assert_eq!(*fast.fault.lock().unwrap(), None);

@@ -13,7 +13,7 @@ use server::{
     BINARY, Folder, Master, Process, Signal, TIMEOUT, command, files, folder, host, resident,
     until_within,
 };
-pub(crate) use server::{Release, link_port, master_port};
+pub(crate) use server::{Release, link_port, master_port, strict, within};
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
@@ -79,26 +79,14 @@ impl Kind {
     }
 }
 
-/// Whether time bounds are asserted, which needs an idle machine. Servers then also run with their
-/// default timeouts.
-pub(crate) fn strict() -> bool {
-    env::var_os("CHATROOM_STRICT").is_some_and(|v| v == "1")
-}
-
 /// Whether cases run in their longer form, if they have one.
 pub(crate) fn long() -> bool {
     env::var_os("CHATROOM_LONG").is_some_and(|v| v == "1")
 }
 
-/// Options for a grid in which no server falls silent.
+/// Options for a grid in which no server falls silent. Time bounds hold for the default timeouts.
 pub(crate) fn long_timeouts() -> &'static str {
     if strict() { "" } else { LONG_TIMEOUTS }
-}
-
-/// Prints how long something took, and asserts the bound in strict mode.
-pub(crate) fn within(what: &str, took: Duration, bound: Duration) {
-    eprintln!("{what}: {took:.1?}, bound {bound:?}");
-    assert!(!strict() || took <= bound, "{what}: {took:?}");
 }
 
 /// Waits until `holds` returns true, and returns how long that took.

@@ -2,8 +2,8 @@
 //! docs/operating/OPERATIONS.md.
 
 use crate::server::{
-    GridFile, INSIDE, Lines, RUNTIMES, Server, Signal, host, on, program, run, text, until,
-    wait_for,
+    GridFile, INSIDE, Lines, RUNTIMES, Server, Signal, host, on, program, repeat_if_stalled, run,
+    text, until, wait_for,
 };
 use chatroom_agents::{Agent, AgentType, Key, Turn};
 use chatroom_serve::Serve;
@@ -164,84 +164,94 @@ fn serve(arguments: &str) -> ! {
 
 #[test]
 fn a_hung_agent_is_named_also_after_a_restart() {
-    let grid = Grid::new();
-    grid.hang();
-    grid.expect_hang(grid.start("faulty", ""));
+    repeat_if_stalled(|| {
+        let grid = Grid::new();
+        grid.hang();
+        grid.expect_hang(grid.start("faulty", ""));
+    });
 }
 
 #[test]
 fn a_suspended_agent_keeps_its_data_until_it_is_fixed() {
-    let grid = Grid::new();
-    grid.hang();
-    for (mut server, _) in grid.suspend() {
-        server.end(Signal::TERM);
-    }
-    for (server, _) in &grid.start_ready("fixed", "") {
-        assert_eq!(server.master().ask("agent tally\nget"), "1");
-    }
+    repeat_if_stalled(|| {
+        let grid = Grid::new();
+        grid.hang();
+        for (mut server, _) in grid.suspend() {
+            server.end(Signal::TERM);
+        }
+        for (server, _) in &grid.start_ready("fixed", "") {
+            assert_eq!(server.master().ask("agent tally\nget"), "1");
+        }
+    });
 }
 
 #[test]
 fn the_remedy_for_a_hung_key_includes_the_sender() {
-    const REMEDY: &str = "--suspend-agent tally,front";
-    let grid = Grid::new();
-    let front =
-        "shards = 2\n[agent.front]\ntype = \"tally\"\nvoters = 3\nroutes = { out = \"tally\" }\n";
-    grid.file.write(&(on(&grid.hosts) + STORE + TALLY + front));
-    let servers = grid.start_ready("faulty", "");
-    let mut client = servers[0].0.master();
-    client.send("agent front\npass");
-    let hangs =
-        |(_, log): &(Server, Lines)| !log.with(&["agent tally hangs in `key`", REMEDY]).is_empty();
-    until("the remedy", || servers.iter().any(hangs));
-    drop(servers);
-    for (server, _) in &grid.start_ready("faulty", REMEDY) {
-        assert_eq!(server.master().ask("agent store\nput a 1"), "ok");
-    }
-    let servers = grid.start_ready("fixed", "");
-    wait_for(
-        || servers[0].0.master().ask("agent tally\nget"),
-        |count| count == "1",
-    );
+    repeat_if_stalled(|| {
+        const REMEDY: &str = "--suspend-agent tally,front";
+        let grid = Grid::new();
+        let front = "shards = 2\n[agent.front]\ntype = \"tally\"\nvoters = 3\nroutes = { out = \"tally\" }\n";
+        grid.file.write(&(on(&grid.hosts) + STORE + TALLY + front));
+        let servers = grid.start_ready("faulty", "");
+        let mut client = servers[0].0.master();
+        client.send("agent front\npass");
+        let hangs = |(_, log): &(Server, Lines)| {
+            !log.with(&["agent tally hangs in `key`", REMEDY]).is_empty()
+        };
+        until("the remedy", || servers.iter().any(hangs));
+        drop(servers);
+        for (server, _) in &grid.start_ready("faulty", REMEDY) {
+            assert_eq!(server.master().ask("agent store\nput a 1"), "ok");
+        }
+        let servers = grid.start_ready("fixed", "");
+        wait_for(
+            || servers[0].0.master().ask("agent tally\nget"),
+            |count| count == "1",
+        );
+    });
 }
 
 #[test]
 fn a_suspended_agent_can_be_deleted() {
-    let grid = Grid::new();
-    grid.hang();
-    let servers = grid.suspend();
-    grid.file.write(&(on(&grid.hosts) + STORE));
-    let applied = run(&format!("grid apply --delete {}", grid.file));
-    assert!(applied.status.success(), "{applied:?}");
-    // A server that has not stored the last version of the table would run the agent again.
-    let version = text(&applied.stdout).split_whitespace().next_back();
-    let table = format!(" table={} ", version.unwrap());
-    for (server, _) in &servers {
-        let status = || server.master().ask("status");
-        wait_for(status, |status| status.contains(&table));
-    }
-    for (mut server, _) in servers {
-        server.end(Signal::TERM);
-    }
-    for (server, _) in &grid.start_ready("faulty", "") {
-        assert_eq!(server.master().ask("agent store\nget a"), "value 1");
-    }
+    repeat_if_stalled(|| {
+        let grid = Grid::new();
+        grid.hang();
+        let servers = grid.suspend();
+        grid.file.write(&(on(&grid.hosts) + STORE));
+        let applied = run(&format!("grid apply --delete {}", grid.file));
+        assert!(applied.status.success(), "{applied:?}");
+        // A server that has not stored the last version of the table would run the agent again.
+        let version = text(&applied.stdout).split_whitespace().next_back();
+        let table = format!(" table={} ", version.unwrap());
+        for (server, _) in &servers {
+            let status = || server.master().ask("status");
+            wait_for(status, |status| status.contains(&table));
+        }
+        for (mut server, _) in servers {
+            server.end(Signal::TERM);
+        }
+        for (server, _) in &grid.start_ready("faulty", "") {
+            assert_eq!(server.master().ask("agent store\nget a"), "value 1");
+        }
+    });
 }
 
 #[test]
 fn a_replay_with_other_results_needs_consent() {
-    let grid = Grid::new();
-    let servers = grid.start_ready("faulty", "");
-    assert_eq!(servers[0].0.master().ask("agent tally\nadd"), "1");
-    assert_eq!(servers[0].0.master().ask("agent tally\ndouble"), "1");
-    drop(servers);
-    let servers = grid.start("fixed", "");
-    let refuses = |(_, log): &(Server, Lines)| !log.with(&["--accept-replay tally"]).is_empty();
-    until("a refused start", || servers.iter().any(refuses));
-    drop(servers);
-    for (server, _) in &grid.start_ready("fixed", "--accept-replay tally") {
-        assert_eq!(server.master().ask("agent tally\nget"), "2");
-    }
+    repeat_if_stalled(|| {
+        let grid = Grid::new();
+        let servers = grid.start_ready("faulty", "");
+        assert_eq!(servers[0].0.master().ask("agent tally\nadd"), "1");
+        assert_eq!(servers[0].0.master().ask("agent tally\ndouble"), "1");
+        drop(servers);
+        let servers = grid.start("fixed", "");
+        let refuses = |(_, log): &(Server, Lines)| !log.with(&["--accept-replay tally"]).is_empty();
+        until("a refused start", || servers.iter().any(refuses));
+        drop(servers);
+        for (server, _) in &grid.start_ready("fixed", "--accept-replay tally") {
+            assert_eq!(server.master().ask("agent tally\nget"), "2");
+        }
+    });
 }
 
 #[test]

@@ -7,13 +7,18 @@
 mod client;
 mod lines;
 mod process;
+// The driver's test suite is published, so it can't depend on this crate.
+#[path = "../../../driver/src/testing/timing.rs"]
+mod timing;
 
 pub use client::{Master, connect, ids, texts};
 pub use lines::Lines;
 pub use process::{Process, command, kill_all, resident};
 pub use rustix::process::Signal;
+pub use timing::{repeat_if_stalled, strict, within};
 
 use std::fmt::Debug;
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -23,6 +28,17 @@ use std::{fs, io, thread};
 
 /// How long a test waits for something that must happen. It is generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The option for servers of a test that is not about failure detection, so that a stall of the
+/// machine breaks no link. It is no longer, because the timeouts of requests and the grace periods
+/// after a start grow with it.
+pub const SLOW_SUSPICION: &str = "--suspicion 4000";
+
+/// Says that a test, or a part of it, can't run here. The test harness does not capture this, and
+/// `tests/run.py` lists it in its summary.
+pub fn skipped(why: &str) {
+    let _ = writeln!(io::stderr(), "SKIPPED {}", why.trim_end());
+}
 
 /// Returns a loopback address derived from the process id and a counter, so that concurrent grids
 /// can use the same ports. Addresses repeat after 256 calls.

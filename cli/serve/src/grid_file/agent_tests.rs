@@ -1,7 +1,7 @@
 //! Tests of the `[agent.NAME]` tables in a grid's file.
 
 use super::{GridFile, example};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const SHOP: &str = r#"
 [agent.stock]
@@ -117,5 +117,5 @@ fn a_thousand_agents_are_checked_at_once() {
     let composition = file.agents(&chatroom_agents::types()).unwrap();
     assert_eq!(composition.agents.len(), 1_000);
     // The limit is generous, because an unoptimised build is several times slower.
-    assert!(begun.elapsed().as_millis() < 1_000, "{:?}", begun.elapsed());
+    chatroom_kit::within("the check", begun.elapsed(), Duration::from_secs(1));
 }

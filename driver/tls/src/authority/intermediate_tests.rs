@@ -3,6 +3,7 @@
 use super::*;
 use crate::{Credentials, Files, Holder, Layer, Role, Rules, Secured};
 use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
+use chatroom_kit::repeat_if_stalled;
 use chatroom_machine::{Action, Incoming, Instant, Machine};
 use rustls::ClientConnection;
 use std::{env, fs, iter, process, thread};
@@ -46,42 +47,44 @@ fn credentials(expiry: OffsetDateTime) -> [Credentials; 2] {
 
 #[test]
 fn connection_ends_with_its_intermediate_certificate() {
-    let expiry = OffsetDateTime::now_utc() + Duration::seconds(3);
-    let [node, client] = credentials(expiry);
-    let rules = Rules {
-        grid: "test".to_owned(),
-        links: Some(LINKS),
-        greeting: |_| String::new(),
-        allows: |_, _| true,
-        frames: false,
-    };
-    let layer = Layer::new(rules, node, |_, _, refusal| {
-        assert_eq!(refusal.kind(), "no_longer_trusted")
+    repeat_if_stalled(|| {
+        let expiry = OffsetDateTime::now_utc() + Duration::seconds(3);
+        let [node, client] = credentials(expiry);
+        let rules = Rules {
+            grid: "test".to_owned(),
+            links: Some(LINKS),
+            greeting: |_| String::new(),
+            allows: |_, _| true,
+            frames: false,
+        };
+        let layer = Layer::new(rules, node, |_, _, refusal| {
+            assert_eq!(refusal.kind(), "no_longer_trusted")
+        });
+        let mut server = Secured::new(ChatServer::new(Config::new(0, 1)).unwrap(), Some(layer));
+        let mut now = Instant::ZERO;
+        server.handle_start(now);
+        let conn = server
+            .handle_accepted(now, MASTERS, Incoming::default())
+            .unwrap();
+        let mut tls = ClientConnection::new(client.client(), "node".try_into().unwrap()).unwrap();
+        while tls.wants_write() {
+            let mut bytes = Vec::new();
+            tls.write_tls(&mut bytes).unwrap();
+            server.handle_bytes(now, conn, &bytes).unwrap();
+            let count = tls.read_tls(&mut server.pending(conn, 0)).unwrap();
+            server.handle_sent(now, conn, count).unwrap();
+            tls.process_new_packets().unwrap();
+        }
+        while !iter::from_fn(|| server.poll()).any(|action| action == Action::Close(conn)) {
+            assert!(
+                OffsetDateTime::now_utc() < expiry + Duration::seconds(30),
+                "the connection is still open"
+            );
+            // Certificates expire by the real clock.
+            thread::sleep(std::time::Duration::from_millis(20));
+            now = server.poll_timeout().unwrap().at;
+            server.handle_timeout(now);
+        }
+        assert!(OffsetDateTime::now_utc() >= expiry);
     });
-    let mut server = Secured::new(ChatServer::new(Config::new(0, 1)).unwrap(), Some(layer));
-    let mut now = Instant::ZERO;
-    server.handle_start(now);
-    let conn = server
-        .handle_accepted(now, MASTERS, Incoming::default())
-        .unwrap();
-    let mut tls = ClientConnection::new(client.client(), "node".try_into().unwrap()).unwrap();
-    while tls.wants_write() {
-        let mut bytes = Vec::new();
-        tls.write_tls(&mut bytes).unwrap();
-        server.handle_bytes(now, conn, &bytes).unwrap();
-        let count = tls.read_tls(&mut server.pending(conn, 0)).unwrap();
-        server.handle_sent(now, conn, count).unwrap();
-        tls.process_new_packets().unwrap();
-    }
-    while !iter::from_fn(|| server.poll()).any(|action| action == Action::Close(conn)) {
-        assert!(
-            OffsetDateTime::now_utc() < expiry + Duration::seconds(30),
-            "the connection is still open"
-        );
-        // Certificates expire by the real clock.
-        thread::sleep(std::time::Duration::from_millis(20));
-        now = server.poll_timeout().unwrap().at;
-        server.handle_timeout(now);
-    }
-    assert!(OffsetDateTime::now_utc() >= expiry);
 }

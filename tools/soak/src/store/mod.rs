@@ -257,16 +257,19 @@ fn inject_faults(
     let (mut end, mut rounds) = (Instant::now() + settings.time, 0);
     let mut repairs: Vec<Repair> = Vec::new();
     let (mut next_action, mut next_checkpoint) = (Instant::now(), Instant::now());
+    // The sum of the pauses between actions, so that a slow machine gets as many as a fast one.
+    let mut paused = Duration::ZERO;
     loop {
         let now = Instant::now();
-        if now >= next_checkpoint || now >= end {
+        let is_over = now >= end && paused >= settings.time;
+        if now >= next_checkpoint || is_over {
             repairs.clear();
             grid.perform("heal")?;
             check_progress(&grid.addresses, probes, report);
             if rounds > 0 {
                 on_recovery();
             }
-            if now >= end {
+            if is_over {
                 return Ok(());
             }
             if rounds % ROLLING == 0 {
@@ -285,7 +288,9 @@ fn inject_faults(
         }
         if now >= next_action {
             perform_random_action(&mut rng, settings.servers, grid, &mut repairs, report)?;
-            next_action = now + Duration::from_millis(rng.u64(100..900));
+            let pause = Duration::from_millis(rng.u64(100..900));
+            next_action = now + pause;
+            paused += pause;
         }
         sleep(TICK);
     }
