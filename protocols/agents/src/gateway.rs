@@ -20,6 +20,7 @@ use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::Write;
 use crate::envelope::{Content, Envelope};
 use crate::message::{AgentMessage, Endpoint, Entry, Position, RESEND_TIMEOUT};
+use crate::reasons::Unanswered;
 use crate::reply::{Reply, Style};
 use crate::request::Request;
 use crate::window::{Window, find};
@@ -139,11 +140,9 @@ impl Availability {
     /// Returns the error text for a request that has timed out.
     pub(crate) const fn timeout_reason(self) -> &'static str {
         match self {
-            Self::Deciding => "the agent has not answered in time",
-            Self::NoLeader => {
-                "the agent has no leader: `chatroom status` shows what its replicas lack"
-            }
-            Self::NoQuorum => "too few replicas of the agent are up to decide anything",
+            Self::Deciding => Unanswered::Slow.text(),
+            Self::NoLeader => Unanswered::NoLeader.text(),
+            Self::NoQuorum => Unanswered::NoQuorum.text(),
         }
     }
 }
@@ -724,7 +723,7 @@ impl Gateway {
     ) -> (Replies, BTreeSet<u64>) {
         self.ticks += 1;
         let deadline = self.ticks.saturating_sub(timeout);
-        let why = "the agent handled the message, but has not answered it, and later replies were waiting";
+        let why = Unanswered::Deferred.text();
         let error = || Reply::Error(ErrorCode::Uncertain, why.into());
         let (mut sends, mut overdue, mut evicted) = (Vec::new(), Vec::new(), Vec::new());
         let mut held_up = core::mem::take(&mut self.blocked);
@@ -793,7 +792,7 @@ impl Gateway {
             waiting.number <= at.number && !self.relays.covers(address.agent, waiting.request)
         });
         let skipped: Vec<_> = skipped.map(|waiting| waiting.request).collect();
-        let why = "this server was behind and has missed the answer";
+        let why = Unanswered::Missed.text();
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
         skipped.into_iter().flat_map(complete).collect()

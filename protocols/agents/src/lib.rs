@@ -70,6 +70,8 @@ mod message;
 mod probe;
 mod proposals;
 mod query;
+#[doc(hidden)]
+pub mod reasons;
 mod reference;
 mod replica;
 mod reply;

@@ -201,7 +201,8 @@ fn send_status<P>(
 }
 
 /// The error for a request whose coordinator died before it answered.
-const OUTCOME_UNKNOWN: &str = "the outcome is unknown: use get SONG to check";
+#[doc(hidden)]
+pub const OUTCOME_UNKNOWN: &str = "the outcome is unknown: use get SONG to check";
 /// Once this many requests wait at a server, including those that it has forwarded to the
 /// coordinator, it answers further `add` and `delete` commands of its clients with an error.
 pub const REQUESTS_MAX: usize = 1024;

@@ -4,6 +4,7 @@
 
 use crate::event::PaxosEvent;
 use crate::message::Message;
+use crate::reasons::Unanswered;
 use crate::requests::RETRY;
 use crate::rules::Rules;
 use crate::value::Value;
@@ -190,7 +191,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Ok(_) if late => Err((
                 ErrorCode::Uncertain,
                 format!(
-                    "no quorum: not decided within {timeout}, but may be decided later: see `status`"
+                    "{} {timeout}, but may be decided later: see `status`",
+                    Unanswered::Undecided.text()
                 ),
             )),
             Ok(None) => return,

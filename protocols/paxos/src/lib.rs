@@ -71,6 +71,8 @@ mod ordered_chat;
 mod past_index;
 mod proposals;
 mod reads;
+#[doc(hidden)]
+pub mod reasons;
 mod record;
 mod replica;
 mod report;

@@ -9,6 +9,7 @@
 
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage};
+use crate::reasons::Unanswered;
 use crate::requests::{OVERHEAD, RETRY};
 use crate::rules::Rules;
 use crate::{Command, Cx, ErrorCode, Paxos};
@@ -30,11 +31,6 @@ const MAX_HELD: usize = 4 << 20;
 const MAX_DUE: usize = 32 << 10;
 /// How many bytes of replies one pass writes before the server turns to other input.
 const PASS_BUDGET: usize = 128 << 10;
-/// The error for a query that has timed out.
-const NO_QUORUM: &str = "no quorum: try again later, or use another server";
-/// The error for a command that timed out before it was sent to the leader.
-const NOT_SENT: &str = "no quorum: the command has no effect. Send it again later, or to another \
-                        server";
 
 /// The pending queries of this server's clients, and the commands that wait behind them.
 #[derive(Clone, Debug, Default, Hash)]
@@ -621,8 +617,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             let since = arrived.max(self.reads.progress);
             if self.is_late(cx, since) && command.needs_quorum() {
                 let is_write = matches!(command, Command::Service(Request::Command(_)));
-                let reason = if is_write { NOT_SENT } else { NO_QUORUM };
-                cx.refuse_with(client, ErrorCode::Unavailable, reason);
+                let reason = if is_write {
+                    Unanswered::NotSent
+                } else {
+                    Unanswered::Query
+                };
+                cx.refuse_with(client, ErrorCode::Unavailable, reason.text());
             } else {
                 self.perform(cx, client, command, since);
             }
@@ -685,7 +685,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             // Other queries need no quorum and were queued only to keep replies in order, so they
             // get their normal answer.
             let needs_log = matches!(read.query, Query::Service(_) | Query::Change(_));
-            self.complete_read(cx, &read, needs_log.then_some(NO_QUORUM));
+            self.complete_read(cx, &read, needs_log.then_some(Unanswered::Query.text()));
         }
     }
 

@@ -12,6 +12,7 @@
 
 use crate::journal;
 use crate::message::Message;
+use crate::reasons::Unanswered;
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::value::{Batch, Entries, Entry, push_next};
@@ -376,8 +377,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         for (number, timeout) in late {
             if let Some(client) = self.requests.remove(number) {
                 let reason = format!(
-                    "no quorum: not decided within {timeout}, but may be decided later: read the \
-                     state before you send it again"
+                    "{} {timeout}, but may be decided later: read the state before you send it again",
+                    Unanswered::Undecided.text()
                 );
                 cx.refuse_with(client, ErrorCode::Uncertain, &reason);
             }
@@ -402,9 +403,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             && number <= last
         {
             if let Some(client) = self.requests.remove(number) {
-                let reason = "the reply is lost, but the command took effect: this server was far \
-                              behind the others";
-                cx.refuse_with(client, ErrorCode::Uncertain, reason);
+                cx.refuse_with(client, ErrorCode::Uncertain, Unanswered::Missed.text());
             }
         }
     }

@@ -70,14 +70,17 @@ impl Plan {
     /// # Errors
     /// The first value that is out of bounds.
     pub fn check(&self) -> Result<(), PlanError> {
-        self.check_settings()?;
+        self.check_settings(|_| 0)?;
         self.events
             .iter()
             .try_for_each(|event| self.check_event(event))
     }
 
-    /// Checks everything but the single events.
-    pub(super) fn check_settings(&self) -> Result<(), PlanError> {
+    /// Checks everything but the single events. `line_of` gives the line of a setting, for errors.
+    pub(super) fn check_settings(&self, line_of: impl Fn(&str) -> usize) -> Result<(), PlanError> {
+        let within = |name: &str, value, low, high| {
+            within(name, value, low, high).or_else(|error| fault(line_of(name), error.text))
+        };
         within("hosts", self.hosts.into(), 1, MAX_HOSTS.into())?;
         let phases = &self.phases;
         let mut before = 0;

@@ -294,11 +294,7 @@ impl Head {
             events,
         };
         let on = |line: usize| move |error: PlanError| PlanError { line, ..error };
-        plan.check_settings().map_err(|error| {
-            let mut known = self.lines.iter();
-            let of = known.find(|(name, _)| error.text.starts_with(&format!("{name} is ")));
-            on(of.map_or(0, |(_, line)| *line))(error)
-        })?;
+        plan.check_settings(|name| self.lines.get(name).copied().unwrap_or(0))?;
         for (event, line) in plan.events.iter().zip(lines) {
             plan.check_event(event).map_err(on(*line))?;
         }

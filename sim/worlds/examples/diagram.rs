@@ -2,6 +2,7 @@
 //! every fault, malicious texts and a deliberate violation, `diagram wide FILE` a grid of 20
 //! servers, and `diagram large FILE` at least 100,000 events. FILE ends in `.html` or `.svg`.
 
+use chatroom_chat::{ChatEvent, NodeEvent};
 use chatroom_sim::engine::run;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use chatroom_sim::plan::Plan;
@@ -99,7 +100,8 @@ impl<M: chatroom_worlds::chat::Chat> Observer<M> for Planted {
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
         if let Event::Emitted { event, .. } = event
-            && event.to_string().ends_with(": a farewell")
+            && let NodeEvent::Protocol(ChatEvent::Delivered { text, .. }) = event
+            && &**text == "a farewell"
         {
             self.deliveries.push(context.step);
         }

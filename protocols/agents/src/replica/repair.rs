@@ -11,6 +11,7 @@ use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::message::RESEND_TIMEOUT;
+use crate::reasons::replay_refused;
 use crate::state::Stop;
 use crate::table::Group;
 use alloc::collections::BTreeSet;
@@ -274,8 +275,9 @@ impl Replica {
             Stop::MissingType { .. } => String::new(),
             Stop::LogDiffers | Stop::Panicked { .. } | Stop::Suspended => return None,
         };
+        let refused = replay_refused(name);
         Some(format!(
-            "the agent {name} can't replay its stored log: {reason}. Start the previous program, wait until \
+            "{refused}: {reason}. Start the previous program, wait until \
              it is ready and stop it with SIGTERM, which stores a checkpoint; then start this one. \
              --suspend-agent {name} starts without the agent{last_resort}"
         ))

@@ -6,6 +6,7 @@ use super::operator::{MAX_TABLE, Order, Planner};
 use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
 use crate::event::{AgentsEvent, Cx};
+use crate::reasons::UNKNOWN_AGENT;
 use crate::reply::Reply;
 use crate::request::Request;
 use crate::table::{Table, put};
@@ -40,7 +41,7 @@ impl Agents {
                 self.gateway.choose(client, name);
                 if self.groups.directory.find(name).is_none() {
                     let names: Vec<_> = self.groups.directory.names().take(20).collect();
-                    let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
+                    let why = format!("{UNKNOWN_AGENT}{name:?}: expected {}", names.join(", "));
                     let (mut clients, _, denials) = self.split();
                     denials.deny_chosen(cx, &mut clients, client, Asker::Choice, why);
                 }

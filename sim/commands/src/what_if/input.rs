@@ -3,6 +3,7 @@
 use super::clocks::{Clocks, SAMPLES};
 use super::syntax::{self, Splitter};
 use chatroom_agents::Composition;
+use chatroom_agents::reasons::UNKNOWN_AGENT;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::print_error;
 use chatroom_core::MASTERS;
@@ -81,7 +82,7 @@ impl Dialogue {
             return None;
         }
         // This answers `agent NAME`, which gets no reply when it succeeds.
-        if line.starts_with("error ") && line.contains(" there is no agent \"") {
+        if line.starts_with("error ") && line.contains(&format!(" {UNKNOWN_AGENT}\"")) {
             return None;
         }
         self.last = self.waiting.pop_front().unwrap_or(self.last);

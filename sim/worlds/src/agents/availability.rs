@@ -9,6 +9,7 @@ use super::clients::{Exchange, Request};
 use super::faults::Faults;
 use crate::paxos::PROGRESS_BOUND;
 use crate::slow;
+use chatroom_agents::reasons::Unanswered;
 use chatroom_agents::{Dependency, Pending};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
@@ -20,9 +21,6 @@ use std::ops::Range;
 /// Property: an error reply names only a cause that existed, and a request that was reported as
 /// refused never takes effect.
 pub(super) const TRUE_ERRORS: &str = "true-errors";
-
-/// Part of the error for a request whose agent has deferred the reply for too long.
-pub(super) const NOT_ANSWERED: &str = "has not answered it";
 
 /// How long after a fault a group must work again, with fast links and disks.
 const RECOVERY: Duration = Duration::from_millis(1_600);
@@ -148,7 +146,8 @@ impl Availability {
         let Exchange { request, reply, .. } = exchange;
         let (groups, server) = (&request.groups, Some(request.server));
         let during = request.sent..exchange.received;
-        let blames_replicas = reply.contains("too few replicas");
+        let why = Unanswered::of_reply(reply);
+        let blames_replicas = why == Some(Unanswered::NoQuorum);
         // Without a code a client has to assume the worst.
         let code = exchange.code().unwrap_or(ErrorCode::Uncertain);
         let is_transient = matches!(
@@ -166,11 +165,11 @@ impl Availability {
             // A replica whose connections close with each version of the placement table may have
             // to catch up from a snapshot, which contains no replies.
             let skipped = code == ErrorCode::Uncertain
-                && reply.ends_with("has missed the answer")
+                && why == Some(Unanswered::Missed)
                 && self.was_changing(groups, request.sent);
             // The client's server can't measure the disks of the agents to which routes lead.
             let overtaken = code == ErrorCode::Uncertain
-                && reply.contains(NOT_ANSWERED)
+                && why == Some(Unanswered::Deferred)
                 && self.slow > Duration::ZERO;
             self.exemption(groups, server, &during)
                 .or(overtaken

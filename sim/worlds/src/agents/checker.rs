@@ -5,7 +5,7 @@
 //! and faults of one simulated run. The *wallet* is a test agent with two releases of its handler
 //! that behave differently.
 
-use super::availability::{Availability, NOT_ANSWERED, TRUE_ERRORS};
+use super::availability::{Availability, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
 use super::history::History;
 use super::locks::Locks;
@@ -14,6 +14,7 @@ use super::retries::Retries;
 use super::scenario::{Scenario, is_deployed};
 use super::servers::Servers;
 use super::writes::Writes;
+use chatroom_agents::reasons::Unanswered;
 use chatroom_agents::{Address, AgentsEvent, Answer, Composition, Fault, Reference};
 use chatroom_core::{CloseReason, ErrorCode, NodeEvent};
 use chatroom_machine::{Conn, Instant, Machine};
@@ -424,7 +425,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         let is_handled = failed
             .as_ref()
             .is_some_and(|failed| self.handled.contains_key(&failed.sender));
-        if !is_known && is_handled && reply.contains(NOT_ANSWERED) {
+        if !is_known && is_handled && Unanswered::of_reply(reply) == Some(Unanswered::Deferred) {
             self.sometimes
                 .hit("exempt: a user's agent handled a request without a reply");
         } else if failed.is_some() || is_known && is_transient {

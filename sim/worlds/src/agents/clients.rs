@@ -3,6 +3,7 @@
 //! Requests go to *agents*, which are named, replicated state machines. In a *session*, a request
 //! carries an id and a sequence number, by which retries are deduplicated.
 
+use chatroom_agents::reasons::UNKNOWN_AGENT;
 use chatroom_agents::{Dependency, Reference};
 use chatroom_core::ErrorCode;
 use chatroom_machine::Instant;
@@ -250,7 +251,7 @@ impl Pipeline {
             let mut request = self.waiting.pop_front()?;
             // `agent NAME`, which selects an agent, gets a reply only if it fails.
             let choice = request.line.strip_prefix("agent ");
-            if choice.is_none_or(|name| reply.contains(&format!("there is no agent {name:?}"))) {
+            if choice.is_none_or(|name| reply.contains(&format!("{UNKNOWN_AGENT}{name:?}"))) {
                 request.first_in_line = request.sent.max(self.last_reply.unwrap_or(request.sent));
                 return Some(request);
             }

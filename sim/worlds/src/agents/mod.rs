@@ -31,6 +31,7 @@ pub use checker::{Judge, PROGRESS};
 use crate::advice::refused;
 use crate::slow;
 use chatroom_agents::flaws::{Flawed, Options};
+use chatroom_agents::reasons::replay_refused;
 use chatroom_agents::{AgentType, Agents, AgentsEvent, Composition, Reference};
 use chatroom_core::{Config, Limits, Node, Protocol, Times};
 use chatroom_sim::engine::{Spawn, World};
@@ -192,7 +193,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
     }
 
     fn may_refuse(&self, reason: &str) -> bool {
-        self.deploys != 0 && reason.contains("wallet can't replay its stored log")
+        self.deploys != 0 && reason.contains(&replay_refused("wallet"))
     }
 }
 

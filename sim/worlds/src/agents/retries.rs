@@ -5,6 +5,7 @@
 //! counts how often each key was added.
 
 use super::clients::{Exchange, Request};
+use chatroom_core::ErrorCode;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,11 +86,12 @@ impl Sessions {
             return (!self.ids.insert(id)).then_some("an earlier session had that id");
         }
         let (id, number) = exchange.request.session?;
-        if reply.contains("no session") {
+        if exchange.code() == Some(ErrorCode::Expired) {
             counts.hit("a session had expired");
             (self.ids.contains(&id) && self.requested <= CAPACITY)
                 .then_some("there is room for all sessions")
-        } else if reply.contains("is older than") {
+        } else if exchange.code() == Some(ErrorCode::Rejected) {
+            // The agents reject none of these requests, so its session has.
             (self.highest[&id] == number).then_some("its session has no later request")
         } else if reply.starts_with("error") {
             None

@@ -45,6 +45,28 @@ pub struct Printed {
     pub violation: Option<Violation>,
 }
 
+/// The cause of a line in [`Printed::errors`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScriptError {
+    /// The line of the script, from 1.
+    pub line: usize,
+    /// What went wrong.
+    pub kind: ErrorKind,
+}
+
+/// The kinds of [`ScriptError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The line is no command.
+    InvalidCommand,
+    /// A server's reply to the line was unexpected.
+    InvalidResponse,
+    /// Anything else, such as an invalid port or a timeout.
+    Other,
+}
+
 /// A recorded run of a script.
 #[derive(Clone, Debug)]
 pub struct RecordedScript {
@@ -151,7 +173,7 @@ struct Master<'a> {
     /// The ports of the running servers.
     running: BTreeMap<u16, u64>,
     printed: Printed,
-    error_lines: Vec<usize>,
+    errors: Vec<ScriptError>,
     /// The number of the current line of the script.
     line: usize,
     /// For each server, the script line of its last broadcast, unless a query has followed. An
@@ -165,15 +187,22 @@ struct Master<'a> {
 /// Runs a script on a grid whose network is determined by `seed`.
 #[must_use]
 pub fn run(script: &[u8], seed: u64) -> Printed {
-    check(script, seed).0
+    diagnose(script, seed).0
 }
 
 /// Runs a script as [`run()`] does, and also returns the line of the script that caused each line
 /// of the errors, from 1.
 #[must_use]
 pub fn check(script: &[u8], seed: u64) -> (Printed, Vec<usize>) {
-    let (run, error_lines) = execute(script, seed, None);
-    (run.printed, error_lines)
+    let (printed, errors) = diagnose(script, seed);
+    (printed, errors.iter().map(|error| error.line).collect())
+}
+
+/// Runs a script as [`run()`] does, and also returns the cause of each line of the errors.
+#[must_use]
+pub fn diagnose(script: &[u8], seed: u64) -> (Printed, Vec<ScriptError>) {
+    let (run, errors) = execute(script, seed, None);
+    (run.printed, errors)
 }
 
 /// Runs a script as [`run()`] does, and also returns all events and the actions as a plan.
@@ -182,7 +211,11 @@ pub fn record(script: &[u8], seed: u64) -> RecordedScript {
     execute(script, seed, Some(Recorder::default())).0
 }
 
-fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> (RecordedScript, Vec<usize>) {
+fn execute(
+    script: &[u8],
+    seed: u64,
+    recorder: Option<Recorder>,
+) -> (RecordedScript, Vec<ScriptError>) {
     let limit = Instant::ZERO + RUN_LIMIT;
     let mut plan = Plan::new(seed, MAX_HOSTS, limit);
     let choice = Choice::seed(seed).on("script");
@@ -208,7 +241,7 @@ fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> (RecordedScr
         sizes,
         running: BTreeMap::new(),
         printed: Printed::default(),
-        error_lines: Vec::new(),
+        errors: Vec::new(),
         line: 0,
         unanswered: BTreeMap::new(),
         done: Vec::new(),
@@ -228,7 +261,7 @@ fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> (RecordedScr
     let Master {
         mut engine,
         mut printed,
-        error_lines,
+        errors,
         done,
         grids,
         ..
@@ -259,7 +292,7 @@ fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> (RecordedScr
         sizes: grids.into_iter().collect(),
         recorder,
     };
-    (run, error_lines)
+    (run, errors)
 }
 
 /// Splits a line into its first word and the rest, without the white space between them.
@@ -280,11 +313,24 @@ fn parse_number(field: &[u8]) -> Option<u64> {
 }
 
 impl Master<'_> {
+    fn invalid_command(&mut self, line: &[u8]) {
+        self.report(ErrorKind::InvalidCommand, "Invalid command: ", line);
+    }
+
+    fn invalid_response(&mut self, reply: &[u8]) {
+        self.report(ErrorKind::InvalidResponse, "Invalid Response: ", reply);
+    }
+
     fn report_error(&mut self, message: &str, subject: &[u8]) {
+        self.report(ErrorKind::Other, message, subject);
+    }
+
+    fn report(&mut self, kind: ErrorKind, message: &str, subject: &[u8]) {
         self.printed.errors.extend_from_slice(message.as_bytes());
         self.printed.errors.extend_from_slice(subject);
         self.printed.errors.push(b'\n');
-        self.error_lines.push(self.line);
+        let line = self.line;
+        self.errors.push(ScriptError { line, kind });
     }
 
     /// Waits for answers to the last broadcasts, and reports them: only refused ones get any.
@@ -305,7 +351,7 @@ impl Master<'_> {
             let replies = std::mem::take(&mut self.engine.observer().observer().lines[index]);
             self.line = line;
             for reply in replies {
-                self.report_error("Invalid Response: ", &reply);
+                self.invalid_response(&reply);
             }
         }
     }
@@ -338,13 +384,13 @@ impl Master<'_> {
     fn execute(&mut self, line: &[u8]) -> bool {
         let (head, rest) = split_word(line);
         if rest.is_empty() {
-            self.report_error("Invalid command: ", line);
+            self.invalid_command(line);
             return true;
         }
         if head == b"sleep" {
             let span = std::str::from_utf8(rest).ok().and_then(parse_millis);
             let Some(span) = span else {
-                self.report_error("Invalid command: ", line);
+                self.invalid_command(line);
                 return true;
             };
             let at = self.engine.now() + span;
@@ -367,7 +413,7 @@ impl Master<'_> {
             b"crash" if bare => self.crash(id),
             b"broadcast" if !bare => self.broadcast(id, text),
             b"start" => self.start(id, text, line, head),
-            _ => self.report_error("Invalid command: ", line),
+            _ => self.invalid_command(line),
         }
         true
     }
@@ -410,7 +456,7 @@ impl Master<'_> {
                 return;
             }
             self.line = said;
-            self.report_error("Invalid Response: ", &reply);
+            self.invalid_response(&reply);
             self.line = asked;
         }
     }
@@ -451,10 +497,10 @@ impl Master<'_> {
         let (size, rest) = split_word(fields.trim_ascii());
         let (port, more) = split_word(rest);
         if port.is_empty() || !more.is_empty() {
-            return self.report_error("Invalid command: ", line);
+            return self.invalid_command(line);
         }
         let Some(size) = parse_number(size).filter(|size| *size > 0) else {
-            return self.report_error("Invalid command: ", line);
+            return self.invalid_command(line);
         };
         if size > MAX_SERVERS.into() {
             return self.report_error("Master or testcase error!", b"");

@@ -8,7 +8,8 @@ use super::generate::{LAST, LAST_REQUEST};
 use super::taint::Taint;
 use crate::slow;
 use chatroom_commit::{
-    Broken, Commit, CommitEvent, Decision, NodeEvent, Op, PaxosCommit, Pending, Txn,
+    Broken, Commit, CommitEvent, Decision, NodeEvent, OUTCOME_UNKNOWN, Op, PaxosCommit, Pending,
+    Txn,
 };
 use chatroom_core::{Node, Protocol};
 use chatroom_machine::{Duration, Instant};
@@ -524,7 +525,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
     ) -> Result<(), Violation> {
         let committed = line == b"ack commit";
         let answers = committed || line == b"ack abort";
-        let unknown = line.starts_with(b"error the outcome is unknown");
+        let unknown = line.strip_prefix(b"error ") == Some(OUTCOME_UNKNOWN.as_bytes());
         // The lead also changes when the leader's disk becomes slow.
         let may_change = context.now < self.heal || self.slow > Duration::ZERO;
         // With three-phase commit, the next coordinator's clients are told its id instead.

@@ -13,7 +13,8 @@ use super::replies::{Pending, REPLY, Replies};
 use crate::paxos::{Availability, LAST, PROGRESS, PROGRESS_BOUND};
 use crate::slow;
 use chatroom_machine::{Duration, Instant, Machine};
-use chatroom_paxos::{NodeEvent, PaxosEvent};
+use chatroom_paxos::reasons::Unanswered;
+use chatroom_paxos::{KeyValue, NodeEvent, PaxosEvent};
 use chatroom_sim::lines::LineObserver;
 use chatroom_sim::names::Client;
 use chatroom_sim::observer::{Context, Event, Violation};
@@ -216,7 +217,7 @@ impl Judge {
     /// Checks an error in reply to an operation that was sent after the group had settled.
     fn check_late_error(&mut self, client: Client, exchange: &Exchange<'_>) -> Result<(), Finding> {
         let reply = exchange.reply;
-        if reply.starts_with("error a backup is being restored")
+        if reply.strip_prefix("error ") == Some(KeyValue::RESTORING)
             && self.histories[exchange.history].is_restoring
         {
             self.sometimes
@@ -252,7 +253,7 @@ impl Judge {
             history: request.history,
         };
         let is_error = reply.starts_with("error");
-        if reply.starts_with("error no quorum") {
+        if Unanswered::of_reply(reply).is_some_and(|why| why != Unanswered::Missed) {
             self.sometimes.hit("no quorum");
         }
         if is_error

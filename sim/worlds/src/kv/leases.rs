@@ -4,6 +4,7 @@ use super::checker::{Exchange, Finding};
 use super::ids::used;
 use crate::slow;
 use chatroom_machine::{Duration, Instant};
+use chatroom_paxos::{ErrorCode, KeyValue, StateMachine};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
@@ -114,7 +115,8 @@ impl Leases {
         if is_overdue {
             sometimes.hit("judged an expiry");
         }
-        if reply.starts_with("error no lease") && lease.granted < sent {
+        let code = reply.strip_prefix("error ").map(KeyValue::error_code);
+        if code == Some(ErrorCode::Expired) && lease.granted < sent {
             return self.check_end(id, received, sometimes);
         }
         if reply != "ok" {

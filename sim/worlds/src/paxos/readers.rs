@@ -2,6 +2,8 @@
 //! messages in log order.
 
 use super::checker::{ORDER, pieces};
+use chatroom_paxos::reasons::Unanswered;
+use chatroom_paxos::{OrderedChat, StateMachine};
 use chatroom_sim::names::Client;
 use chatroom_sim::observer::Violation;
 use std::collections::{BTreeMap, VecDeque};
@@ -55,16 +57,10 @@ impl Readers {
     /// Handles an error.
     pub(super) fn failed(&mut self, client: Client, line: &str) {
         let reader = self.0.entry(client).or_default();
-        if line.starts_with("error no quorum: try again later") {
+        let why = Unanswered::of_reply(line);
+        if why == Some(Unanswered::Query) {
             reader.requests.pop_front();
-        } else if [
-            "error no quorum",
-            "error the reply is lost",
-            "error the log is full",
-        ]
-        .iter()
-        .any(|begin| line.starts_with(begin))
-        {
+        } else if why.is_some() || line.strip_prefix("error ") == Some(OrderedChat::FULL) {
             reader.errors += 1;
         }
     }
