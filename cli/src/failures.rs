@@ -61,7 +61,7 @@ pub fn report_failure(
             print_line(&failed)?;
             let options = subject.options();
             print_line(format_args!(
-                "full plan: {program} run{options} --seed {seed} --profile {profile} --save FILE"
+                "full plan: {program} run{options} --seed {seed} --profile {profile} --output FILE"
             ))?;
             Ok(ExitCode::FAILURE)
         }

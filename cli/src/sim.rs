@@ -40,8 +40,8 @@ pub struct Run {
     profile: Profile,
     /// Save the run's plan (its schedule of requests and faults) in FILE, to be edited, replayed or
     /// traced.
-    #[arg(long, value_name = "FILE")]
-    save: Option<PathBuf>,
+    #[arg(long, alias = "save", value_name = "FILE")]
+    output: Option<PathBuf>,
     #[command(flatten)]
     failures: Failures,
 }
@@ -49,18 +49,18 @@ pub struct Run {
 /// Run a saved plan: a schedule of requests and faults.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The plan's file, as saved by `run --save` or by a failing run.
+    /// The plan's file, as saved by `run --output` or by a failing run.
     pub plan: PathBuf,
 }
 
 /// Reduce a failing plan to a smaller one that violates the same property.
 #[derive(Debug, Args)]
 pub struct Shrink {
-    /// The plan's file, as saved by `run --save` or by a failing run.
+    /// The plan's file, as saved by `run --output` or by a failing run.
     pub plan: PathBuf,
     /// Write the smaller plan to FILE instead of replacing the old one.
-    #[arg(long, value_name = "FILE")]
-    into: Option<PathBuf>,
+    #[arg(long, alias = "into", value_name = "FILE")]
+    output: Option<PathBuf>,
     /// The time limit for trying smaller plans.
     #[arg(long, value_parser = duration, default_value = "10s")]
     time: Duration,
@@ -69,7 +69,7 @@ pub struct Shrink {
 /// Print every event in the run of a plan.
 #[derive(Debug, Args)]
 pub struct Trace {
-    /// The plan's file, as saved by `run --save` or by a failing run.
+    /// The plan's file, as saved by `run --output` or by a failing run.
     pub plan: PathBuf,
     /// The output format.
     #[arg(long, value_enum, default_value = "text")]
@@ -79,8 +79,8 @@ pub struct Trace {
 /// Run each seed twice and compare all events.
 #[derive(Debug, Args)]
 pub struct CheckDeterminism {
-    /// The seeds, from A up to but not including B.
-    #[arg(long, value_parser = range, value_name = "A..B", default_value = "0..100")]
+    /// The seeds: the first N, or from A up to but not including B.
+    #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
     /// The faults to inject: calm, crash, members, chaos, bytes or swarm.
     #[arg(long, default_value_t = Profile::Swarm)]
@@ -141,7 +141,7 @@ impl<S: Subject + Args + Sync> Commands<S> {
 /// If the file cannot be read or is not a plan.
 pub fn read_plan(subject: &dyn AnySubject, path: &Path, program: &str) -> Result<Plan, Failure> {
     let hint = format!(
-        "`{} run --save FILE` saves a plan, and so does every failing run",
+        "`{} run --output FILE` saves a plan, and so does every failing run",
         program
     );
     let text = input::read(path, MAX_TEXT)
@@ -161,7 +161,7 @@ fn invalid_plan(path: &Path, program: &str, error: impl std::fmt::Display) -> Fa
     Failure::denied(
         format!("{}: {error}", path.display()),
         format!(
-            "`{} run --save FILE` makes plans whose network and limits are in bounds",
+            "`{} run --output FILE` makes plans whose network and limits are in bounds",
             program
         ),
     )
@@ -177,7 +177,7 @@ impl Run {
         subject: &(dyn AnySubject + Sync),
         program: &str,
     ) -> Result<ExitCode, Failure> {
-        if let Some(path) = &self.save {
+        if let Some(path) = &self.output {
             fs::write(path, subject.plan(self.seed, self.profile).to_string())
                 .map_err(|error| write_error(path, &error))?;
         }
@@ -271,7 +271,7 @@ impl Shrink {
         };
         let property = violation.property;
         let shrunk = shrink_plan(subject, &plan, property, budget);
-        let into = self.into.as_ref().unwrap_or(&self.plan);
+        let into = self.output.as_ref().unwrap_or(&self.plan);
         fs::write(into, shrunk.plan.to_string()).map_err(|error| write_error(into, &error))?;
         print_line(format_args!(
             "{}: from {} events on {} servers to {} on {}, in {} runs{}",

@@ -24,8 +24,8 @@ const MAX_REPORT_FILE: usize = 64 << 20;
 /// Simulate one run for each seed in a range, and report the first that violates a property.
 #[derive(Debug, Args)]
 pub struct SweepSeeds {
-    /// The seeds, from A up to but not including B.
-    #[arg(long, value_parser = range, value_name = "A..B", default_value = "0..10000")]
+    /// The seeds: the first N, or from A up to but not including B.
+    #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..10000")]
     seeds: Range<u64>,
     /// Run part I of N equal parts of the seeds, with I counted from 0. If only N is given, I is
     /// the index in the Kubernetes Indexed Job, or the number of the task in the Slurm array,
@@ -401,17 +401,16 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
     total.print_verdict()
 }
 
-/// Parses a range of seeds, as in `0..10000`.
+/// Parses the value of `--seeds`: a range such as `50..100`, or a count, where `100` is `0..100`.
 ///
 /// # Errors
-/// If `text` is not a range, or the range is empty.
+/// If `text` is neither, or selects no seed.
 pub fn range(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text
-        .split_once("..")
-        .ok_or("expected two seeds as in 0..10000")?;
+    let (from, to) = text.split_once("..").unwrap_or(("0", text));
     let read = |text: &str| {
-        text.parse::<u64>()
-            .map_err(|error| format!("{text:?}: {error}"))
+        text.parse::<u64>().map_err(|error| {
+            format!("{text:?}: {error}; expected a count such as 100, or a range such as 0..100")
+        })
     };
     let range = read(from)?..read(to)?;
     if range.is_empty() {
@@ -423,6 +422,18 @@ pub fn range(text: &str) -> Result<Range<u64>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_count_of_seeds_is_a_range_from_zero() {
+        assert_eq!(range("100"), Ok(0..100));
+        assert_eq!(range("0..100"), Ok(0..100));
+        assert_eq!(range("7..9"), Ok(7..9));
+        for wrong in [
+            "0", "5..5", "9..7", "", "..9", "7..", "-1", "1..2..3", "many",
+        ] {
+            assert!(range(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn shards_are_disjoint_and_cover_all_seeds() {

@@ -1,14 +1,16 @@
 //! `chatroom test`: runs an application's entities in the simulator.
 
 use chatroom_agents::Composition;
-use chatroom_cli::input::{read, utf8};
+use chatroom_cli::input::{duration, read, utf8};
+use chatroom_cli::sim::range;
 use chatroom_run::{Mode, Program};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim_entities::{ApplicationTest, Counterexample, Coverage};
-use clap::{Args, value_parser};
+use clap::Args;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -31,12 +33,13 @@ pub(crate) struct Test {
     /// The application: a Python file, or an executable built with chatroom-entity.
     #[arg(value_name = "APP")]
     application: PathBuf,
-    /// How many runs to simulate. Each seed generates other calls and faults.
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
-    seeds: u32,
-    /// The seed of the first run.
-    #[arg(long, value_name = "SEED", default_value_t = 0)]
-    first_seed: u32,
+    /// The seeds: the first N, or from A up to but not including B. Each generates other calls and
+    /// faults.
+    #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
+    seeds: Range<u64>,
+    /// The older spelling of A in `--seeds A..B`.
+    #[arg(long, hide = true, value_name = "SEED")]
+    first_seed: Option<u32>,
     /// Run only the calls and faults that a failed test has saved in this file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
     replay: Option<PathBuf>,
@@ -47,15 +50,42 @@ pub(crate) struct Test {
     #[arg(long, value_name = "FILE")]
     grid: Option<PathBuf>,
     /// The folder in which a failure is saved.
-    #[arg(long, value_name = "DIR", default_value = "sim-failures")]
+    #[arg(long, value_name = "FOLDER", default_value = "sim-failures")]
     failures: PathBuf,
-    /// After how many seconds of real time a handler counts as hanging.
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
-    hang_after: u32,
+    /// After how much real time a handler counts as hanging, such as 30s or 2m.
+    #[arg(long, value_parser = timeout, value_name = "TIME", default_value = "10s")]
+    hang_after: Duration,
+}
+
+/// Parses a duration above zero. A bare number counts seconds.
+fn timeout(text: &str) -> Result<Duration, String> {
+    let timeout = match text.parse::<u32>() {
+        Ok(seconds) => Duration::from_secs(seconds.into()),
+        Err(_) => duration(text)?,
+    };
+    if timeout.is_zero() {
+        return Err("expected a time above zero, such as 30s".into());
+    }
+    Ok(timeout)
 }
 
 impl Test {
+    fn seeds(&self) -> Result<Range<u64>, Failure> {
+        let Range { start, end } = self.seeds;
+        match self.first_seed.map(u64::from) {
+            None => Ok(start..end),
+            Some(first) if start == 0 => Ok(first..first.saturating_add(end)),
+            Some(first) => Err(Failure::usage(
+                format!(
+                    "--first-seed {first} with --seeds {start}..{end}: both name the first seed"
+                ),
+                "leave --first-seed out",
+            )),
+        }
+    }
+
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
+        let seeds = self.seeds()?;
         let name = self.application.display();
         let unusable = |error: io::Error| {
             Failure::usage(
@@ -74,7 +104,7 @@ impl Test {
             ));
         }
         let program = Program::new(&self.application).map_err(unusable)?;
-        let timeout = Duration::from_secs(self.hang_after.into());
+        let timeout = self.hang_after;
         let mut test = ApplicationTest::new(move || program.spawn(Mode::Test), agents, timeout)
             .map_err(unusable)?;
         for file in &self.tests {
@@ -87,14 +117,14 @@ impl Test {
             }
             path.display().to_string()
         } else {
-            for seed in (u64::from(self.first_seed)..).take(self.seeds as usize) {
+            for seed in seeds.clone() {
                 if let Some(found) = test.run_seed(seed).map_err(unusable)? {
                     print_line(&found)?;
                     self.save(&found)?;
                     return Ok(ExitCode::FAILURE);
                 }
             }
-            counted(self.seeds.into(), "seed")
+            counted(seeds.end - seeds.start, "seed")
         };
         let totals = test.totals();
         print_line(format_args!(

@@ -7,7 +7,7 @@ use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{range, write_error};
 use chatroom_sim::plan::MAX_TEXT;
 use chatroom_sim::view::Page;
-use chatroom_worlds::chat::script::Printed;
+use chatroom_worlds::chat::script::{ErrorKind, Printed, ScriptError};
 use chatroom_worlds::chat::{delivery, script};
 use clap::Args;
 use std::fs;
@@ -27,25 +27,25 @@ EXAMPLE
 
     One script, drawn, and kept as a plan to be changed and replayed:
 
-        chatroom sim script course/tests/message.input --format html --save run.plan > run.html
+        chatroom sim script course/tests/message.input --format html --output run.plan > run.html
 
 EXIT STATUS
-    0  all printed what was expected; with --print, --save or --format, no error was reported
+    0  all printed what was expected; with --print, --output or --format, no error was reported
     1  one did not, or a file could not be read
     2  the command line is wrong")]
 pub(super) struct Script {
     /// The scripts. The output of NAME.input is compared with NAME.output beside it.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// The seeds of the network.
-    #[arg(long, value_parser = range, value_name = "A..B", default_value = "0..1")]
+    /// The seeds of the network: the first N, or from A up to but not including B.
+    #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..1")]
     seeds: Range<u64>,
     /// Print the output of the scripts, and compare nothing.
     #[arg(long)]
     print: bool,
     /// Save the run of one script under one seed as a plan, and compare nothing.
-    #[arg(long, value_name = "PLAN")]
-    save: Option<PathBuf>,
+    #[arg(long, alias = "save", value_name = "FILE")]
+    output: Option<PathBuf>,
     /// Write what happens in one script under one seed, and compare nothing.
     #[arg(long, value_enum, conflicts_with = "print")]
     format: Option<OutputFormat>,
@@ -80,21 +80,22 @@ fn lines(output: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Prints the errors in a script, each with its line.
-fn print_errors(script: &[u8], printed: &Printed, numbers: &[usize]) {
-    for (error, number) in printed
+fn print_errors(script: &[u8], printed: &Printed, errors: &[ScriptError]) {
+    for (text, error) in printed
         .errors
         .split_inclusive(|byte| *byte == b'\n')
-        .zip(numbers)
+        .zip(errors)
     {
-        print_error(error);
+        print_error(text);
+        let number = error.line;
         let line = script.split(|byte| *byte == b'\n').nth(number - 1);
         let line = String::from_utf8_lossy(line.unwrap_or_default());
-        let hint = if error.starts_with(b"Invalid Response") {
+        let hint = if error.kind == ErrorKind::InvalidResponse {
             String::new()
         } else {
             input::odd_character(&line)
         };
-        let is_command = error.starts_with(b"Invalid command") && hint.is_empty();
+        let is_command = error.kind == ErrorKind::InvalidCommand && hint.is_empty();
         let meant = is_command.then(|| suggestion(&line)).flatten();
         let hint = meant.unwrap_or(hint);
         print_error(format!("  line {number}{hint}\n").as_bytes());
@@ -127,19 +128,19 @@ impl Script {
         })?;
         let drawn = script::record(&text, self.seeds.start);
         let printed = &drawn.printed;
-        print_errors(&text, printed, &script::check(&text, self.seeds.start).1);
-        if let Some(save) = &self.save {
+        print_errors(&text, printed, &script::diagnose(&text, self.seeds.start).1);
+        if let Some(output) = &self.output {
             if let [least, .., most] = drawn.sizes[..] {
                 return Err(Failure::denied(
                     format!("{shown} starts servers of grids of {least} and of {most}"),
                     "a plan has one grid: give all starts the same number of servers",
                 ));
             }
-            fs::write(save, drawn.plan.to_string()).map_err(|e| write_error(save, &e))?;
+            fs::write(output, drawn.plan.to_string()).map_err(|e| write_error(output, &e))?;
             if self.format.is_none() {
                 print(&printed.output)?;
             }
-            print_error(format!("replay: chatroom sim replay {}\n", save.display()).as_bytes());
+            print_error(format!("replay: chatroom sim replay {}\n", output.display()).as_bytes());
         }
         if let Some(format) = self.format {
             let seed = self.seeds.start;
@@ -165,7 +166,7 @@ impl Script {
     }
 
     pub(super) fn run(&self) -> Result<ExitCode, Failure> {
-        if self.save.is_some() || self.format.is_some() {
+        if self.output.is_some() || self.format.is_some() {
             return self.draw();
         }
         let mut status = ExitCode::SUCCESS;
@@ -185,10 +186,10 @@ impl Script {
                 Some(read(&beside).map_err(|e| unread(&beside, hint, e))?)
             };
             for seed in self.seeds.clone() {
-                let (printed, numbers) = script::check(&text, seed);
+                let (printed, errors) = script::diagnose(&text, seed);
                 let Some(expected) = &expected else {
                     print(&printed.output)?;
-                    print_errors(&text, &printed, &numbers);
+                    print_errors(&text, &printed, &errors);
                     if !printed.errors.is_empty() || printed.violation.is_some() {
                         status = ExitCode::FAILURE;
                     }
