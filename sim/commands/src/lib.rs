@@ -9,8 +9,11 @@
 #[cfg(unix)]
 mod composition;
 mod explore;
+mod findings;
 mod script;
 mod simulations;
+#[cfg(all(test, unix))]
+mod tests;
 #[cfg(unix)]
 mod what_if;
 
@@ -80,7 +83,7 @@ enum Command {
 EXAMPLE
     A seed that a sweep found, its plan kept:
 
-        chatroom sim run --seed 77 --profile chaos --save 77.plan
+        chatroom sim run --seed 77 --profile chaos --output 77.plan
 
 EXIT STATUS
     0  no violation
@@ -130,7 +133,7 @@ EXIT STATUS
     /// Make a failing plan smaller.
     #[command(after_long_help = "\
 EXAMPLE
-    chatroom sim shrink sim-failures/3-fifo-seed-77.plan --into small.plan --time 60s
+    chatroom sim shrink sim-failures/3-fifo-seed-77.plan --output small.plan --time 60s
 
 EXIT STATUS
     0  the plan that was written violates the same property
@@ -162,7 +165,7 @@ EXIT STATUS
     2  the command line is wrong")]
     CheckDeterminism(With<CheckDeterminism>),
     Explore(Explore),
-    /// List the bugs that --broken can inject into the servers.
+    /// List the bugs that --broken can inject, each with the properties that a sweep reports.
     #[command(after_long_help = "\
 EXAMPLE
     The names, and what becomes of one of them:
@@ -431,7 +434,7 @@ fn explored(
     let explored = explorer::Path::of(&plan).map_err(|e| {
         Failure::denied(
             format!("{}: {e}", path.display()),
-            "`chatroom sim run --save FILE` saves a plan, and so does every failing run",
+            "`chatroom sim run --output FILE` saves a plan, and so does every failing run",
         )
     })?;
     Ok((plan, explored))
@@ -454,7 +457,7 @@ impl Sim {
             Command::CheckDeterminism(with) => with.command.run(&*with.servers.subject()?),
             Command::Explore(explore) => explore.run(),
             Command::Broken { protocol } => {
-                for line in (Simulation::new(protocol, None, None).list_bugs)() {
+                for line in findings::listing(&Simulation::new(protocol, None, None).bugs) {
                     print_line(line)?;
                 }
                 Ok(ExitCode::SUCCESS)

@@ -33,6 +33,15 @@ pub(crate) enum Protocol {
     Entities,
 }
 
+#[cfg(all(test, unix))]
+impl Protocol {
+    /// Returns all protocols, also those that `--protocol` alone does not select.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        let served = Choice::ALL.iter().copied().map(Self::Served);
+        served.chain([Self::Entities])
+    }
+}
+
 impl ValueEnum for Protocol {
     fn value_variants<'a>() -> &'a [Self] {
         static ALL: LazyLock<Vec<Protocol>> = LazyLock::new(|| {
@@ -65,8 +74,8 @@ pub(crate) struct Simulation {
     pub(crate) driven: Option<Subject>,
     /// The model for the explorer, if it supports these servers.
     pub(crate) model: Option<Box<dyn AnyModel>>,
-    /// Lists the bugs that can be injected, one per line.
-    pub(crate) list_bugs: fn() -> Vec<String>,
+    /// The name and description of each bug that can be injected.
+    pub(crate) bugs: Vec<(&'static str, &'static str)>,
 }
 
 macro_rules! simulations {
@@ -102,13 +111,11 @@ fn chat(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(ChatServers::new(server))))),
         model: Some(model),
-        list_bugs: || {
-            let all = chat::broken::Defect::ALL.iter();
-            let line = |bug: &chat::broken::Defect| {
-                format!("{:<16}{:<19}{}", bug.name(), bug.property(), bug.about())
-            };
-            all.map(line).collect()
-        },
+        bugs: Vec::from_iter(
+            chat::broken::Defect::ALL
+                .iter()
+                .map(|bug| (bug.name(), bug.about())),
+        ),
     }
 }
 
@@ -131,11 +138,11 @@ fn commit(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(commit::servers())))),
         model: is_explored.then(|| Box::new(commit::Explored::new(bug)) as _),
-        list_bugs: || {
-            let all = commit::Defect::ALL.iter();
-            all.map(|bug| format!("{:<21}{}", bug.name(), bug.about()))
-                .collect()
-        },
+        bugs: Vec::from_iter(
+            commit::Defect::ALL
+                .iter()
+                .map(|bug| (bug.name(), bug.about())),
+        ),
     }
 }
 
@@ -148,10 +155,11 @@ fn chain(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(ChainServers(None))))),
         model: None,
-        list_bugs: || {
-            let line = |bug: &chain::Defect| format!("{:<21}{}", bug.name(), bug.about());
-            chain::Defect::ALL.iter().map(line).collect()
-        },
+        bugs: Vec::from_iter(
+            chain::Defect::ALL
+                .iter()
+                .map(|bug| (bug.name(), bug.about())),
+        ),
     }
 }
 
@@ -161,11 +169,11 @@ fn replicated<S: Service>(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simu
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(Servers::<S>::new(None))))),
         model: None,
-        list_bugs: || {
-            let all = paxos::Defect::ALL.iter();
-            all.map(|bug| format!("{:<21}{}", bug.name(), bug.about()))
-                .collect()
-        },
+        bugs: Vec::from_iter(
+            paxos::Defect::ALL
+                .iter()
+                .map(|bug| (bug.name(), bug.about())),
+        ),
     }
 }
 
@@ -179,6 +187,12 @@ fn chat_room(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
 
 /// The test application of agents that call each other, in many configurations.
 fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
+    let flaws = agents::Flaw::ALL
+        .iter()
+        .map(|bug| (bug.name(), bug.about()));
+    let defects = agents::Defect::ALL
+        .iter()
+        .map(|bug| (bug.name(), bug.about()));
     Simulation {
         servers: match bug {
             Some(InjectedBug::Agents(bug)) => Box::new(agents::broken_servers(bug)),
@@ -190,18 +204,7 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(AgentServers::default())))),
         model: None,
-        list_bugs: || {
-            let flaws = agents::Flaw::ALL
-                .iter()
-                .map(|bug| (bug.name(), bug.about()));
-            let defects = agents::Defect::ALL
-                .iter()
-                .map(|bug| (bug.name(), bug.about()));
-            flaws
-                .chain(defects)
-                .map(|(name, about)| format!("{name:<21}{about}"))
-                .collect()
-        },
+        bugs: flaws.chain(defects).collect(),
     }
 }
 
@@ -214,7 +217,7 @@ fn entities(bug: Option<InjectedBug>) -> Simulation {
         #[cfg(unix)]
         driven: None,
         model: None,
-        list_bugs: || EntityServers::injected_bugs().map(String::from).collect(),
+        bugs: Vec::from_iter(EntityServers::injected_bugs().map(|name| (name, ""))),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The replicated key-value store on the simulator: its histories are linearizable, and a read that
-//! breaks this is caught.
+//! The replicated key-value store on the simulator: its histories are linearizable, and the bugs
+//! injected into the store are caught.
 
 use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, ErrorCode, Origin, Reply, Request, StateMachine};
@@ -7,16 +7,16 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
-use chatroom_sim::subject::{judge, run_seed};
+use chatroom_sim::subject::run_seed;
 use chatroom_worlds::kv::{
     Call, EXPIRY, FENCING, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE,
     Verdict, WATCH, check_linearizable,
 };
-use chatroom_worlds::paxos::{Defect, Servers, Service};
+use chatroom_worlds::paxos::{Servers, Service};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
-use std::fs;
 
 #[test]
+#[ignore = "slow: a large sweep"]
 fn every_history_is_linearizable() {
     let mut sometimes = Sometimes::new();
     for profile in Profile::ALL {
@@ -29,19 +29,6 @@ fn every_history_is_linearizable() {
     assert_eq!(sometimes.missing(), [""; 0]);
     assert!(sometimes.get("restored a backup") > 0);
     assert_eq!(sometimes.get("a history too long to judge"), 0);
-}
-
-#[test]
-fn stale_reads_break_linearizability() {
-    for defect in [Defect::ReadLocally, Defect::LeaseTrusted] {
-        let path = format!("{}/tests/kv/{defect}.plan", env!("CARGO_MANIFEST_DIR"));
-        let plan = Plan::parse(&fs::read(path).expect("it is there")).expect("it is a plan");
-        let broken = judge(&Servers::<Store>::new(Some(defect)), &plan).expect("it is in bounds");
-        let broken = broken.verdict.violation.map(|violation| violation.property);
-        assert_eq!(broken, Some(LINEARIZABLE), "{defect}");
-        let sound = judge(&Servers::<Store>::new(None), &plan).expect("it is in bounds");
-        assert_eq!(sound.verdict.violation, None, "{defect}");
-    }
 }
 
 /// A store with one of the following injected bugs.

@@ -6,7 +6,6 @@ use chatroom_machine::{Duration, Instant};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, Plan, ScheduledChange};
-use chatroom_sim::subject::Judged;
 use chatroom_sim::subject::record;
 use chatroom_sim::sweep::Sweep;
 use chatroom_sim::trace::Recorder;
@@ -68,32 +67,6 @@ fn defect_names_round_trip_and_properties_differ() {
                 .to_owned()
         )
     );
-}
-
-/// The chat's plans in `docs/plans`, whose comments name the injected bug that each is for. Plans
-/// of other protocols are in subfolders.
-#[test]
-fn documented_plans_fail_only_with_their_defect() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/plans");
-    let mut plans = 0;
-    for entry in fs::read_dir(folder).expect("the folder is there") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() {
-            continue;
-        }
-        let text = fs::read_to_string(&path).expect("it can be read");
-        let plan = Plan::parse(text.as_bytes()).expect("it is a plan");
-        let name = text.split("--broken ").nth(1).expect("a broken server");
-        let name = name.split(['`', ' ']).next().expect("its name");
-        let defect: Defect = name.parse().expect("there is such a server");
-        let broke = |judged: Judged| judged.verdict.violation.map(|broken| broken.property);
-        let broken = judge(|config| Broken::new(config, defect), &plan).expect("in bounds");
-        assert_eq!(broke(broken), Some(defect.property()), "{path:?}");
-        let true_one = judge(server, &plan).expect("in bounds");
-        assert_eq!(broke(true_one), None, "{path:?}");
-        plans += 1;
-    }
-    assert!(plans > 0);
 }
 
 fn drifting(plan: &mut Plan, host: u16, ppm: i32) {

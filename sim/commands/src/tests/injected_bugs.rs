@@ -1,0 +1,88 @@
+//! Checks `findings.txt`: each injected bug has a line there, its pinned seed exposes it, and a
+//! sweep reports a property that `sim broken` lists.
+
+use super::{Setup, assert_none, with_and_without};
+use crate::findings::{Finding, listing};
+use crate::simulations::{Protocol, Simulation};
+use chatroom_sim::subject::sweep_seed;
+use std::collections::BTreeSet;
+
+const REMEDY: &str = "`chatroom sim sweep --broken NAME OPTIONS` finds a new seed, fastest in a \
+                      release build. Put it and its property into sim/commands/src/findings.txt.";
+
+#[test]
+fn the_table_has_every_injected_bug_once() {
+    let bugs = Protocol::all().flat_map(|protocol| Simulation::new(protocol, None, None).bugs);
+    let bugs = BTreeSet::from_iter(bugs.map(|(name, _)| name));
+    let mut listed = Vec::from_iter(Finding::all().map(|finding| finding.bug));
+    listed.sort_unstable();
+    assert_eq!(listed, Vec::from_iter(bugs), "{REMEDY}");
+}
+
+#[test]
+fn each_pinned_seed_fails_only_with_its_bug() {
+    let problems = Finding::all().filter_map(|finding| {
+        let seed = finding.seed?;
+        let setup = Setup::new(&finding.options);
+        let [with, without] = with_and_without(&setup.servers, finding.bug).map(|subject| {
+            let violation = sweep_seed(&*subject, seed, setup.profile).violation;
+            violation.map(|violation| violation.property)
+        });
+        let is_listed = with.is_some_and(|property| finding.properties.contains(&property));
+        (!is_listed || without.is_some())
+            .then(|| format!("{finding:?}: {with:?} with the bug, and {without:?} without it"))
+    });
+    assert_none(problems, REMEDY);
+}
+
+/// Returns the bugs for which a sweep of so many seeds reports a property that is not listed.
+fn unlisted_reports(findings: impl Iterator<Item = Finding>, seeds: u64) -> Vec<String> {
+    let mut problems = Vec::new();
+    for finding in findings {
+        for options in BTreeSet::from([&[][..], &finding.options]) {
+            let setup = Setup::new(options);
+            let [buggy, _] = with_and_without(&setup.servers, finding.bug);
+            let first =
+                (0..seeds).find_map(|seed| sweep_seed(&*buggy, seed, setup.profile).violation);
+            if let Some(violation) = first
+                && !finding.properties.contains(&violation.property)
+            {
+                problems.push(format!(
+                    "{finding:?}: {} with {options:?}",
+                    violation.property
+                ));
+            }
+        }
+    }
+    problems
+}
+
+#[test]
+fn a_sweep_that_ends_early_reports_a_listed_property() {
+    const SEEDS: u64 = 2;
+    let early = Finding::all().filter(|finding| finding.seed.is_some_and(|seed| seed < SEEDS));
+    assert_none(unlisted_reports(early, SEEDS), REMEDY);
+}
+
+#[test]
+#[ignore = "slow: searches for every injected bug"]
+fn every_sweep_reports_a_listed_property() {
+    assert_none(unlisted_reports(Finding::all(), 150), REMEDY);
+}
+
+#[test]
+fn the_listing_has_properties_and_the_options_that_a_sweep_needs() {
+    let lines = listing(&[
+        ("gap", "Drops."),
+        ("read-locally", "Reads."),
+        ("ballot-reused", ""),
+    ]);
+    assert_eq!(
+        lines,
+        [
+            "gap            3-fifo,11-accuracy  Drops.",
+            "read-locally   own,linearizable    Reads. [sweep with --order total]",
+            "ballot-reused  -                   [no simulation is known to expose it]",
+        ]
+    );
+}
