@@ -8,9 +8,9 @@ MARK = "LAB_SERVER"     # in the environment of ./process, and so of its descend
 class ProcessTree(object):
     """The session of a ./process, and the daemons that have left it but still have its mark."""
 
-    def __init__(self, leader, mark):   # type: (int, str) -> None
+    def __init__(self, leader, mark, name=MARK):    # type: (int, str, str) -> None
         self.leader = leader
-        self.variable = ("%s=%s" % (MARK, mark)).encode("ascii")
+        self.variable = ("%s=%s" % (name, mark)).encode("ascii")
         self.members = []   # type: list[int]
 
     def is_alive(self):     # type: () -> bool

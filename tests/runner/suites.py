@@ -1,0 +1,145 @@
+"""Which suites there are, and which of them run by default.
+
+Every test target of the workspace and every file `test_*.py` is a suite, and `--all` runs them all. A new one also
+runs by default, unless `ONLY_WITH_ALL` matches it. A single slow test in Rust is marked `#[ignore = "slow: why"]`.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import sys
+from dataclasses import dataclass, field, replace
+from fnmatch import fnmatch
+from pathlib import Path
+
+from .cargo import BENCHMARKS, ROOT, Build, Target
+from .execution import Job
+
+# Suites on real servers and real time. So are all others in tests/, except those in `SMOKE`.
+ONLY_WITH_ALL = ["runtime-*/suite", "runtime-std/threads", "cli/python/servers"]
+LAB_CASES = ["message", "ten_broadcasts", "non_ascii", "late_joiner", "crash_detected", "restart_empty_log"]
+# These run by default, with arguments that select a part of them.
+SMOKE = {
+    "driver/tls/suite": ["--skip=contract::"],
+    "entities/python": ["-k", "Bank"],
+    "entities/simulation": ["-k", "test_late_approval_pays_after_the_refund"],
+    "lab/smol": [f"--case={case}" for case in LAB_CASES],
+    "lab/std": [f"--case={case}" for case in LAB_CASES],
+    "released": ["stored_files"],
+    "runner/runner": [],
+    "store/conformance": ["-k", "TestAgentPython"],
+}
+# These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
+COMBINED = ["commands", "hostile", "operations", "services"]
+# The suites that take longest begin first.
+SLOWEST = ["conformance", "sim/worlds/suite", "documentation", "sim/commands/*", "network", "released", "lab/*"]
+# `.ci/run lab` runs these, since they need the release build.
+LAB_TOOLS = ROOT / "tests/lab"
+PROCESSORS = os.cpu_count() or 1
+
+
+class Tier(enum.Enum):
+    """Which tests of a Rust program run, as its arguments. `flood::figures` only prints measurements."""
+
+    DEFAULT = ()
+    ALL = ("--include-ignored", "--skip=flood::figures")
+    LONG = ("--ignored", "--skip=flood::figures")
+
+
+@dataclass(frozen=True)
+class Suite:
+    name: str
+    folder: Path
+    is_default: bool
+    arguments: list[str] = field(default_factory=list)
+    # The Rust program that gets the arguments. Without one, Python does.
+    target: Target | None = None
+    # Whether the arguments name tests, so that finding none is a mistake.
+    is_part: bool = False
+
+    def job(self, build: Build, tier: Tier) -> Job:
+        if self.target is None:
+            return Job(self.name, [sys.executable, *self.arguments], self.folder, {
+                "CHATROOM_TEST_BINARY": build.programs["chatroom"],
+                "LAB_BINARY": build.programs["chatroom"],
+                "RUST_CLIENT": build.programs.get("store_conformance", ""),
+            }, self.is_part)
+        # The tests of the program itself start servers and wait for them.
+        waits = self.folder == ROOT
+        environment = {
+            "CARGO_MANIFEST_DIR": str(self.folder),
+            "RUST_TEST_THREADS": str(4 * PROCESSORS if waits else PROCESSORS),
+        }
+        if tier is Tier.DEFAULT:
+            # The same cases each time, so that only a change makes them fail. `--all` draws new ones.
+            environment["PROPTEST_RNG_SEED"] = os.environ.get("PROPTEST_RNG_SEED", "0")
+        command = [build.tests[self.target.source], *tier.value, *self.arguments]
+        return Job(self.name, command, self.folder, environment, self.is_part)
+
+
+class Documentation(Suite):
+    """The examples in the crates' documentation."""
+
+    def job(self, build: Build, tier: Tier) -> Job:
+        return Job(self.name, [*build.command, "--doc"], self.folder, build.environment)
+
+
+def is_default(name: str, source: Path) -> bool:
+    if name in SMOKE:
+        return True
+    return ROOT / "tests" not in source.parents and not any(fnmatch(name, pattern) for pattern in ONLY_WITH_ALL)
+
+
+def rust_suites(target: Target) -> list[Suite]:
+    name = (target.folder.relative_to(ROOT) / target.name).as_posix()
+    if target.folder == ROOT and target.kind != "test":
+        # The library and the program have the same name.
+        name = f"src/{target.source.stem}"
+    runs_by_default = is_default(name, target.source) and target.package not in BENCHMARKS
+    whole = Suite(name, target.folder, runs_by_default, target=target)
+    if name not in COMBINED:
+        return [whole]
+    modules = sorted(path.stem for path in target.source.parent.glob("*.rs") if path != target.source)
+    parts = [replace(whole, name=f"{name}/{module}", arguments=[f"{module}::"]) for module in modules]
+    return [*parts, replace(whole, arguments=[f"--skip={module}::" for module in modules])]
+
+
+def python_suite(path: Path, prefix: str, folder: Path) -> Suite:
+    name = f"{prefix}/{path.stem.removeprefix('test_')}"
+    arguments = ["-m", "unittest", "discover", str(path.parent), "--pattern", path.name, "--verbose"]
+    return Suite(name, folder, is_default(name, path), arguments)
+
+
+def lab_suite(runtime: str) -> Suite:
+    options = ["--no-build", "--strict", f"--runtime={runtime}", f"--jobs={PROCESSORS}"]
+    output = ROOT / "target/test_output" / runtime
+    return Suite(f"lab/{runtime}", ROOT, True, [str(LAB_TOOLS / "untimed.py"), *options, f"--output={output}"])
+
+
+def find_suites(targets: list[Target]) -> list[Suite]:
+    """Returns all suites, in the order in which they should begin."""
+    suites = [suite for target in targets for suite in rust_suites(target)]
+    suites += [Documentation("documentation", ROOT, True), lab_suite("std"), lab_suite("smol")]
+    for path in sorted(ROOT.glob("cli/python/tests/**/test_*.py")):
+        suites.append(python_suite(path, "cli/python", ROOT / "cli/python"))
+    for path in sorted(ROOT.glob("tests/**/test_*.py")):
+        if path.parent != LAB_TOOLS:
+            suites.append(python_suite(path, path.parent.name, ROOT))
+    return sorted(suites, key=lambda suite: [not fnmatch(suite.name, pattern) for pattern in SLOWEST])
+
+
+def choose(suites: list[Suite], tier: Tier, words: list[str]) -> list[Suite]:
+    """Returns the suites to run. One that a word selects runs as a whole."""
+    if tier is Tier.LONG:
+        suites = [suite for suite in suites if suite.target]
+    if tier is Tier.DEFAULT:
+        suites = [suite for suite in suites if not (suite.target and suite.target.package in BENCHMARKS)]
+    if words:
+        return [suite for suite in suites if any(word in suite.name for word in words)]
+    if tier is not Tier.DEFAULT:
+        return suites
+    return [
+        replace(suite, arguments=suite.arguments + SMOKE[suite.name], is_part=True) if suite.name in SMOKE else suite
+        for suite in suites if suite.is_default
+    ]

@@ -1,0 +1,111 @@
+"""tests/run.py loses no suite, reports what was skipped, and leaves no process behind."""
+
+import signal
+import sys
+import tempfile
+import unittest
+from fnmatch import fnmatch
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from runner import cargo, report, suites
+from runner.execution import Job, execute
+from runner.suites import Tier
+
+# Starts a process in a session of its own, which holds a lock on the file `held` until it dies.
+DAEMON = """
+import fcntl, os, signal, subprocess, sys
+held = open("held", "w")
+fcntl.flock(held, fcntl.LOCK_EX)
+subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"], stdin=held, start_new_session=True)
+print("begun", flush=True)
+"""
+IS_FREE = 'import fcntl; fcntl.flock(open("held"), fcntl.LOCK_EX | fcntl.LOCK_NB)'
+SKIPPING = '''
+import unittest
+
+class Tests(unittest.TestCase):
+    def test_a(self):
+        pass
+
+    def test_b(self):
+        """A description."""
+        print("some output", flush=True)
+        self.skipTest("can't be here")
+
+    @unittest.skip("needs root")
+    def test_c(self):
+        pass
+
+unittest.main(verbosity=2)
+'''
+
+
+class Execution(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = Path(folder.name)
+
+    def outcomes(self, *programs, time_limit=600, needs_tests=False):
+        jobs = [Job("job", [sys.executable, "-c", program], self.folder, {}, needs_tests) for program in programs]
+        return list(execute(jobs, 1, time_limit))
+
+    def failures(self, *programs, **options):
+        return [outcome.failure for outcome in self.outcomes(*programs, **options)]
+
+    def test_a_failure_stops_no_other_job(self):
+        self.assertEqual(self.failures("raise SystemExit(3)", "pass"), ["exit status 3", None])
+
+    def test_a_job_ends_at_its_time_limit(self):
+        self.assertEqual(self.failures("import signal; signal.pause()", time_limit=0.1), ["no end within 0.1 s"])
+
+    @unittest.skipUnless(sys.platform == "linux", "daemons are found in /proc")
+    def test_a_job_leaves_no_daemon(self):
+        self.assertEqual(self.failures(DAEMON, IS_FREE), [None, None])
+
+    @unittest.skipUnless(sys.platform == "linux", "daemons are found in /proc")
+    def test_an_interrupt_ends_all_processes_and_keeps_their_output(self):
+        interrupt = f"os.kill(os.getppid(), {signal.SIGINT.value}); signal.pause()"
+        [outcome] = self.outcomes(DAEMON + interrupt, "pass")
+        self.assertEqual((outcome.failure, outcome.output), ("interrupted", "begun\n"))
+        self.assertEqual(self.failures(IS_FREE), [None])
+
+    def test_a_part_without_tests_fails(self):
+        empty = ["import unittest; unittest.main(exit=False)", "print('\\nrunning 0 tests')"]
+        self.assertEqual(self.failures(*empty, needs_tests=True), ["its arguments select no test"] * 2)
+
+    def test_skips_in_python_are_found(self):
+        [outcome] = self.outcomes(SKIPPING)
+        self.assertEqual(report.skipped(outcome.output), ["test_b: can't be here", "test_c: needs root"])
+
+    def test_skips_in_rust_are_found(self):
+        output = "test a::b ... SKIPPED b: no root\nok\ntest c ... ignored, slow: 9 seeds\nSKIPPED b: no root\n"
+        self.assertEqual(report.skipped(output), ["b: no root"])
+        self.assertEqual(report.ignored(output), ["c"])
+
+
+class Tiers(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.targets = cargo.test_targets()
+        cls.suites = suites.find_suites(cls.targets)
+
+    def names(self, tier, *words):
+        return [suite.name for suite in suites.choose(self.suites, tier, list(words))]
+
+    def test_all_runs_every_target_and_includes_the_default(self):
+        self.assertLessEqual(set(self.targets), {suite.target for suite in suites.choose(self.suites, Tier.ALL, [])})
+        self.assertLess(set(self.names(Tier.DEFAULT)), set(self.names(Tier.ALL)))
+
+    def test_no_two_suites_have_one_name(self):
+        self.assertCountEqual(self.names(Tier.ALL), set(self.names(Tier.ALL)))
+
+    def test_each_rule_names_a_suite(self):
+        for pattern in [*suites.ONLY_WITH_ALL, *suites.SMOKE, *suites.COMBINED, *suites.SLOWEST]:
+            self.assertTrue(any(fnmatch(suite.name, pattern) for suite in self.suites), pattern)
+
+    def test_a_word_selects_a_suite_of_either_tier(self):
+        self.assertNotIn("operations/tls", self.names(Tier.DEFAULT))
+        self.assertCountEqual(self.names(Tier.DEFAULT, "operations/tls", "core/suite"), ["operations/tls", "core/suite"])
