@@ -32,7 +32,8 @@ pub mod sans_io {
 }
 
 use crate::Config;
-use request::{EVENTS_WAIT, Request};
+use chatroom_entity_protocol::{Numbers, Operation};
+use request::{EVENTS_WAIT, NO_NUMBERS, Request};
 use std::sync::Arc;
 use std::time::Duration;
 use threads::Threads;
@@ -145,8 +146,7 @@ impl Entities {
 
     /// Returns the names of all entity types.
     pub fn types(&self) -> Result<Vec<String>, Error> {
-        let reply = self.ask(Request::types())?;
-        Ok(reply.split_terminator('\t').map(str::to_owned).collect())
+        Ok(reply::parse_types(&self.ask(Request::types())?))
     }
 
     /// Returns the next page of keys above the key `after`, which is empty at first. Each key comes
@@ -163,7 +163,7 @@ impl Entities {
 
     /// Returns an entity's state, and a summary of its pending work.
     pub fn show(&self, entity_type: &str, key: &str) -> Result<Summary, Error> {
-        reply::parse_summary(&self.ask(Request::show(entity_type, key)?)?)
+        reply::parse_summary(&self.operate(entity_type, key, Operation::Show)?)
     }
 
     /// Runs an entity's stuck call again at once. Needs the role `admin`.
@@ -171,8 +171,7 @@ impl Entities {
     /// # Errors
     /// [`Code::Rejected`] unless the entity's status is `retrying` or `parked`.
     pub fn retry(&self, entity_type: &str, key: &str) -> Result<(), Error> {
-        let request = Request::repair("retry", entity_type, key)?;
-        self.ask(request).map(drop)
+        self.operate(entity_type, key, Operation::Retry).map(drop)
     }
 
     /// Fails an entity's stuck call, so that its next call runs. Needs the role `admin`.
@@ -180,14 +179,13 @@ impl Entities {
     /// # Errors
     /// [`Code::Rejected`] unless the entity's status is `retrying` or `parked`.
     pub fn skip(&self, entity_type: &str, key: &str) -> Result<(), Error> {
-        let request = Request::repair("skip", entity_type, key)?;
-        self.ask(request).map(drop)
+        self.operate(entity_type, key, Operation::Skip).map(drop)
     }
 
     /// Fails all calls in an entity's mailbox, and returns their number. Clients and callbacks get
     /// an error, and the other calls become dead letters. Needs the role `admin`.
     pub fn purge(&self, entity_type: &str, key: &str) -> Result<u64, Error> {
-        self.repair_in_bulk("purge", entity_type, key, None)
+        self.repair_in_bulk(Operation::Purge, entity_type, key, None)
     }
 
     /// Returns the next page of an entity's dead letters above the number `after`, which is 0 at
@@ -198,7 +196,7 @@ impl Entities {
         key: &str,
         after: u64,
     ) -> Result<Vec<DeadLetter>, Error> {
-        reply::parse_dead_letters(&self.ask(Request::dead_letters(entity_type, key, after)?)?)
+        reply::parse_dead_letters(&self.operate(entity_type, key, Operation::Dead { after })?)
     }
 
     /// Runs an entity's dead letter with this number again or, without one, all of them. Returns
@@ -207,7 +205,7 @@ impl Entities {
     /// # Errors
     /// [`Code::Rejected`] if no dead letter of the entity has that number.
     pub fn redrive(&self, entity_type: &str, key: &str, number: Option<u64>) -> Result<u64, Error> {
-        self.repair_in_bulk("redrive", entity_type, key, number)
+        self.repair_in_bulk(Operation::Redrive, entity_type, key, number)
     }
 
     /// Deletes the dead letters that [`Self::redrive`] would run.
@@ -217,33 +215,37 @@ impl Entities {
         key: &str,
         number: Option<u64>,
     ) -> Result<u64, Error> {
-        self.repair_in_bulk("drop", entity_type, key, number)
+        self.repair_in_bulk(Operation::Drop, entity_type, key, number)
     }
 
     /// Repeats a request, which takes a batch of records at a time, until none is left.
     fn repair_in_bulk(
         &self,
-        verb: &'static str,
+        repair: fn(Numbers) -> Operation<'static>,
         entity_type: &str,
         key: &str,
         number: Option<u64>,
     ) -> Result<u64, Error> {
-        let first = number.unwrap_or(0);
         // With a fixed range, a request can be repeated at another server.
         let last = match number {
             Some(number) => number,
-            None => reply::parse_batch(&self.ask(Request::newest(verb, entity_type, key)?)?)?.1,
+            None => reply::parse_batch(&self.operate(entity_type, key, repair(NO_NUMBERS))?)?.last,
         };
+        let operation = repair(Numbers {
+            first: number.unwrap_or(0),
+            last: Some(last),
+        });
         let mut total = 0;
         loop {
-            let request = Request::bulk(verb, entity_type, key, first, last)?;
-            let reply = self.ask(request).map_err(|mut error| {
-                if total > 0 {
-                    error.code = Code::Uncertain;
-                }
-                error
-            })?;
-            let (count, _) = reply::parse_batch(&reply)?;
+            let reply = self
+                .operate(entity_type, key, operation)
+                .map_err(|mut error| {
+                    if total > 0 {
+                        error.code = Code::Uncertain;
+                    }
+                    error
+                })?;
+            let count = reply::parse_batch(&reply)?.count;
             if let (0, Some(number)) = (count, number) {
                 let message =
                     format!("the key {key:?} has no dead letter with the number {number}");
@@ -254,6 +256,15 @@ impl Entities {
                 return Ok(total);
             }
         }
+    }
+
+    fn operate(
+        &self,
+        entity_type: &str,
+        key: &str,
+        operation: Operation<'static>,
+    ) -> Result<String, Error> {
+        self.ask(Request::operation(entity_type, key, operation)?)
     }
 
     fn ask(&self, request: Request) -> Result<String, Error> {

@@ -5,6 +5,21 @@ use chatroom_tls::rustls;
 use std::fmt;
 use std::io::{self, ErrorKind};
 
+/// The protocol's fixed token, followed by an id, with which the error for a lost session begins.
+const NO_SESSION: &str = "no session ";
+
+/// Translates the sentences of the first release, whose servers send no codes. They no longer
+/// change, and this is the only place that reads them.
+fn code_of_old_server(sentence: &str) -> ErrorCode {
+    if sentence.starts_with("no session") {
+        ErrorCode::Expired
+    } else if sentence.starts_with("no quorum") || sentence.starts_with("the reply is lost") {
+        ErrorCode::Uncertain
+    } else {
+        ErrorCode::Rejected
+    }
+}
+
 /// Why a call failed. It had no effect, unless the code is [`ErrorCode::Uncertain`], or an agent
 /// changed its state and then replied with this error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,16 +37,12 @@ impl Error {
         Self { code, message }
     }
 
-    /// Parses what follows `error` in a reply. Servers of release 01babe3 send no codes, and an
-    /// agent's own reply need not have one.
+    /// Parses what follows `error` in a reply. An agent's own reply need not have a code.
     pub(crate) fn parse(text: &str, has_codes: bool) -> Self {
-        let begins = |words| !has_codes && text.starts_with(words);
-        let (code, message) = match ErrorCode::split(text) {
-            Some(split) if has_codes => split,
-            _ if begins("no session") => (ErrorCode::Expired, text),
-            _ if begins("no quorum") || begins("the reply is lost") => (ErrorCode::Uncertain, text),
-            _ => (ErrorCode::Rejected, text),
-        };
+        if !has_codes {
+            return Self::new(code_of_old_server(text), text);
+        }
+        let (code, message) = ErrorCode::split(text).unwrap_or((ErrorCode::Rejected, text));
         Self::new(code, message)
     }
 
@@ -50,7 +61,7 @@ impl Error {
     /// Returns whether the servers no longer have this session. A lease expires with the same code.
     pub(crate) fn is_loss_of(&self, session: u64) -> bool {
         self.code == ErrorCode::Expired
-            && self.message.starts_with(&format!("no session {session}"))
+            && self.message.starts_with(&format!("{NO_SESSION}{session}"))
     }
 
     /// Returns whether each server decides on this error by itself, so that another server may have

@@ -3,14 +3,13 @@
 use crate::response::Failure;
 use chatroom_client::entities::Code;
 use chatroom_client::entities::sans_io::MAX_ARGUMENTS;
+use chatroom_entity_protocol::limits::MAX_DEPTH;
 use hyper::body::{Body, Incoming};
 use serde::de::IgnoredAny;
 use std::future::poll_fn;
 use std::pin::Pin;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The maximum nesting of arrays and objects, since workers parse JSON recursively.
-const MAX_DEPTH: usize = 64;
 /// The most bytes that the bodies of all open requests may have together.
 pub(crate) const BUDGET: usize = 64 << 20;
 /// A body of up to this many bytes needs no budget, so large uploads can't starve ordinary calls.
@@ -21,7 +20,8 @@ pub(crate) async fn read(
     mut body: Incoming,
     budget: &Semaphore,
 ) -> Result<(String, Option<SemaphorePermit<'_>>), Failure> {
-    let (mut bytes, mut share) = (Vec::new(), None);
+    let mut bytes = Vec::new();
+    let mut share = None;
     loop {
         let size = body.size_hint().lower().saturating_add(bytes.len() as u64);
         if size > MAX_ARGUMENTS as u64 {
@@ -75,7 +75,10 @@ fn compact(mut body: Vec<u8>) -> Result<String, String> {
     // Skipping a value takes no recursion, and converts no number.
     serde_json::from_str::<IgnoredAny>(&text)
         .map_err(|error| format!("the body is not valid JSON: {error}"))?;
-    let (mut in_string, mut is_escaped, mut depth, mut deepest) = (false, false, 0, 0);
+    let mut in_string = false;
+    let mut is_escaped = false;
+    let mut depth = 0;
+    let mut deepest = 0;
     text.retain(|character| {
         match character {
             _ if is_escaped => is_escaped = false,

@@ -1,5 +1,6 @@
 //! Why a request to an entity failed.
 
+use chatroom_entity_protocol as protocol;
 use std::{fmt, io};
 
 /// The kind of an [`Error`], for programs to match on.
@@ -31,42 +32,46 @@ pub enum Code {
 }
 
 impl Code {
-    const ALL: [Self; 11] = [
-        Self::Refused,
-        Self::Failed,
-        Self::Invalid,
-        Self::NotFound,
-        Self::TooLong,
-        Self::Forbidden,
-        Self::Full,
-        Self::Unavailable,
-        Self::Uncertain,
-        Self::Rejected,
-        Self::Expired,
-    ];
-
     /// Returns the code's name in the protocol, such as `not-found`.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Refused => "refused",
-            Self::Failed => "failed",
-            Self::Invalid => "invalid",
-            Self::NotFound => "not-found",
-            Self::TooLong => "too-long",
-            Self::Forbidden => "forbidden",
-            Self::Full => "full",
-            Self::Unavailable => "unavailable",
-            Self::Uncertain => "uncertain",
-            Self::Rejected => "rejected",
-            Self::Expired => "expired",
-        }
+        let code = match self {
+            Self::Refused => protocol::Code::Refused,
+            Self::Failed => protocol::Code::Failed,
+            Self::Invalid => protocol::Code::Invalid,
+            Self::NotFound => protocol::Code::NotFound,
+            Self::TooLong => protocol::Code::TooLong,
+            Self::Forbidden => protocol::Code::Forbidden,
+            Self::Full => protocol::Code::Full,
+            Self::Unavailable => protocol::Code::Unavailable,
+            Self::Uncertain => protocol::Code::Uncertain,
+            Self::Rejected => protocol::Code::Rejected,
+            Self::Expired => protocol::Code::Expired,
+        };
+        code.name()
+    }
+
+    /// Returns `None` for the one code that ends no request.
+    pub(super) const fn from_protocol(code: protocol::Code) -> Option<Self> {
+        Some(match code {
+            protocol::Code::Refused => Self::Refused,
+            protocol::Code::Failed => Self::Failed,
+            protocol::Code::Invalid => Self::Invalid,
+            protocol::Code::NotFound => Self::NotFound,
+            protocol::Code::TooLong => Self::TooLong,
+            protocol::Code::Forbidden => Self::Forbidden,
+            protocol::Code::Full => Self::Full,
+            protocol::Code::Unavailable => Self::Unavailable,
+            protocol::Code::Uncertain => Self::Uncertain,
+            protocol::Code::Rejected => Self::Rejected,
+            protocol::Code::Expired => Self::Expired,
+            protocol::Code::Pending => return None,
+        })
     }
 
     /// Returns the code that has this name in the protocol.
-    #[must_use]
     pub(super) fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|code| code.name() == name)
+        Self::from_protocol(protocol::Code::parse(name)?)
     }
 }
 

@@ -4,9 +4,10 @@
 //! slow call would make them keep the results of all later calls. So a session has several ids,
 //! called lanes, and uses the first lane whose open calls span less than a window.
 
+use chatroom_entity_protocol::{CallId, ClientCall, Invocation};
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::hash::{BuildHasher, RandomState};
+use std::num::NonZeroU64;
 
 /// The most results that servers must keep for one client id.
 const WINDOW: u64 = 1024;
@@ -19,8 +20,9 @@ pub(super) struct Numbering {
     lanes: Vec<Lane>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Lane {
+    client: String,
     last: u64,
     open: BTreeSet<u64>,
 }
@@ -31,8 +33,9 @@ impl Lane {
     }
 }
 
+/// The place of an open call in its lane.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CallId {
+pub(super) struct Slot {
     lane: usize,
     number: u64,
 }
@@ -40,7 +43,8 @@ pub(super) struct CallId {
 impl Numbering {
     pub(super) fn new() -> Self {
         // The hasher's key comes from the system's random source, but survives a fork.
-        let (hasher, process) = (RandomState::new(), std::process::id());
+        let hasher = RandomState::new();
+        let process = std::process::id();
         let [high, low] = [0, 1].map(|half| hasher.hash_one((process, half)));
         Self {
             prefix: format!("{high:016x}{:08x}", low >> 32),
@@ -48,26 +52,39 @@ impl Numbering {
         }
     }
 
-    /// Numbers a call, and appends `CLIENT NUMBER OLDEST` to its fields.
-    pub(super) fn assign(&mut self, fields: &mut String) -> CallId {
+    /// Numbers a call.
+    pub(super) fn assign<'a>(&'a mut self, invocation: Invocation<'a>) -> (ClientCall<'a>, Slot) {
         let lane = self.lanes.iter().position(Lane::has_room);
         let lane = lane.unwrap_or_else(|| {
-            self.lanes.push(Lane::default());
+            self.lanes.push(Lane {
+                client: format!("{}{}", self.prefix, self.lanes.len()),
+                last: 0,
+                open: BTreeSet::new(),
+            });
             self.lanes.len() - 1
         });
-        let Lane { last, open } = &mut self.lanes[lane];
-        *last += 1;
-        let number = *last;
-        let oldest = open.first().copied().unwrap_or(number);
-        open.insert(number);
-        // Writing to a string can't fail.
-        let _ = write!(fields, "\t{}{lane}\t{number}\t{oldest}", self.prefix);
-        CallId { lane, number }
+        let Lane { client, last, open } = &mut self.lanes[lane];
+        let number = NonZeroU64::MIN.saturating_add(*last);
+        *last = number.get();
+        let oldest = open.first().copied().unwrap_or(*last);
+        open.insert(*last);
+        let call = ClientCall {
+            invocation,
+            id: CallId::Numbered { client, number },
+            oldest,
+        };
+        (
+            call,
+            Slot {
+                lane,
+                number: *last,
+            },
+        )
     }
 
     /// Records that a call will not be repeated.
-    pub(super) fn release(&mut self, id: CallId) {
-        self.lanes[id.lane].open.remove(&id.number);
+    pub(super) fn release(&mut self, slot: Slot) {
+        self.lanes[slot.lane].open.remove(&slot.number);
     }
 }
 
@@ -76,13 +93,17 @@ fn a_slow_call_pins_one_window_of_results() {
     let mut numbering = Numbering::new();
     assert_ne!(numbering.prefix, Numbering::new().prefix);
     numbering.prefix = "c".into();
+    let invocation = Invocation {
+        handler: "h",
+        arguments: "{}",
+    };
     let quick = |numbering: &mut Numbering| {
-        let mut fields = String::new();
-        let id = numbering.assign(&mut fields);
-        numbering.release(id);
+        let (call, slot) = numbering.assign(invocation);
+        let fields = call.to_string().replace("h\t{}", "");
+        numbering.release(slot);
         fields
     };
-    let slow = numbering.assign(&mut String::new());
+    let (_, slow) = numbering.assign(invocation);
     for number in 2..=WINDOW {
         assert_eq!(quick(&mut numbering), format!("\tc0\t{number}\t1"));
     }

@@ -1,6 +1,6 @@
 //! A subscriber's place in the events of an entity.
 
-use super::reply::parse_events;
+use super::reply::{numbered, parse_page};
 use super::{Code, Error, Event};
 use std::fmt;
 use std::str::FromStr;
@@ -15,6 +15,12 @@ pub struct Position {
     pub number: u64,
     /// Empty until a server has named it.
     history: String,
+}
+
+impl Position {
+    pub(super) fn history(&self) -> &str {
+        &self.history
+    }
 }
 
 /// Returns the place after an event in whichever history the servers have. With 0 that is before
@@ -54,14 +60,13 @@ impl FromStr for Position {
 
 /// Parses the reply to `events`, and moves `position` past its events.
 pub fn advance(position: &mut Position, reply: &str) -> Result<Vec<Event>, Error> {
-    let (number, events) = parse_events(reply)?;
-    position.number = number;
+    let page = parse_page(reply)?;
+    position.number = page.last;
     // A server names the history only if the request lacked that name.
-    let last = reply.split('\t').next().unwrap_or_default();
-    if let Some((_, history)) = last.split_once('@') {
+    if let Some(history) = page.history {
         position.history = history.into();
     }
-    Ok(events)
+    Ok(numbered(&page))
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Parsing frames, and the fields of successful replies.
+//! Parses frames, and converts successful replies to the client's own types.
 
 use super::{Code, Error};
 use crate::words::number;
+use chatroom_entity_protocol::reply::{self, Batch, Events};
 use std::time::Duration;
 
 /// The maximum size of a frame in bytes, far above what servers send, and its number of digits.
@@ -88,70 +89,64 @@ pub(super) fn take_frame<'a>(input: &mut &'a [u8]) -> Result<Option<&'a str>, Er
 
 /// Parses the reply to `events` into the position for the next request, and the events.
 pub fn parse_events(reply: &str) -> Result<(u64, Vec<Event>), Error> {
-    let unexpected = || Error::unexpected(reply);
-    let (last, events) = reply.split_once('\t').unwrap_or((reply, ""));
-    let last = last.split_once('@').map_or(last, |(number, _)| number);
-    let last: u64 = last.parse().map_err(|_| unexpected())?;
-    let events = events.split_terminator('\t');
-    let before = last.checked_sub(events.clone().count() as u64);
-    let numbered = (before.ok_or_else(unexpected)?..last).zip(events);
-    let events = numbered.map(|(previous, json)| Event {
-        number: previous + 1,
+    let page = parse_page(reply)?;
+    Ok((page.last, numbered(&page)))
+}
+
+pub(super) fn parse_page(reply: &str) -> Result<Events<'_>, Error> {
+    Events::parse(reply).map_err(|_| Error::unexpected(reply))
+}
+
+pub(super) fn numbered(page: &Events<'_>) -> Vec<Event> {
+    let events = page.numbered().map(|(number, json)| Event {
+        number,
         json: json.into(),
     });
-    Ok((last, events.collect()))
+    events.collect()
+}
+
+pub(super) fn parse_types(reply: &str) -> Vec<String> {
+    reply::parse_types(reply).map(String::from).collect()
 }
 
 pub(super) fn parse_keys(reply: &str) -> Vec<(String, String)> {
-    let mut fields = reply.split_terminator('\t').map(str::to_owned);
-    std::iter::from_fn(|| Some((fields.next()?, fields.next().unwrap_or_default()))).collect()
+    let keys = reply::parse_keys(reply);
+    keys.map(|(key, detail)| (key.into(), detail.into()))
+        .collect()
 }
 
 pub(super) fn parse_summary(reply: &str) -> Result<Summary, Error> {
-    let mut fields = reply.split('\t');
-    let mut next = || fields.next().unwrap_or_default();
-    let count = |field: &str| field.parse().map_err(|_| Error::unexpected(reply));
+    let summary = reply::Summary::parse(reply).map_err(|_| Error::unexpected(reply))?;
     Ok(Summary {
-        state: Some(next().to_owned()).filter(|state| !state.is_empty()),
-        status: next().into(),
-        calls: count(next())?,
-        timers: count(next())?,
-        deferred: count(next())?,
-        last_event: count(next())?,
-        handler: next().into(),
-        arguments: next().into(),
-        reason: next().into(),
-        dead_letters: match next() {
-            "" => 0,
-            field => count(field)?,
-        },
+        state: (!summary.state.is_empty()).then(|| summary.state.into()),
+        status: summary.status.into(),
+        calls: summary.calls,
+        timers: summary.timers,
+        deferred: summary.deferred,
+        last_event: summary.last_event,
+        handler: summary.oldest.map_or("", |call| call.handler).into(),
+        arguments: summary.oldest.map_or("", |call| call.arguments).into(),
+        reason: summary.reason.into(),
+        dead_letters: summary.dead_letters,
     })
 }
 
 pub(super) fn parse_dead_letters(reply: &str) -> Result<Vec<DeadLetter>, Error> {
-    let mut fields = reply.split_terminator('\t').peekable();
-    let number = |field: &str| field.parse().map_err(|_| Error::unexpected(reply));
-    let mut letters = Vec::new();
-    while fields.peek().is_some() {
-        let mut next = || fields.next().unwrap_or_default();
-        letters.push(DeadLetter {
-            number: number(next())?,
-            age: Duration::from_millis(number(next())?),
-            origin: next().into(),
-            handler: next().into(),
-            arguments: next().into(),
-            code: next().into(),
-            reason: next().into(),
-        });
-    }
-    Ok(letters)
+    let page = reply::DeadLetter::parse_page(reply).map_err(|_| Error::unexpected(reply))?;
+    let letters = page.into_iter().map(|letter| DeadLetter {
+        number: letter.number,
+        age: Duration::from_millis(letter.age),
+        origin: letter.origin.into(),
+        handler: letter.invocation.handler.into(),
+        arguments: letter.invocation.arguments.into(),
+        code: letter.code.into(),
+        reason: letter.reason.into(),
+    });
+    Ok(letters.collect())
 }
 
-/// Parses the reply to a repair in bulk into the number of records, and the end of their range.
-pub(super) fn parse_batch(reply: &str) -> Result<(u64, u64), Error> {
-    let mut numbers = reply.split('\t').map(|field| field.parse().ok());
-    let batch = numbers.next().flatten().zip(numbers.next().flatten());
-    batch.ok_or_else(|| Error::unexpected(reply))
+pub(super) fn parse_batch(reply: &str) -> Result<Batch, Error> {
+    Batch::parse(reply).map_err(|_| Error::unexpected(reply))
 }
 
 #[test]

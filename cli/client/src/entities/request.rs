@@ -1,14 +1,17 @@
 //! Validating and encoding requests.
 
+use super::numbering::{Numbering, Slot};
 use super::{Code, Error, Position};
+use chatroom_entity_protocol::limits::{self, MAX_NAME, MAX_PAYLOAD};
+use chatroom_entity_protocol::{
+    self as protocol, After, CallId, ClientCall, Invocation, Numbers, Operation,
+};
 use std::time::Duration;
 
 /// How long a server holds a request for events while there are none.
-pub const EVENTS_WAIT: Duration = Duration::from_secs(30);
+pub const EVENTS_WAIT: Duration = limits::EVENTS_WAIT;
 /// The maximum size of a call's arguments, in bytes.
-pub const MAX_ARGUMENTS: usize = 256 << 10;
-/// The maximum size of a key, a name or an idempotency key, in bytes.
-const MAX_NAME: usize = 256;
+pub const MAX_ARGUMENTS: usize = MAX_PAYLOAD;
 
 /// Which keys to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,27 +27,77 @@ pub enum Filter {
     Dead,
 }
 
-/// Whether and why a request can be repeated safely.
+/// Whether a request can be repeated safely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
+    /// It has no effect.
     Read,
-    /// Servers deduplicate it by a number that the session assigns.
-    NumberedCall,
-    /// Servers deduplicate it by the application's idempotency key.
-    KeyedCall,
     /// A repetition has no further effect.
     Idempotent,
     /// Not safe to repeat, because it could then apply to the entity's next call.
     Repair,
 }
 
-/// A valid request that has no tag yet.
+impl Kind {
+    fn of(operation: Operation<'_>) -> Self {
+        match operation {
+            Operation::Events(_) | Operation::Show | Operation::Dead { .. } => Self::Read,
+            Operation::Call(_) => Self::Idempotent,
+            Operation::Retry | Operation::Skip => Self::Repair,
+            Operation::Redrive(range) | Operation::Drop(range) | Operation::Purge(range) => {
+                if range == NO_NUMBERS {
+                    Self::Read
+                } else if range.last == Some(range.first) {
+                    // A repetition can't tell whether the first attempt has taken the one record.
+                    Self::Repair
+                } else {
+                    Self::Idempotent
+                }
+            }
+        }
+    }
+}
+
+/// An empty range. The reply to its repair has the newest number.
+pub(super) const NO_NUMBERS: Numbers = Numbers {
+    first: u64::MAX,
+    last: None,
+};
+
+/// A valid request that has no tag yet. It owns what a [`protocol::Request`] borrows.
 #[derive(Debug)]
 pub struct Request {
-    pub(super) verb: &'static str,
     pub(super) kind: Kind,
-    /// The fields after the tag, each preceded by a tab.
-    pub(super) fields: String,
+    body: Body,
+}
+
+#[derive(Debug)]
+enum Body {
+    Types,
+    Keys {
+        entity_type: String,
+        filter: protocol::Filter,
+        after: String,
+    },
+    Entity {
+        entity_type: String,
+        key: String,
+        operation: OwnedOperation,
+    },
+}
+
+#[derive(Debug)]
+enum OwnedOperation {
+    Call {
+        handler: String,
+        arguments: String,
+        idempotency_key: Option<String>,
+    },
+    Events {
+        after: After,
+        history: Option<String>,
+    },
+    WithoutText(Operation<'static>),
 }
 
 impl Request {
@@ -67,19 +120,22 @@ impl Request {
                 format!("arguments {begin:?}: expected a JSON object without tabs and line breaks");
             return Err(Error::new(Code::Invalid, message));
         }
-        let request = Self::new("call", Kind::NumberedCall).entity(entity_type, key)?;
-        let mut request = request.name("handler", handler)?.field(arguments);
-        if let Some(client) = idempotency_key {
-            request = request.name("idempotency key", client)?.field("0\t0");
-            request.kind = Kind::KeyedCall;
-        }
-        Ok(request)
+        let operation = OwnedOperation::Call {
+            handler: name("handler", handler)?,
+            arguments: arguments.into(),
+            idempotency_key: (idempotency_key.map(|key| name("idempotency key", key)))
+                .transpose()?,
+        };
+        Self::entity(Kind::Idempotent, entity_type, key, operation)
     }
 
     /// Creates a request for the events above `after` or, without it, for the last event's number.
     pub fn events(entity_type: &str, key: &str, after: Option<u64>) -> Result<Self, Error> {
-        let request = Self::new("events", Kind::Read).entity(entity_type, key)?;
-        Ok(request.field(&after.map_or_else(|| "now".into(), |number| number.to_string())))
+        let operation = OwnedOperation::Events {
+            after: after.map_or(After::Now, After::Event),
+            history: None,
+        };
+        Self::entity(Kind::Read, entity_type, key, operation)
     }
 
     /// Like [`events`](Self::events), but the reply names the history. Servers before version 0.1.1
@@ -89,94 +145,148 @@ impl Request {
         key: &str,
         position: Option<&Position>,
     ) -> Result<Self, Error> {
-        let request = Self::new("events", Kind::Read).entity(entity_type, key)?;
-        Ok(request.field(&position.map_or_else(|| "now@".into(), Position::to_string)))
+        let operation = OwnedOperation::Events {
+            after: position.map_or(After::Now, |position| After::Event(position.number)),
+            history: Some(position.map_or("", Position::history).into()),
+        };
+        Self::entity(Kind::Read, entity_type, key, operation)
     }
 
     /// Creates a request for the names of the types.
     #[must_use]
     pub fn types() -> Self {
-        Self::new("types", Kind::Read)
+        Self {
+            kind: Kind::Read,
+            body: Body::Types,
+        }
     }
 
     pub(super) fn keys(entity_type: &str, filter: Filter, after: &str) -> Result<Self, Error> {
-        let request = Self::new("keys", Kind::Read).name("type", entity_type)?;
-        let request = request.field(match filter {
-            Filter::All => "all",
-            Filter::Busy => "busy",
-            Filter::Stuck => "stuck",
-            Filter::Dead => "dead",
-        });
-        if after.is_empty() {
-            return Ok(request);
-        }
-        request.name("key", after)
+        let body = Body::Keys {
+            entity_type: name("type", entity_type)?,
+            filter: match filter {
+                Filter::All => protocol::Filter::All,
+                Filter::Busy => protocol::Filter::Busy,
+                Filter::Stuck => protocol::Filter::Stuck,
+                Filter::Dead => protocol::Filter::Dead,
+            },
+            after: match after {
+                "" => String::new(),
+                key => name("key", key)?,
+            },
+        };
+        Ok(Self {
+            kind: Kind::Read,
+            body,
+        })
     }
 
-    pub(super) fn show(entity_type: &str, key: &str) -> Result<Self, Error> {
-        Self::new("show", Kind::Read).entity(entity_type, key)
-    }
-
-    pub(super) fn repair(verb: &'static str, entity_type: &str, key: &str) -> Result<Self, Error> {
-        Self::new(verb, Kind::Repair).entity(entity_type, key)
-    }
-
-    pub(super) fn dead_letters(entity_type: &str, key: &str, after: u64) -> Result<Self, Error> {
-        let request = Self::new("dead", Kind::Read).entity(entity_type, key)?;
-        Ok(request.field(&after.to_string()))
-    }
-
-    /// Creates a repair of an empty range of records, whose reply has the newest number.
-    pub(super) fn newest(verb: &'static str, entity_type: &str, key: &str) -> Result<Self, Error> {
-        let request = Self::new(verb, Kind::Read).entity(entity_type, key)?;
-        Ok(request.field(&u64::MAX.to_string()))
-    }
-
-    /// Creates a repair of the records with numbers from `first` to `last`.
-    pub(super) fn bulk(
-        verb: &'static str,
+    /// Creates a request whose operation has no text to validate.
+    pub(super) fn operation(
         entity_type: &str,
         key: &str,
-        first: u64,
-        last: u64,
+        operation: Operation<'static>,
     ) -> Result<Self, Error> {
-        // A repetition can't tell whether a single record was taken by the first attempt.
-        let kind = if first == last {
-            Kind::Repair
-        } else {
-            Kind::Idempotent
+        let kind = Kind::of(operation);
+        Self::entity(
+            kind,
+            entity_type,
+            key,
+            OwnedOperation::WithoutText(operation),
+        )
+    }
+
+    fn entity(
+        kind: Kind,
+        entity_type: &str,
+        key: &str,
+        operation: OwnedOperation,
+    ) -> Result<Self, Error> {
+        let body = Body::Entity {
+            entity_type: name("type", entity_type)?,
+            key: name("key", key)?,
+            operation,
         };
-        let request = Self::new(verb, kind).entity(entity_type, key)?;
-        Ok(request.field(&first.to_string()).field(&last.to_string()))
+        Ok(Self { kind, body })
     }
 
-    fn new(verb: &'static str, kind: Kind) -> Self {
-        // Most requests then need one allocation.
-        let fields = String::with_capacity(128);
-        Self { verb, kind, fields }
+    /// Returns the message. A call without an idempotency key takes a slot of `numbering`.
+    pub(super) fn encode(&self, tag: u64, numbering: &mut Numbering) -> (String, Option<Slot>) {
+        let (request, slot) = match &self.body {
+            Body::Types => (protocol::Request::Types, None),
+            Body::Keys {
+                entity_type,
+                filter,
+                after,
+            } => {
+                let request = protocol::Request::Keys {
+                    entity_type,
+                    filter: *filter,
+                    after,
+                };
+                (request, None)
+            }
+            Body::Entity {
+                entity_type,
+                key,
+                operation,
+            } => {
+                let (operation, slot) = operation.borrow(numbering);
+                let request = protocol::Request::Entity {
+                    entity_type,
+                    key,
+                    operation,
+                };
+                (request, slot)
+            }
+        };
+        (request.encode(tag), slot)
     }
+}
 
-    fn entity(self, entity_type: &str, key: &str) -> Result<Self, Error> {
-        self.name("type", entity_type)?.name("key", key)
-    }
-
-    fn name(self, what: &str, name: &str) -> Result<Self, Error> {
-        if name.is_empty() || name.len() > MAX_NAME || name.contains(char::is_control) {
-            let begin: String = name.chars().take(40).collect();
-            let message = format!(
-                "{what} {begin:?} of {} bytes: expected 1 to {MAX_NAME} bytes without control \
-                 characters",
-                name.len()
-            );
-            return Err(Error::new(Code::Invalid, message));
+impl OwnedOperation {
+    fn borrow<'a>(&'a self, numbering: &'a mut Numbering) -> (Operation<'a>, Option<Slot>) {
+        match self {
+            Self::Call {
+                handler,
+                arguments,
+                idempotency_key,
+            } => {
+                let invocation = Invocation { handler, arguments };
+                let Some(key) = idempotency_key else {
+                    let (call, slot) = numbering.assign(invocation);
+                    return (Operation::Call(call), Some(slot));
+                };
+                let call = ClientCall {
+                    invocation,
+                    id: CallId::Idempotent(key),
+                    oldest: 0,
+                };
+                (Operation::Call(call), None)
+            }
+            Self::Events { after, history } => {
+                let position = protocol::Position {
+                    after: *after,
+                    history: history.as_deref(),
+                };
+                (Operation::Events(position), None)
+            }
+            Self::WithoutText(operation) => (*operation, None),
         }
-        Ok(self.field(name))
     }
+}
 
-    fn field(mut self, text: &str) -> Self {
-        self.fields.extend(["\t", text]);
-        self
+fn name(what: &str, name: &str) -> Result<String, Error> {
+    if !protocol::is_name(name) {
+        let begin: String = name.chars().take(40).collect();
+        let message = format!(
+            "{what} {begin:?} of {} bytes: expected 1 to {MAX_NAME} bytes without control \
+             characters",
+            name.len()
+        );
+        return Err(Error::new(Code::Invalid, message));
     }
+    Ok(name.into())
 }
 
 #[test]

@@ -3,12 +3,15 @@
 #[cfg(test)]
 mod tests;
 
-use super::numbering::{CallId, Numbering};
+use super::numbering::{Numbering, Slot};
 use super::reply::take_frame;
 use super::request::{Kind, Request};
 use super::{Code, Error};
 use crate::socket::Socket;
 use crate::{Config, Tls};
+use chatroom_entity_protocol::{
+    self as protocol, ACCEPTED, GREETING_FRAMES, Reply, UnknownCode, limits,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::mem;
@@ -16,10 +19,10 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// The maximum number of open requests. Further ones fail with `Full`.
-pub const MAX_OPEN: usize = 32_768;
-/// The connection is replaced once the server owes this many replies, since a server allows 65,536
+pub const MAX_OPEN: usize = limits::MAX_OPEN / 2;
+/// The connection is replaced once the server owes this many replies, since a server limits the
 /// open requests and can't be told that some were abandoned.
-const MAX_OWED: usize = 49_152;
+const MAX_OWED: usize = limits::MAX_OPEN / 4 * 3;
 /// No further request joins a write of this many bytes.
 const MAX_BATCH: usize = 64 << 10;
 /// A server that owes a reply is pinged after this much silence.
@@ -33,10 +36,17 @@ const BACKOFF: Duration = Duration::from_millis(50);
 /// The minimum time between failovers that error replies cause. If one shard is down everywhere,
 /// the requests to other shards must still get time to finish.
 const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
-const GREETING: &[u8] = b"5-codes14-@grid entities";
-/// Requests have tags from 1, so the reply to a ping matches none.
-const PING: &[u8] = b"6-ping\t0";
-const GOODBYE: &[u8] = b"5-bye\t0";
+
+fn push_frame(out: &mut Vec<u8>, message: &str) {
+    write!(out, "{}-{message}", message.len()).expect("writes to memory");
+}
+
+/// Returns the frame of a request whose reply nobody awaits. The others have tags from 1.
+fn unawaited(request: &protocol::Request<'_>) -> Vec<u8> {
+    let mut frame = Vec::new();
+    push_frame(&mut frame, &request.encode(0));
+    frame
+}
 
 /// The fields after `ok` in a reply, or why the request failed.
 pub type Outcome = Result<String, Error>;
@@ -82,8 +92,9 @@ enum Link {
 
 #[derive(Debug)]
 struct Open<W> {
-    request: Request,
-    id: Option<CallId>,
+    kind: Kind,
+    message: String,
+    slot: Option<Slot>,
     waiter: W,
     /// Whether the current connection owes a reply to it.
     is_sent: bool,
@@ -96,7 +107,7 @@ struct Open<W> {
 impl<W> Open<W> {
     /// Returns the error for a failure that says nothing about other attempts.
     fn give_up(&self, mut error: Error) -> Error {
-        if self.request.kind != Kind::Read && (self.is_sent || self.is_in_doubt) {
+        if self.kind != Kind::Read && (self.is_sent || self.is_in_doubt) {
             error.code = Code::Uncertain;
         }
         error
@@ -183,21 +194,22 @@ impl<W> Session<W> {
     }
 
     /// Queues a request, and returns its tag.
-    pub fn submit(&mut self, mut request: Request, waiter: W) -> Result<u64, Error> {
+    pub fn submit(&mut self, request: Request, waiter: W) -> Result<u64, Error> {
         if self.open.len() >= MAX_OPEN {
             let message = format!("this client already has {MAX_OPEN} open requests");
             return Err(Error::new(Code::Full, message));
         }
-        let is_numbered = request.kind == Kind::NumberedCall;
+        self.last_tag += 1;
+        let (message, slot) = request.encode(self.last_tag, &mut self.numbering);
         let open = Open {
-            id: is_numbered.then(|| self.numbering.assign(&mut request.fields)),
-            request,
+            kind: request.kind,
+            message,
+            slot,
             waiter,
             is_sent: false,
             is_in_doubt: false,
             reason: None,
         };
-        self.last_tag += 1;
         self.open.insert(self.last_tag, open);
         self.ready.insert(self.last_tag);
         Ok(self.last_tag)
@@ -216,8 +228,9 @@ impl<W> Session<W> {
 
     /// Returns what to write last, so that servers drop the results that they keep for this
     /// session's retries. They must keep them if a stray copy of a call could take effect again.
-    pub(super) fn goodbye(&self) -> Option<&'static [u8]> {
-        (self.link == Link::Up && self.owed == 0 && !self.has_strays).then_some(GOODBYE)
+    pub(super) fn goodbye(&self) -> Option<Vec<u8>> {
+        (self.link == Link::Up && self.owed == 0 && !self.has_strays)
+            .then(|| unawaited(&protocol::Request::Bye))
     }
 
     /// Returns whether the last `Step::Wait` must end early.
@@ -251,12 +264,12 @@ impl<W> Session<W> {
             Link::Dialled => {
                 self.link = Link::Greeting;
                 self.probed = Some(now);
-                Step::Write(GREETING.into())
+                Step::Write(GREETING_FRAMES.into())
             }
             Link::Up if self.ping_at.take_if(|due| now >= *due).is_some() && self.owed > 0 => {
                 self.probed = Some(now);
                 self.owed += 1;
-                Step::Write(PING.into())
+                Step::Write(unawaited(&protocol::Request::Ping))
             }
             Link::Up if !self.ready.is_empty() => Step::Write(self.take_batch(now)),
             Link::Down { .. } | Link::Greeting | Link::Up => {
@@ -284,11 +297,7 @@ impl<W> Session<W> {
             && let Some(tag) = self.ready.pop_first()
             && let Some(open) = self.open.get_mut(&tag)
         {
-            let Request { verb, fields, .. } = &open.request;
-            let digits = tag.ilog10() as usize + 1;
-            let length = verb.len() + 1 + digits + fields.len();
-            // Writing to a vector can't fail.
-            let _ = write!(batch, "{length}-{verb}\t{tag}{fields}");
+            push_frame(&mut batch, &open.message);
             open.is_sent = true;
             self.owed += 1;
         }
@@ -343,7 +352,7 @@ impl<W> Session<W> {
         match (self.link, frame) {
             (Link::Up, _) => return self.handle_reply(now, frame),
             (Link::Greeting, "codes") => {}
-            (Link::Greeting, "entities") => {
+            (Link::Greeting, ACCEPTED) => {
                 self.link = Link::Up;
                 self.failures.clear();
             }
@@ -354,31 +363,34 @@ impl<W> Session<W> {
 
     /// Handles `TAG CODE REST`. Returns an error if the client should leave this server.
     fn handle_reply(&mut self, now: Instant, frame: &str) -> Result<(), Error> {
-        let mut fields = frame.splitn(3, '\t');
-        let [tag, name, rest] = [(); 3].map(|()| fields.next().unwrap_or_default());
+        let Reply { tag, result } = Reply::parse(frame);
         let tag = tag.parse().map_err(|_| Error::unexpected(frame))?;
         self.owed = self.owed.saturating_sub(1);
         let Some(open) = self.open.get_mut(&tag) else {
             return Ok(());
         };
         open.is_sent = false;
-        if name == "ok" {
-            self.finish(tag, Ok(rest.into()));
-            return Ok(());
-        }
-        if name == "pending" {
+        let (code, reason) = match protocol::Outcome::parse(result) {
+            Ok(protocol::Outcome::Error(code, reason)) => (code, reason),
+            Ok(protocol::Outcome::Ok(fields)) => {
+                self.finish(tag, Ok(fields.into()));
+                return Ok(());
+            }
+            Err(UnknownCode { code, reason }) => {
+                // The code of a later release promises nothing.
+                let error = Error::new(Code::Uncertain, format!("{code}: {reason}"));
+                self.finish(tag, Err(error));
+                return Ok(());
+            }
+        };
+        let Some(code) = Code::from_protocol(code) else {
+            // The call is pending at this server.
             open.is_in_doubt = true;
-            open.reason = Some(rest.into());
+            open.reason = Some(reason.into());
             self.ready.insert(tag);
             return Ok(());
-        }
-        let Some(code) = Code::from_name(name) else {
-            // The code of a later release promises nothing.
-            let error = Error::new(Code::Uncertain, format!("{name}: {rest}"));
-            self.finish(tag, Err(error));
-            return Ok(());
         };
-        let error = Error::new(code, rest);
+        let error = Error::new(code, reason);
         match code {
             Code::Refused | Code::Failed | Code::Invalid | Code::NotFound | Code::Rejected => {
                 self.finish(tag, Err(error));
@@ -386,10 +398,10 @@ impl<W> Session<W> {
             Code::TooLong | Code::Forbidden | Code::Full | Code::Expired => {
                 self.give_up(tag, error);
             }
-            Code::Uncertain if open.request.kind == Kind::Repair => self.finish(tag, Err(error)),
+            Code::Uncertain if open.kind == Kind::Repair => self.finish(tag, Err(error)),
             Code::Unavailable | Code::Uncertain => {
                 open.is_in_doubt |= code == Code::Uncertain;
-                open.reason = Some(rest.into());
+                open.reason = Some(reason.into());
                 self.delayed.insert(tag);
                 self.retry_at.get_or_insert(now + BACKOFF);
                 let may_switch = (self.switched).is_none_or(|last| now >= last + SWITCH_INTERVAL);
@@ -415,14 +427,15 @@ impl<W> Session<W> {
             if mem::take(&mut open.is_sent) {
                 open.is_in_doubt = true;
                 self.ready.insert(*tag);
-                unrepeatable.extend((open.request.kind == Kind::Repair).then_some(*tag));
+                unrepeatable.extend((open.kind == Kind::Repair).then_some(*tag));
             }
         }
         for tag in unrepeatable {
             self.give_up(tag, error.clone());
         }
 
-        let (count, code) = (self.config.servers.len(), error.code);
+        let count = self.config.servers.len();
+        let code = error.code;
         self.failures.insert(self.server, error);
         self.server = (self.server + 1) % count;
         // Pause once in each round, also if servers fail only after their greeting.
@@ -443,7 +456,8 @@ impl<W> Session<W> {
     }
 
     fn describe_failures(&self) -> Vec<String> {
-        let (servers, failures) = (&self.config.servers, self.failures.iter());
+        let servers = &self.config.servers;
+        let failures = self.failures.iter();
         let lines = failures.map(|(at, error)| format!("{}: {}", servers[*at], error.message));
         lines.collect()
     }
@@ -458,8 +472,8 @@ impl<W> Session<W> {
         if let Some(open) = self.open.remove(&tag) {
             self.ready.remove(&tag);
             self.delayed.remove(&tag);
-            if let Some(id) = open.id {
-                self.numbering.release(id);
+            if let Some(slot) = open.slot {
+                self.numbering.release(slot);
             }
             (self.deliver)(open.waiter, outcome);
         }

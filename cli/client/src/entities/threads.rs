@@ -82,7 +82,7 @@ impl Drop for Threads {
         if let Some((goodbye, stream)) = state.session.goodbye().zip(state.stream.as_mut()) {
             stream.socket.deadline = Some(Instant::now() + MARGIN);
             // Without a goodbye, the results expire.
-            let _ = stream.write_all(goodbye);
+            let _ = stream.write_all(&goodbye);
         }
         state.is_dropped = true;
         self.0.changed.notify_one();

@@ -48,7 +48,7 @@ impl Script {
 
     fn expect_greeting(&mut self, server: u16) {
         assert_eq!(self.next(), format!("127.0.0.1:{server}"));
-        assert_eq!(self.next().as_bytes(), GREETING);
+        assert_eq!(self.next().as_bytes(), GREETING_FRAMES);
     }
 
     fn accept(&mut self, server: u16) {
@@ -166,7 +166,10 @@ fn an_error_is_uncertain_if_an_earlier_attempt_may_count() {
 fn an_uncertain_skip_is_not_repeated() {
     let faults: [fn(&mut Script); 2] = [Script::hang_up, |script| script.reply("1 uncertain x")];
     for fault in faults {
-        let (mut script, outcome, _) = Script::sent(2, Request::repair("skip", "A", "k").unwrap());
+        let (mut script, outcome, _) = Script::sent(
+            2,
+            Request::operation("A", "k", protocol::Operation::Skip).unwrap(),
+        );
         fault(&mut script);
         assert_eq!(code(&outcome), Code::Uncertain);
         assert_eq!(script.next(), "idle");
@@ -217,7 +220,7 @@ fn a_session_says_goodbye_unless_a_copy_of_a_call_may_still_arrive() {
     let (mut script, _outcome, _) = Script::sent(2, call());
     assert_eq!(script.session.goodbye(), None);
     script.reply("1 ok 1");
-    assert_eq!(script.session.goodbye(), Some(GOODBYE));
+    assert_eq!(script.session.goodbye(), Some(b"5-bye\t0".into()));
 
     let _outcome = script.submit(call());
     script.next();
