@@ -4,7 +4,6 @@ use crate::fields::{Fields, Invocation};
 use crate::limits::{MAX_CONTEXT, MAX_NAME};
 use crate::outcome::{Failure, Outcome};
 use crate::words::{messages, one_of};
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -80,12 +79,6 @@ impl<'a> Effect<'a> {
             (Some(_), None) => Ok(effects),
             _ => Err(Failure::unexpected("effects", text, "one return or defer")),
         }
-    }
-
-    /// Encodes all effects of one run of a handler.
-    #[must_use]
-    pub fn encode_all(effects: &[Self]) -> String {
-        Vec::from_iter(effects.iter().map(Self::to_string)).join("\t")
     }
 
     /// Reads one effect.

@@ -92,7 +92,7 @@ pub enum FromWorker<'a> {
     Done {
         /// Its task.
         task: TaskId,
-        /// Its [effects](crate::Effect::encode_all).
+        /// Its [effects](crate::Effect::parse_all).
         effects: &'a str,
     },
     /// The call can't run now.

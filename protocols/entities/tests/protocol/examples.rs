@@ -26,6 +26,17 @@ fn request(text: &str) -> Result<String, Failure> {
 }
 
 #[test]
+fn the_specification_has_a_row_for_each_effect_and_operation() {
+    let page = include_str!("../../../../docs/entities/ENTITY-PROTOCOL.md");
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+    let words = Vec::from_iter(rows.filter_map(|row| row.split([' ', '`']).next()));
+    let effects = EffectKind::ALL.iter().map(|kind| kind.name());
+    for word in effects.chain(OperationKind::ALL.iter().map(|kind| kind.name())) {
+        assert!(words.contains(&word), "ENTITY-PROTOCOL.md lacks `{word}`");
+    }
+}
+
+#[test]
 fn the_greeting_has_its_length() {
     let frames = format!("5-codes{}-{GREETING}", GREETING.len());
     assert_eq!(GREETING_FRAMES, frames.as_bytes());
@@ -154,7 +165,7 @@ fn each_effect_keeps_its_text() {
     ] {
         let text = tabs(text);
         let effects = Effect::parse_all(&text).unwrap();
-        assert_eq!(Effect::encode_all(&effects), text);
+        assert_eq!(crate::encode_all(&effects), text);
         kinds.extend(effects.iter().map(Effect::kind));
     }
     for kind in EffectKind::ALL {

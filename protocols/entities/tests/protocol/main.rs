@@ -2,3 +2,9 @@
 
 mod examples;
 mod round_trips;
+
+use chatroom_entity_protocol::Effect;
+
+fn encode_all(effects: &[Effect<'_>]) -> String {
+    Vec::from_iter(effects.iter().map(Effect::to_string)).join("\t")
+}

@@ -79,7 +79,7 @@ proptest! {
     fn effects(effects in prop::collection::vec(effect(), 1..5)) {
         let text = effects.join("\t") + "\treturn\tok\t1";
         let effects = Effect::parse_all(&text).unwrap();
-        let encoded = Effect::encode_all(&effects);
+        let encoded = crate::encode_all(&effects);
         prop_assert_eq!(Effect::parse_all(&encoded), Ok(effects));
     }
 
