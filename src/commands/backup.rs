@@ -113,15 +113,10 @@ impl From<Failure> for NoSnapshot {
     }
 }
 
-fn runs_agents(error: &Error) -> bool {
-    error.message.contains("the server runs agents")
-}
-
-/// Returns whether the first server that answers promptly runs agents, or `None` if none answers.
-/// The store's client would find that out only at its timeout if another server is down.
-fn has_agents(config: &Config) -> Option<bool> {
+/// Returns whether the first server that answers runs agents, or `None` if none answers.
+fn probe(config: &Config) -> Option<bool> {
     config.each_server().find_map(|(_, server)| {
-        let mut frames = Frames::connect(&server.timeout(PROBE_TIMEOUT)).ok()?;
+        let mut frames = Frames::connect(&server).ok()?;
         frames.send("@grid lines", b"").ok()?;
         match frames.reply() {
             Ok(_) => Some(true),
@@ -130,11 +125,27 @@ fn has_agents(config: &Config) -> Option<bool> {
     })
 }
 
+/// Asks the first server that answers promptly whether it runs agents. The store's client would
+/// find that out only at its timeout if another server is down.
+fn has_agents(config: &Config) -> Option<bool> {
+    probe(&config.clone().timeout(PROBE_TIMEOUT))
+}
+
+/// Returns whether the servers have refused a command of the store because they run agents. They
+/// may have been too slow for [`has_agents`].
+fn runs_agents(config: &Config, refusal: &Error) -> bool {
+    refusal.code == ErrorCode::Invalid && probe(config) == Some(true)
+}
+
 /// Downloads a snapshot. Returns `None` if the connection was lost meanwhile, or the server
 /// abandoned the backup. A download can't be resumed on another connection.
-fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot>, NoSnapshot> {
+fn try_download(
+    client: &mut Store,
+    config: &Config,
+    command: &[&[u8]],
+) -> Result<Option<Snapshot>, NoSnapshot> {
     let head = match client.query(command) {
-        Err(error) if runs_agents(&error) => return Err(NoSnapshot::RunsAgents),
+        Err(error) if runs_agents(config, &error) => return Err(NoSnapshot::RunsAgents),
         head => head.map_err(failure)?,
     };
     let head = String::from_utf8_lossy(&head);
@@ -170,10 +181,10 @@ fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot
     }))
 }
 
-fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, NoSnapshot> {
+fn copy(config: &Config, command: &[&[u8]]) -> Result<Snapshot, NoSnapshot> {
     // Following a new leader would abort the download.
-    let mut client = Store::new(config.follow_leader(false));
-    let copy = (0..ATTEMPTS).find_map(|_| try_download(&mut client, command).transpose());
+    let mut client = Store::new(config.clone().follow_leader(false));
+    let copy = (0..ATTEMPTS).find_map(|_| try_download(&mut client, config, command).transpose());
     copy.unwrap_or_else(|| {
         Err(Failure::denied(
             format!("{ATTEMPTS} connections in a row ended during the backup"),
@@ -188,7 +199,7 @@ fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, NoSnapshot> {
 fn download_newest(config: &Config) -> Result<Snapshot, NoSnapshot> {
     let mut best: Result<Snapshot, NoSnapshot> = Err(unexpected().into());
     for (server, config) in config.each_server() {
-        match (copy(config, &[b"backup", b"alone"]), &best) {
+        match (copy(&config, &[b"backup", b"alone"]), &best) {
             (Ok(copy), Ok(known)) if copy.commands <= known.commands => {}
             (Ok(copy), _) => best = Ok(copy),
             (Err(NoSnapshot::RunsAgents), _) => return Err(NoSnapshot::RunsAgents),
@@ -236,7 +247,7 @@ impl Backup {
         } else if self.alone {
             download_newest(&config)
         } else {
-            copy(config.clone(), &[b"backup"])
+            copy(&config, &[b"backup"])
         };
         let copy = match copy {
             Ok(copy) => copy,
@@ -284,8 +295,9 @@ impl Backup {
 impl Restore {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let contents = file::read(&self.file)?;
+        let config = self.client.config()?;
         let needs_agents = self.agent.is_some() || matches!(contents, Contents::Agents(..));
-        if needs_agents && has_agents(&self.client.config()?) == Some(false) {
+        if needs_agents && has_agents(&config) == Some(false) {
             return Err(Failure::denied(
                 "the servers run no agents: nothing was restored",
                 "a backup of agents, and --agent, need a grid's file with agents",
@@ -296,9 +308,9 @@ impl Restore {
             (Contents::Store(store), Some(name)) => return self.import(&store, name),
             (Contents::Store(store), None) => store,
         };
-        let mut client = Store::new(self.client.config()?);
+        let mut client = Store::new(config.clone());
         let begun = client.command(&[b"restore"]).map_err(|error| {
-            if runs_agents(&error) {
+            if runs_agents(&config, &error) {
                 Failure::denied(error, "add --agent NAME")
             } else {
                 failure(error)

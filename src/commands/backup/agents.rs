@@ -203,8 +203,21 @@ const RESTORE_HINT: &str = "a restore needs empty agents like those in the backu
 /// Begins an attempt to restore, and returns whether the data has yet to be uploaded. It has not if
 /// an earlier attempt of this command (`is_retry`) was completed, and only its reply was lost.
 fn begin_restore(frames: &mut Frames, manifest: &Manifest, is_retry: bool) -> Result<bool, Error> {
-    match ask(frames, "@grid restore begin ", &manifest.to_bytes()) {
-        Err(error) if is_retry && error.message.contains("already been restored") => Ok(false),
+    let manifest = manifest.to_bytes();
+    if !is_retry {
+        return ask(frames, "@grid restore begin ", &manifest).map(|_| true);
+    }
+    match ask(frames, "@grid restore resume ", &manifest) {
+        Err(error) if error.code == ErrorCode::Invalid => resume_at_old_server(frames, &manifest),
+        reply => reply.map(|reply| reply != b"done"),
+    }
+}
+
+/// A translation for servers of version 0.1.0, which don't know `resume`, and say only in words
+/// that a restore is complete.
+fn resume_at_old_server(frames: &mut Frames, manifest: &[u8]) -> Result<bool, Error> {
+    match ask(frames, "@grid restore begin ", manifest) {
+        Err(error) if error.message.contains("already been restored") => Ok(false),
         reply => reply.map(|_| true),
     }
 }
