@@ -37,7 +37,6 @@ fn refused_for(s: &mut Solo, span: Duration) -> u64 {
 }
 
 #[test]
-#[ignore = "slow: eight seeds for each of ten sizes, with up to 1,023 peers"]
 fn longest_pause_grows_with_missing_peers() {
     // 2.5 ms for each missing peer; for up to 32, the longest pause for a single peer is longer.
     for (missing, most) in [
