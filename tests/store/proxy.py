@@ -1,4 +1,4 @@
-"""A proxy that loses the replies to writes."""
+"""Proxies that lose replies."""
 
 import contextlib
 import itertools
@@ -15,8 +15,8 @@ class LossyProxy(socketserver.ThreadingTCPServer):
 
     daemon_threads = True
 
-    def __init__(self, servers, count):
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, servers, count, handler=None):
+        super().__init__(("127.0.0.1", 0), handler or Handler)
         self.servers, self.count, self.has_cut = itertools.cycle(servers), count, False
         self.address = "%s:%d" % self.server_address
         threading.Thread(target=self.serve_forever, args=[0.01]).start()
@@ -53,3 +53,16 @@ class Handler(socketserver.StreamRequestHandler):
             while data := self.request.recv(1 << 16):
                 upstream.sendall(data)
             upstream.shutdown(socket.SHUT_RDWR)
+
+
+class RestoreCutter(Handler):
+    """Closes a connection in place of the first `done`, with which a restore ends."""
+
+    def handle(self):
+        proxy = self.server
+        upstream = socket.create_connection(tuple(next(proxy.servers).split(":")))
+        threading.Thread(target=self.forward, args=[upstream], daemon=True).start()
+        with upstream, upstream.makefile("rb") as replies, contextlib.suppress(OSError):
+            while (reply := read_frame(replies)) != b"done" or proxy.has_cut:
+                self.wfile.write(counted(reply))
+            proxy.has_cut = True

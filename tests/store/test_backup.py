@@ -12,6 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
 
 from kit import ENVIRONMENT, ROOT, Master, Servers, until
+from proxy import LossyProxy, RestoreCutter
 
 STORE = '[agent.store]\ntype = "kv"\n'
 SHARDED = STORE + 'shards = 3\nwithout = ["scan"]\n'
@@ -85,6 +86,15 @@ class Backups(unittest.TestCase):
         self.expect(new, 0, "restored 1 agent", "restore", "--agent", "store", file)
         self.assertEqual(new.ask(0, "get k29"), f"value {29:040000}")
         self.expect(new, 1, "already been restored", "restore", "--agent", "store", file)
+
+    def test_a_restore_succeeds_although_its_last_reply_is_lost(self) -> None:
+        grid = self.grid(STORE)
+        proxy = LossyProxy(grid.addresses, 1, RestoreCutter)
+        self.addCleanup(proxy.close)
+        command = [grid.program, "restore", "--agent", "store", RELEASED / "kv.backup", "--server", proxy.address]
+        done = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False)
+        self.assertTrue(proxy.has_cut)
+        self.assertEqual((done.returncode, done.stdout), (0, "restored 58 keys\n"), done.stderr)
 
     def test_an_empty_backup_replaces_a_good_one_only_by_force(self) -> None:
         for grid in self.grid(), self.grid(STORE), self.grid(STORE + '[agent.room]\ntype = "fifo"\n'):
