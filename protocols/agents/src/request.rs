@@ -45,6 +45,17 @@ pub(crate) fn is_session_command(line: &[u8]) -> bool {
     line == OPEN || line.starts_with(ONCE)
 }
 
+pub(crate) fn is_backup_command(input: &[u8]) -> bool {
+    input.starts_with(b"@grid backup") || input.starts_with(b"@grid restore")
+}
+
+/// Returns whether this is the command `backup` of the standalone store (`--protocol kv`), written
+/// plainly or with a length prefix, as `6-backup`.
+pub(crate) fn is_store_backup(input: &[u8]) -> bool {
+    let command = input.strip_prefix(b"6-").unwrap_or(input);
+    matches!(command.strip_prefix(b"backup"), Some([] | [b' ', ..]))
+}
+
 impl<'a> Request<'a> {
     pub(crate) const fn new(header: Header, message: &'a [u8]) -> Self {
         Self {

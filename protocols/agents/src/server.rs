@@ -64,14 +64,13 @@ use crate::event::{AgentsEvent, Cx};
 use crate::format::Format;
 use crate::gateway::Gateway;
 use crate::reply::Reply;
-use crate::request::is_session_command;
+use crate::request::{is_backup_command, is_session_command, is_store_backup};
 use crate::table::Table;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use backup::Backups;
-use backup::requests::{is_backup_command, is_store_backup};
 use balance::Balancer;
 use chatroom_core::{
     CloseReason, Config, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal, ServiceList,

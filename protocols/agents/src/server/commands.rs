@@ -1,6 +1,5 @@
 //! Passes each line or frame of a client to the part of the server that serves it.
 
-use super::backup::requests::is_backup_command;
 use super::denials::Asker;
 use super::operator::{MAX_TABLE, Order, Planner};
 use super::progress::show;
@@ -8,7 +7,7 @@ use super::{Agents, COUNT_LINES, Command};
 use crate::event::{AgentsEvent, Cx};
 use crate::reasons::UNKNOWN_AGENT;
 use crate::reply::Reply;
-use crate::request::Request;
+use crate::request::{Request, is_backup_command};
 use crate::table::{Table, put};
 use crate::trace;
 use alloc::format;

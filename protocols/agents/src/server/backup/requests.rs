@@ -52,17 +52,6 @@ impl Request {
     }
 }
 
-pub(crate) fn is_backup_command(input: &[u8]) -> bool {
-    input.starts_with(b"@grid backup") || input.starts_with(b"@grid restore")
-}
-
-/// Returns whether this is the command `backup` of the standalone store (`--protocol kv`), written
-/// plainly or with a length prefix, as `6-backup`.
-pub(crate) fn is_store_backup(input: &[u8]) -> bool {
-    let command = input.strip_prefix(b"6-").unwrap_or(input);
-    matches!(command.strip_prefix(b"backup"), Some([] | [b' ', ..]))
-}
-
 pub(super) fn out_of_order() -> Failure {
     (
         ErrorCode::Expired,
