@@ -247,6 +247,7 @@ impl Directory {
     }
 
     /// Returns the bucket of a route's `target` that handles `message` in the latest format.
+    #[cfg(feature = "testing")]
     pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<BucketAddress> {
         self.target_in(Format::LATEST, target, message)
     }

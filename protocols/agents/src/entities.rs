@@ -14,6 +14,8 @@ mod dead_letters;
 mod effects;
 mod events;
 mod fingerprint;
+#[cfg(feature = "testing")]
+mod flawed;
 mod idempotency;
 mod injected_bugs;
 mod inspect;
@@ -29,8 +31,9 @@ mod sizes;
 mod tests;
 mod timers;
 
+#[cfg(feature = "testing")]
+pub use flawed::ENTITY_BUGS;
 pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
-pub use injected_bugs::ENTITY_BUGS;
 pub(crate) use inspect::list_prefix;
 
 use crate::agent::{Agent, Key, Origin, Turn};

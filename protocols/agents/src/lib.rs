@@ -31,6 +31,11 @@
 //! - **Reconfiguration.** A new version of the table gives groups other voters, buckets or
 //!   settings. Each group applies the change through its own log while it keeps running.
 //!
+//! # Features
+//! `testing`, on by default, has what only tests and simulations need: the `harness` for one agent,
+//! the `Reference` model for a whole grid, `examples` of messages, and injected bugs. A program that
+//! only runs servers can turn it off.
+//!
 //! # Sources
 //! - Altinbuken and van Renesse, "Ovid: A Software-Defined Distributed Systems Framework", HotCloud
 //!   2016: agents, and their transformations.
@@ -59,10 +64,12 @@ mod entity_host;
 mod envelope;
 mod epoch;
 mod event;
+#[cfg(feature = "testing")]
 pub mod examples;
 mod format;
 mod frame;
 mod gateway;
+#[cfg(feature = "testing")]
 pub mod harness;
 mod journal;
 mod keys;
@@ -72,6 +79,7 @@ mod proposals;
 mod query;
 #[doc(hidden)]
 pub mod reasons;
+#[cfg(feature = "testing")]
 mod reference;
 mod replica;
 mod reply;
@@ -92,7 +100,9 @@ pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
 pub use entities::entity_type;
 pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
+#[cfg(feature = "testing")]
 pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub use server::injected_bugs as flaws;
 pub use server::{Agents, Command, Order};

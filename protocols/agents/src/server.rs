@@ -33,6 +33,7 @@ mod denials;
 mod entities;
 mod groups;
 mod inbound;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod injected_bugs;
 mod losses;

@@ -113,6 +113,7 @@ impl Queries {
         self.watches.remove(id).map(|(watch, _)| watch.after)
     }
 
+    #[cfg(feature = "testing")]
     pub(crate) fn inject_lost_wakeups(&mut self) {
         self.watches.inject_lost_wakeups();
     }

@@ -1,0 +1,51 @@
+//! Variants of the agent type `entity` with an injected bug. Without them, nothing sets a [`Bug`].
+
+use super::injected_bugs::Bug;
+use super::{Entities, entity_type};
+use crate::agent_type::{AgentType, AnyAgent};
+use alloc::boxed::Box;
+
+/// The name of each injected bug, with a replacement for [`entity_type`] that has it.
+pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
+    ("stale-result", created_by(|| with(Bug::StaleResult))),
+    ("forgets-retries", created_by(|| with(Bug::ForgetsRetries))),
+    (
+        "cancel-misses-mailbox",
+        created_by(|| with(Bug::CancelMissesMailbox)),
+    ),
+    ("skips-event", created_by(|| with(Bug::SkipsEvent))),
+    (
+        "snapshot-loses-mailboxes",
+        created_by(|| with(Bug::SnapshotLosesMailboxes)),
+    ),
+    (
+        "drops-dead-letter",
+        created_by(|| with(Bug::DropsDeadLetter)),
+    ),
+    (
+        "timers-ignore-quota",
+        created_by(|| with(Bug::TimersIgnoreQuota)),
+    ),
+    (
+        "full-refuses-reads",
+        created_by(|| with(Bug::FullRefusesReads)),
+    ),
+    (
+        "skips-first-event",
+        created_by(|| with(Bug::SkipsFirstEvent)),
+    ),
+];
+
+const fn created_by(new: fn() -> Box<dyn AnyAgent>) -> AgentType {
+    AgentType {
+        new,
+        ..entity_type()
+    }
+}
+
+fn with(bug: Bug) -> Box<dyn AnyAgent> {
+    Box::new(Entities {
+        injected_bug: Some(bug),
+        ..Entities::default()
+    })
+}
