@@ -14,7 +14,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{fs, io};
+use std::{env, fs, io};
+
+/// The variable for [`report_warnings`]. It is private, so its name lacks the prefix `CHATROOM_`.
+const WARNINGS_FILE: &str = "_ENTITY_TEST_WARNINGS";
 
 /// Test an application's entities under simulated crashes, partitions and repeated calls.
 #[derive(Debug, Args)]
@@ -136,9 +139,7 @@ impl Test {
             test.coverage()
                 .map_or("invariants not reported by this worker".into(), evaluated)
         ))?;
-        for warning in test.coverage().map(warnings).unwrap_or_default() {
-            print_line(format_args!("warning: {warning}"))?;
-        }
+        report_warnings(&test.coverage().map(warnings).unwrap_or_default())?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -200,6 +201,21 @@ fn warnings(coverage: &Coverage) -> Vec<String> {
     }
     warnings.extend_from_slice(&coverage.warnings);
     warnings
+}
+
+/// Prints the warnings. Python's `simulate` names a file in which it gets them too, one on each
+/// line, so that it need not search the report.
+fn report_warnings(warnings: &[String]) -> Result<(), Failure> {
+    for warning in warnings {
+        print_line(format_args!("warning: {warning}"))?;
+    }
+    let Some(path) = env::var_os(WARNINGS_FILE) else {
+        return Ok(());
+    };
+    fs::write(&path, warnings.join("\n")).map_err(|error| {
+        let hint = format!("remove the variable {WARNINGS_FILE}");
+        Failure::denied(format!("cannot write {}: {error}", path.display()), hint)
+    })
 }
 
 fn read_plan(path: &Path) -> Result<Plan, Failure> {

@@ -8,12 +8,16 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tempfile
 import traceback
 import warnings
 from pathlib import Path
 
 from ._discovery import EXPECTED, declared_here, test_files
 from ._suite import SUITE
+
+# This variable names the file to which the program writes its warnings, one on each line.
+_WARNINGS_FILE = "_ENTITY_TEST_WARNINGS"
 
 
 class Violation(AssertionError):
@@ -52,23 +56,24 @@ def simulate(
     for option, path in (("--replay", replay), ("--grid", grid)):
         if path is not None:
             command += [option, os.fspath(path)]
-    done = subprocess.run(
-        command,
-        env={**_environment(), EXPECTED: json.dumps(expected)},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        check=False,
-    )
+    with tempfile.NamedTemporaryFile("r", encoding="utf-8") as warnings_file:
+        done = subprocess.run(
+            command,
+            env={**_environment(), EXPECTED: json.dumps(expected), _WARNINGS_FILE: warnings_file.name},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            check=False,
+        )
+        warned = warnings_file.read().splitlines()
     report = done.stdout.decode(errors="replace").rstrip()
     if done.returncode == 1:
         raise Violation(report)
     if done.returncode != 0:
         raise RuntimeError(f"`chatroom test` exited with status {done.returncode}:\n{report}")
     # A test runner shows nothing else of a test that passes.
-    for line in report.splitlines():
-        if line.startswith("warning: "):
-            warnings.warn(line.removeprefix("warning: "), stacklevel=2)
+    for warning in warned:
+        warnings.warn(warning, stacklevel=2)
     return report
 
 
