@@ -6,6 +6,7 @@ use crate::query::Parameters;
 use crate::settings::{Protocol, Settings, Source};
 use chatroom_client::entities::{Entities, Filter};
 use chatroom_client::{Config, Tls};
+use chatroom_entity_protocol::{self as protocol, Access, OperationKind, Verb};
 use serde_json::{Value, json};
 use std::error::Error;
 use std::time::Duration;
@@ -18,6 +19,16 @@ const MAX_DETAIL: usize = 200;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 type Answer = Result<Value, Box<dyn Error + Send + Sync>>;
+type Request = fn(&Entities, &Parameters) -> Answer;
+
+/// The requests that the page makes.
+const REQUESTS: [(Verb, Request); 5] = [
+    (Verb::Types, |client, _| Ok(client.types()?.into())),
+    (Verb::Keys, keys),
+    (Verb::Entity(OperationKind::Show), show),
+    (Verb::Entity(OperationKind::Retry), retry),
+    (Verb::Entity(OperationKind::Skip), skip),
+];
 
 /// Returns a client that connects on first use, or the reason why there can be none.
 pub(crate) fn client(settings: &Settings) -> Result<Entities, String> {
@@ -38,21 +49,14 @@ impl Grid {
         verb: &str,
         parameters: Parameters,
     ) -> Result<Value, String> {
-        let request: fn(&Entities, &Parameters) -> Answer = match verb {
-            "types" => |client, _| Ok(client.types()?.into()),
-            "keys" => keys,
-            "show" => show,
-            "retry" | "skip" if !self.may().contains(&"repair") => {
-                return Err("this page is not allowed to repair".into());
-            }
-            "retry" => retry,
-            "skip" => skip,
-            _ => {
-                return Err(format!(
-                    "{verb:?}: expected types, keys, show, retry or skip"
-                ));
-            }
+        let Some(&(verb, request)) = REQUESTS.iter().find(|(known, _)| known.name() == verb) else {
+            return Err(format!(
+                "{verb:?}: expected types, keys, show, retry or skip"
+            ));
         };
+        if verb.access() != Access::Read && !self.may().contains(&"repair") {
+            return Err("this page is not allowed to repair".into());
+        }
         let client = self.entities.clone()?;
         // The client blocks. The web server's limit on connections bounds the number of threads.
         let answer = smol::unblock(move || request(&client, &parameters)).await;
@@ -62,12 +66,16 @@ impl Grid {
 
 /// Returns one page of keys, each with its state or status, and whether there are `more`.
 fn keys(client: &Entities, parameters: &Parameters) -> Answer {
-    let (entity_type, start) = (parameters.text("type")?, parameters.text("after")?);
-    let filter = match parameters.text("filter")? {
-        "all" => Filter::All,
-        "busy" => Filter::Busy,
-        "stuck" => Filter::Stuck,
-        other => return Err(format!("filter {other:?}: expected all, busy or stuck").into()),
+    let entity_type = parameters.text("type")?;
+    let start = parameters.text("after")?;
+    let word = parameters.text("filter")?;
+    let filter = match protocol::Filter::parse(word) {
+        Some(protocol::Filter::All) => Filter::All,
+        Some(protocol::Filter::Busy) => Filter::Busy,
+        Some(protocol::Filter::Stuck) => Filter::Stuck,
+        Some(protocol::Filter::Dead) | None => {
+            return Err(format!("filter {word:?}: expected all, busy or stuck").into());
+        }
     };
     let mut keys: Vec<(String, String)> = Vec::new();
     // A server returns few keys at a time if their states are large.

@@ -1,60 +1,76 @@
 //! Rewrites the tab-separated messages of entities, as servers trace them, for people to read.
 
+use chatroom_entity_protocol::{
+    AgentCall, Command, Effect, Fields, Invocation, Operation, Outcome, Report, Syntax,
+    UnknownCode, Wakeup,
+};
+
 /// Returns the readable form of a message to an entity type, such as `ann.deposit({"amount":5})`.
 ///
 /// Returns `None` for what would bury the calls: subscribers' long polls, the web UI's own
 /// inspections, and the timer that all keys of a bucket share.
 pub(super) fn readable(message: &[u8]) -> Option<String> {
     let message = String::from_utf8_lossy(message);
-    let fields: Vec<&str> = message.split('\t').collect();
-    Some(match fields[..] {
-        ["events" | "show" | "alarm", ..] => return None,
-        ["call" | "send", key, handler, arguments, ..] => call(key, handler, arguments),
-        ["done", key, _epoch, _ticket, ref effects @ ..] => {
-            format!("{key} finished: {}", readable_effects(effects))
+    // A client's call begins like an agent's, and the rest is bookkeeping.
+    if let Ok(sent) = AgentCall::parse(message.as_bytes()) {
+        return Some(call(sent.key, sent.invocation));
+    }
+    Some(match Command::parse(message.as_bytes(), Syntax::V3) {
+        Ok(Command::Client {
+            operation: Operation::Events(_) | Operation::Show,
+            ..
+        }) => return None,
+        Ok(Command::Report { key, report, .. }) => match report {
+            Report::Done { effects } => format!("{key} finished: {}", readable_effects(effects)),
+            Report::Again { reason } => format!("{key} will retry: {reason}"),
+            Report::Crashed { reason } => format!("{key} crashed: {reason}"),
+        },
+        Err(_) if message == Wakeup::Alarm.to_string() => return None,
+        Ok(Command::Client { .. } | Command::NoRoom { .. } | Command::Forget { .. }) | Err(_) => {
+            spaced(&message)
         }
-        ["again", key, _epoch, _ticket, reason] => format!("{key} will retry: {reason}"),
-        ["crashed", key, _epoch, _ticket, reason] => format!("{key} crashed: {reason}"),
-        _ => fields.join(" "),
     })
 }
 
-fn call(key: &str, handler: &str, arguments: &str) -> String {
+fn spaced(fields: &str) -> String {
+    fields.replace('\t', " ")
+}
+
+fn call(key: &str, Invocation { handler, arguments }: Invocation<'_>) -> String {
     let arguments = if arguments == "{}" { "" } else { arguments };
     format!("{key}.{handler}({arguments})")
 }
 
-/// Separates the effects of a handler, each of which is a name and a fixed number of fields.
-fn readable_effects(mut fields: &[&str]) -> String {
-    let mut effects = Vec::new();
-    while let Some(&name) = fields.first() {
-        let field_count = match name {
-            "defer" | "delete" => 0,
-            "state" | "cancel" | "event" => 1,
-            "return" => 2,
-            "reply" => 3,
-            "ask" | "timer" => 4,
-            "send" => 6,
-            _ => fields.len(),
-        };
-        let (effect, rest) = fields.split_at(fields.len().min(1 + field_count));
-        effects.push(match effect {
-            ["send", route, key, handler, arguments, ..] => {
-                format!("send {route} {}", call(key, handler, arguments))
+/// Separates the effects of a handler. From one that can't be parsed on, they stay as they are.
+fn readable_effects(effects: &str) -> String {
+    let mut fields = Fields::new(effects);
+    let mut shown = Vec::new();
+    while !fields.is_empty() {
+        let rest = fields.rest();
+        match Effect::parse(&mut fields) {
+            Ok(Effect::Send {
+                route,
+                key,
+                invocation,
+                ..
+            }) => shown.push(format!("send {route} {}", call(key, invocation))),
+            Ok(effect) => shown.push(spaced(&effect.to_string())),
+            Err(_) => {
+                shown.push(spaced(rest));
+                break;
             }
-            _ => effect.join(" "),
-        });
-        fields = rest;
+        }
     }
-    effects.join("; ")
+    shown.join("; ")
 }
 
 /// Returns the readable form of an entity's reply, and whether it is an error.
 pub(super) fn readable_reply(reply: &str) -> (String, bool) {
-    match reply.split_once('\t') {
-        Some(("ok", value)) => (value.into(), false),
-        Some((code, reason)) => (format!("{code}: {reason}"), true),
-        None => (reply.into(), false),
+    match Outcome::parse(reply) {
+        Ok(Outcome::Ok("")) | Err(UnknownCode { reason: "", .. }) => (reply.into(), false),
+        Ok(Outcome::Ok(value)) => (value.into(), false),
+        Ok(Outcome::Error(code, reason)) => (format!("{code}: {reason}"), true),
+        Err(UnknownCode { code, reason }) => (format!("{code}: {reason}"), true),
     }
 }
 
@@ -77,6 +93,11 @@ mod tests {
             ("crashed\tann\t1\t7\tSIGSEGV", Some("ann crashed: SIGSEGV")),
             ("skip\tann", Some("skip ann")),
             ("events\tann\t3", None),
+            ("alarm", None),
+            (
+                "done\tann\t1\t7\tdefer\ttimer\tt",
+                Some("ann finished: defer; timer t"),
+            ),
         ] {
             assert_eq!(readable(message.as_bytes()).as_deref(), shown);
         }
