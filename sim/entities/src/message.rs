@@ -385,3 +385,11 @@ impl Answer {
         after
     }
 }
+
+#[test]
+fn the_simulator_knows_each_effect_of_the_protocol() {
+    for kind in chatroom_entity_protocol::EffectKind::ALL {
+        let effect = Effect::parse(kind.name(), || "1");
+        assert!(effect.is_some(), "this parser lacks the effect `{kind}`");
+    }
+}
