@@ -246,7 +246,9 @@ impl Entities {
                     error
                 })?;
             let count = reply::parse_batch(&reply)?.count;
-            if let (0, Some(number)) = (count, number) {
+            if count == 0
+                && let Some(number) = number
+            {
                 let message =
                     format!("the key {key:?} has no dead letter with the number {number}");
                 return Err(Error::new(Code::Rejected, message));

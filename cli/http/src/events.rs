@@ -113,7 +113,8 @@ fn join(site: &Rc<Site>, cursor: &Cursor) -> watch::Receiver<Fetched> {
     }
     let (sender, receiver) = watch::channel(None);
     fetches.insert(cursor.clone(), sender.clone());
-    let (site, cursor) = (Rc::clone(site), cursor.clone());
+    let site = Rc::clone(site);
+    let cursor = cursor.clone();
     spawn_local(async move {
         let unwanted = async {
             while !sender.is_closed() {

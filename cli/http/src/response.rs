@@ -93,7 +93,8 @@ impl Failure {
     }
 
     pub(crate) fn to_json(&self) -> String {
-        let (code, message) = (self.error.code.name(), &self.error.message);
+        let code = self.error.code.name();
+        let message = &self.error.message;
         serde_json::json!({ "code": code, "message": message }).to_string()
     }
 

@@ -256,7 +256,8 @@ impl Records {
     /// Removes the first record with a prefix, and returns its key and value.
     pub(super) fn pop_first(&mut self, prefix: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let pair = self.first(prefix)?;
-        let (key, value) = (pair.key.to_vec(), pair.value.to_vec());
+        let key = pair.key.to_vec();
+        let value = pair.value.to_vec();
         self.remove(&key);
         Some((key, value))
     }
@@ -288,7 +289,8 @@ impl Records {
 
     /// Decodes and appends about `most` bytes of records. Returns `None` if they are invalid.
     pub(super) fn read_part(&mut self, from: &mut &[u8], most: usize) -> Option<()> {
-        let (mut pairs, length) = (Vec::new(), from.len());
+        let length = from.len();
+        let mut pairs = Vec::new();
         while !from.is_empty() && length - from.len() <= most {
             let pair = Pair::decode(from)?;
             self.used += size(pair);
