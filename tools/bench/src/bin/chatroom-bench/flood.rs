@@ -4,7 +4,7 @@ use crate::Res;
 use crate::floor::FanOut;
 use crate::grid::{MeasuredGrid, count_texts};
 use crate::probe::Cpu;
-use crate::results::{Case, Entry, Results};
+use crate::results::{Case, Results};
 use crate::sink::warm_memory;
 use crate::subject::Subject;
 use crate::text;
@@ -107,44 +107,4 @@ fn until_idle(cpu: &Cpu, is_said: impl Fn() -> bool) -> Res<(Instant, Duration)>
         last = now;
     }
     Ok(busy)
-}
-
-/// Measures the CPU time per delivery, in µs, beyond what the grid uses at rest. One server makes
-/// `rate` broadcasts a second, so there is nothing to coalesce.
-pub(crate) fn paced(
-    results: &mut Results,
-    subject: &Subject,
-    case: Case,
-    rate: u32,
-    span: Duration,
-) -> Res<()> {
-    let mut grid = MeasuredGrid::start_idle(subject, case.n, &[])?;
-    let cpu = Cpu::of(&grid.pids()?)?;
-    let (used, begin) = (cpu.used()?, Instant::now());
-    std::thread::sleep(span);
-    let at_rest = (cpu.used()? - used).as_secs_f64() / begin.elapsed().as_secs_f64();
-    let count = (f64::from(rate) * span.as_secs_f64()) as usize;
-    let (used, begin) = (cpu.used()?, Instant::now());
-    for number in 0..count {
-        let due = begin + Duration::from_secs(1) * u32::try_from(number)? / rate;
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        grid.masters[0].write(&text::broadcasts(0, number, 1, case.bytes))?;
-    }
-    std::thread::sleep(Duration::from_millis(50));
-    let beyond = (cpu.used()? - used).as_secs_f64() - at_rest * begin.elapsed().as_secs_f64();
-    let mut per = vec![0; case.n];
-    per[0] = count;
-    grid.check_logs(&per, case.bytes)?;
-    let at = Entry {
-        section: "paced",
-        subject: &subject.name,
-        case,
-    };
-    results.add(
-        at,
-        "CPU per delivery at 1,000/s",
-        "µs",
-        beyond * 1e6 / (count * case.n) as f64,
-    );
-    Ok(())
 }

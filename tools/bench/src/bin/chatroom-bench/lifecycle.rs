@@ -2,7 +2,7 @@
 
 use crate::Res;
 use crate::floor;
-use crate::grid::{MeasuredGrid, TIMEOUT, alive};
+use crate::grid::{MeasuredGrid, TIMEOUT};
 use crate::probe::{self, Cpu};
 use crate::results::{Case, Entry, Results};
 use crate::subject::Subject;
@@ -15,9 +15,6 @@ use std::time::{Duration, Instant};
 
 /// The default heartbeat interval.
 const HEARTBEAT: Duration = Duration::from_millis(450);
-
-/// How long a grid on an overloaded machine is left alone between two failures.
-const FAULT_INTERVAL: Duration = Duration::from_secs(5);
 
 fn at<'a>(section: &'static str, subject: &'a str, n: usize) -> Entry<'a> {
     let case = Case {
@@ -137,69 +134,6 @@ fn broadcast_until(mut socket: std::net::TcpStream, over: &AtomicBool) -> Res<()
         std::thread::sleep(Duration::from_millis(2));
     }
     Ok(())
-}
-
-/// Measures an overloaded machine: next to `busy` threads that never wait, servers are killed and
-/// stopped in turn, one every few seconds, for `span`. In between, it counts how often live servers
-/// are suspected.
-pub(crate) fn starved(
-    results: &mut Results,
-    subject: &Subject,
-    n: usize,
-    busy: usize,
-    span: Duration,
-) -> Res<()> {
-    let mut grid = MeasuredGrid::start_idle(subject, n, &[])?;
-    let at = at("starved", &subject.name, n);
-    let over = AtomicBool::new(false);
-    std::thread::scope(|scope| -> Res<()> {
-        for _ in 0..busy {
-            scope.spawn(|| {
-                while !over.load(Ordering::Relaxed) {
-                    std::hint::spin_loop();
-                }
-            });
-        }
-        let mut all = || -> Res<()> {
-            let begin = Instant::now();
-            let mut round = 0;
-            while begin.elapsed() < span {
-                let suspected = suspicions(&mut grid, FAULT_INTERVAL)?;
-                let what = format!(
-                    "{busy} busy, false suspicions in {} s without faults",
-                    FAULT_INTERVAL.as_secs()
-                );
-                results.add(at, &what, "", suspected as f64);
-                let signal = [Signal::SIGKILL, Signal::SIGSTOP][round % 2];
-                let victim = round / 2 % n;
-                let seen = observe(&mut grid, victim, signal)?;
-                seen.add_to(results, at, &format!("{busy} busy, {signal}"));
-                restore(&mut grid, victim, signal)?;
-                round += 1;
-            }
-            Ok(())
-        };
-        let done = all();
-        over.store(true, Ordering::Relaxed);
-        done
-    })
-}
-
-/// Returns how often a server stopped listing another one within `span`, while all of them live.
-fn suspicions(grid: &mut MeasuredGrid, span: Duration) -> Res<usize> {
-    let n = grid.masters.len();
-    let mut lacking = vec![0; n];
-    let mut count = 0;
-    let begin = Instant::now();
-    while begin.elapsed() < span {
-        for (id, lacking) in lacking.iter_mut().enumerate() {
-            let lacks = n - alive(&mut grid.masters[id])?.len();
-            count += lacks.saturating_sub(*lacking);
-            *lacking = lacks;
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    Ok(count)
 }
 
 /// Undoes the effect of `signal` on a server, and waits until all servers are connected.

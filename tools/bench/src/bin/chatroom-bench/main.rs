@@ -5,7 +5,6 @@ mod broker;
 mod flood;
 mod floor;
 mod grid;
-mod latency;
 mod lifecycle;
 mod log;
 mod probe;
@@ -63,12 +62,6 @@ struct Options {
     /// How often to kill and stop servers
     #[arg(long, default_value_t = 100)]
     detections: usize,
-    /// Numbers of busy threads that starve a grid of processor time
-    #[arg(long, value_delimiter = ',', default_value = "2,8,32")]
-    busy: Vec<usize>,
-    /// Seconds for which each number of threads starves a grid
-    #[arg(long, default_value_t = 600)]
-    starve: u64,
     /// Where replicated stores write, on the disk to be measured. Their files are removed
     /// afterwards
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -88,12 +81,6 @@ struct Options {
 enum Section {
     /// Deliveries per second, and CPU time per delivery; also of NATS and Redis if they are installed
     Thr,
-    /// CPU time per delivery when there is nothing to coalesce
-    Paced,
-    /// Latency until the last log has a broadcast
-    Lat,
-    /// The quick part of `lat`: the latency that a client sees who polls with `get`
-    Get,
     /// Time from the start until all servers are connected
     Start,
     /// CPU time, wake-ups and memory at rest
@@ -108,18 +95,11 @@ enum Section {
     Workloads,
     /// Time from the death of a replicated log's leader to the next decision
     Failover,
-    /// Throughput and latency of the chat in total order and in FIFO order; only if named
-    Ordered,
-    /// Detection of SIGKILL and SIGSTOP, and false suspicions, while other threads keep every
-    /// processor busy: ten minutes for each runtime and number of threads; only if named
-    Starved,
 }
 
 /// The sections of the results, in the order of their tables.
-const TABLES: [&str; 12] = [
+const TABLES: [&str; 9] = [
     "throughput",
-    "paced",
-    "latency",
     "start",
     "rest",
     "log",
@@ -128,7 +108,6 @@ const TABLES: [&str; 12] = [
     "processor time",
     "operations",
     "failover",
-    "starved",
 ];
 
 fn main() -> ExitCode {
@@ -205,9 +184,6 @@ impl Session<'_> {
         for run in 0..self.options.runs {
             eprintln!("run {} of {}", run + 1, self.options.runs);
             self.throughput();
-            self.ordered();
-            self.paced();
-            self.latency();
             self.start();
             self.rest();
             self.log();
@@ -219,7 +195,6 @@ impl Session<'_> {
         }
         self.detection();
         self.failover();
-        self.starved();
     }
 
     fn wants(&self, section: Section) -> bool {
@@ -280,67 +255,6 @@ impl Session<'_> {
                 // Fewer messages, so that the burst takes about as long as that of a grid.
                 let fan_out = broker.fan_out(&Folder::new(&disk)?, case, count / 4)?;
                 fan_out.add_to(results, &broker.name, case);
-                Ok(())
-            });
-        }
-    }
-
-    fn ordered(&mut self) {
-        if !self.options.only.contains(&Section::Ordered) {
-            return;
-        }
-        let quick = self.options.quick;
-        let (deliveries, count) = if quick {
-            (300_000, 300)
-        } else {
-            (2_000_000, 1_000)
-        };
-        let ours = self.subjects.iter().filter(|subject| subject.is_ours());
-        let both = ours.flat_map(|subject| [Some(subject.clone()), subject.ordered()]);
-        let both: Vec<_> = both.flatten().collect();
-        for n in self.sizes(16) {
-            for subject in &both {
-                let (bytes, all) = (64, false);
-                let name = format!("{}, n {n}", subject.name);
-                self.attempt(&name, |results| {
-                    flood::measure(results, subject, Case { n, bytes, all }, deliveries)?;
-                    latency::watched(results, subject, n, count)
-                });
-            }
-        }
-    }
-
-    fn paced(&mut self) {
-        if !self.wants(Section::Paced) {
-            return;
-        }
-        let span = Duration::from_secs(if self.options.quick { 2 } else { 5 });
-        for n in self.sizes(16) {
-            let case = Case {
-                n,
-                bytes: 64,
-                all: false,
-            };
-            self.each(&format!("paced, n {n}"), |results, subject| {
-                flood::paced(results, subject, case, 1000, span)
-            });
-        }
-    }
-
-    fn latency(&mut self) {
-        let watches = self.wants(Section::Lat);
-        if !watches && !self.wants(Section::Get) {
-            return;
-        }
-        let count = if self.options.quick { 300 } else { 2000 };
-        for n in self.sizes(16) {
-            let name = format!("latency, n {n}");
-            self.attempt(&name, |results| latency::floor(results, n, count));
-            self.each(&name, |results, subject| {
-                latency::polled(results, subject, n, count / 4)?;
-                if watches && subject.is_ours() {
-                    latency::watched(results, subject, n, count)?;
-                }
                 Ok(())
             });
         }
@@ -456,24 +370,6 @@ impl Session<'_> {
                 };
                 replicated::failover(results, store, files, signal, count)
             });
-        }
-    }
-
-    fn starved(&mut self) {
-        if !self.options.only.contains(&Section::Starved) {
-            return;
-        }
-        let span = Duration::from_secs(self.options.starve);
-        if let Some(n) = self.sizes(16).into_iter().max() {
-            for busy in self.options.busy.clone() {
-                let name = format!("starved, n {n}, {busy} busy");
-                self.each(&name, |results, subject| {
-                    if !subject.is_ours() {
-                        return Ok(());
-                    }
-                    lifecycle::starved(results, subject, n, busy, span)
-                });
-            }
         }
     }
 }

@@ -12,40 +12,15 @@ pub(crate) struct Subject {
 
 #[derive(Clone, Debug)]
 enum How {
-    Ours {
-        binary: PathBuf,
-        runtime: String,
-        options: &'static [&'static str],
-    },
+    Ours { binary: PathBuf, runtime: String },
     Foreign(PathBuf),
 }
 
 impl Subject {
     pub(crate) fn ours(binary: PathBuf, runtime: &str) -> Self {
         let (name, runtime) = (runtime.to_owned(), runtime.to_owned());
-        let how = How::Ours {
-            binary,
-            runtime,
-            options: &[],
-        };
+        let how = How::Ours { binary, runtime };
         Self { name, how }
-    }
-
-    /// Returns the same servers with the chat in total order, without a disk. `None` if not ours.
-    pub(crate) fn ordered(&self) -> Option<Self> {
-        let How::Ours {
-            binary, runtime, ..
-        } = &self.how
-        else {
-            return None;
-        };
-        let how = How::Ours {
-            binary: binary.clone(),
-            runtime: runtime.clone(),
-            options: &["--order", "total", "--durability", "memory"],
-        };
-        let name = format!("{}, total order", self.name);
-        Some(Self { name, how })
     }
 
     /// Parses `NAME=DIR` or `DIR`. The folder has an executable `process`, whose arguments are the
@@ -72,13 +47,9 @@ impl Subject {
     /// Returns the command that starts a server, without the arguments that say which.
     pub(crate) fn program(&self) -> Command {
         match &self.how {
-            How::Ours {
-                binary,
-                runtime,
-                options,
-            } => {
+            How::Ours { binary, runtime } => {
                 let mut command = Command::new(binary);
-                command.args(["serve", "--runtime", runtime]).args(*options);
+                command.args(["serve", "--runtime", runtime]);
                 command
             }
             How::Foreign(dir) => {

@@ -25,14 +25,6 @@ pub(crate) fn broadcasts(speaker: usize, first: usize, count: usize, bytes: usiz
     lines
 }
 
-/// Counts the messages in a reply to `get`, without checking them.
-pub(crate) fn count(reply: &[u8]) -> usize {
-    match reply.strip_prefix(b"messages ") {
-        None | Some([]) => 0,
-        Some(texts) => memchr::memchr_iter(b',', texts).count() + 1,
-    }
-}
-
 /// Checks that a reply to `get` has exactly `per[speaker]` messages of each sender, whole and in
 /// order.
 pub(crate) fn check(reply: &[u8], per: &[usize], bytes: usize) -> Res<()> {
