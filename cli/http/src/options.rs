@@ -1,5 +1,6 @@
 //! The gateway's command-line options.
 
+use chatroom_replica::units::parse_duration;
 use chatroom_tls::rustls::pki_types::DnsName;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -84,11 +85,7 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
-    let timeout = units.into_iter().find_map(|(unit, milliseconds)| {
-        let count: std::num::NonZeroU32 = text.strip_suffix(unit)?.parse().ok()?;
-        Some(Duration::from_millis(milliseconds) * count.get())
-    });
+    let timeout = parse_duration(text).filter(|time| !time.is_zero());
     timeout.ok_or("expected a time above zero, such as 500ms, 30s or 5m")
 }
 

@@ -22,6 +22,7 @@ use clap::{Arg, ArgAction, Command};
 use std::collections::HashMap;
 use std::error::Error;
 use std::net::SocketAddr;
+use std::num::{IntErrorKind, ParseIntError};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -605,11 +606,9 @@ fn expected(error: &clap::Error) -> String {
             format!("expected {valid}")
         }
         (ErrorKind::ValueValidation, Some(source)) => {
-            let message = source.to_string();
-            if message.contains("invalid digit") {
-                "expected a whole number".to_owned()
-            } else {
-                message
+            match source.downcast_ref().map(ParseIntError::kind) {
+                Some(IntErrorKind::InvalidDigit) => "expected a whole number".to_owned(),
+                _ => source.to_string(),
             }
         }
         _ => "expected a single value".to_owned(),
@@ -693,8 +692,18 @@ mod tests {
             ),
             (
                 "log = \"info\"",
+                "max-clients = \"many\"",
+                "grid.toml:11: max-clients = \"many\": expected a whole number",
+            ),
+            (
+                "log = \"info\"",
                 "heartbeat = \"soon\"",
-                "grid.toml:11: heartbeat = \"soon\": expected a whole number",
+                "grid.toml:11: heartbeat = \"soon\": expected milliseconds, or a time with a unit such as 2s, of at most 1h",
+            ),
+            (
+                "log = \"info\"",
+                "max-lag = \"2GB\"",
+                "grid.toml:11: max-lag = \"2GB\": expected a size such as 4096, 64KiB, 512MiB or 2GiB",
             ),
             (
                 "log = \"info\"",

@@ -1,8 +1,11 @@
-//! Reads user-supplied files, with a size limit and in the encodings that editors produce.
+//! Reads what users supply: files, with a size limit and in the encodings that editors produce, and
+//! values with units.
 
+use chatroom_replica::units::{EXPECTED_DURATION, EXPECTED_SIZE, parse_duration, parse_size};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
+use std::str::FromStr;
 use std::time::Duration;
 
 /// Reads a file of at most `most` bytes.
@@ -87,18 +90,18 @@ fn too_long(found: std::fmt::Arguments<'_>, most: usize) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
-/// Parses a duration, as in `500ms`, `60s`, `10m` or `2h`.
+/// Parses a duration, as in `500ms`, `60s`, `10m`, `2h` or `7d`.
 ///
 /// # Errors
 /// If the number or its unit is invalid.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-    let found = units.iter().find_map(|(unit, millis)| {
-        let number = text.strip_suffix(unit)?.parse::<u64>().ok()?;
-        number.checked_mul(*millis)
-    });
-    let millis = found.ok_or("expected a number with a unit, as in 500ms, 60s, 10m or 2h")?;
-    Ok(Duration::from_millis(millis))
+    parse_duration(text).ok_or_else(|| EXPECTED_DURATION.into())
+}
+
+/// Parses a number of bytes, as in `4096` or `256MiB`.
+pub(crate) fn size<T: FromStr + TryFrom<usize>>(text: &str) -> Result<T, &'static str> {
+    let with_unit = || parse_size(text)?.try_into().ok();
+    text.parse().ok().or_else(with_unit).ok_or(EXPECTED_SIZE)
 }
 
 #[cfg(test)]

@@ -41,6 +41,9 @@ EXAMPLE
 
         CHATROOM_HOST=127.0.0.2 CHATROOM_LOG=info chatroom serve 1 3 10001
 
+UNITS
+    A number of bytes may have a unit, as in 256MiB, and so may a time, as in 2s.
+
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
     1  a port is in use, or a resource is not available

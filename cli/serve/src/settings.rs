@@ -2,6 +2,7 @@
 
 use crate::aliases::{ArgExt, former_name};
 use crate::failure::Failure;
+use crate::input::{duration, size};
 use chatroom_chat::{Config, Limits, Options, Times};
 use chatroom_core::Config as AnyConfig;
 use chatroom_machine::Duration;
@@ -58,9 +59,18 @@ fn time_help(help: &str, time: impl Fn(&Times) -> Duration) -> String {
     format!("{help} [default: {lan}, or {wan} with --times wan]")
 }
 
+/// Parses a timeout or interval. A number without a unit counts milliseconds.
+fn milliseconds(text: &str) -> Result<u64, &'static str> {
+    let with_unit = || duration(text).ok()?.as_millis().try_into().ok();
+    let millis = text.parse().ok().or_else(with_unit);
+    millis
+        .filter(|millis| *millis <= HOUR)
+        .ok_or("expected milliseconds, or a time with a unit such as 2s, of at most 1h")
+}
+
 macro_rules! settings {
     (
-        limits { $($limit:ident: $kind:ty, $long:literal, $env:literal, $help:literal;)* }
+        limits { $($limit:ident: $kind:ty $(= $parser:expr)?, $long:literal, $env:literal, $help:literal;)* }
         chat { $($option:ident: $option_kind:ty, $option_long:literal, $option_env:literal, $option_help:literal;)* }
         times { $($time:ident, $time_long:literal, $time_env:literal, $time_help:literal;)* }
     ) => {
@@ -72,7 +82,7 @@ macro_rules! settings {
                 #[arg(
                     id = former_name($long), long = $long, env = $env, with_former_names(),
                     value_name = "MAX", help_heading = "Limits",
-                    default_value_t = Limits::default().$limit
+                    default_value_t = Limits::default().$limit $(, value_parser = $parser)?
                 )]
                 $limit: $kind,
             )*
@@ -80,7 +90,8 @@ macro_rules! settings {
                 #[doc = $option_help]
                 #[arg(
                     id = $option_long, long = $option_long, env = $option_env, value_name = "MAX",
-                    help_heading = "Limits", default_value_t = Options::default().$option
+                    help_heading = "Limits", default_value_t = Options::default().$option,
+                    value_parser = size::<$option_kind>
                 )]
                 $option: $option_kind,
             )*
@@ -90,7 +101,7 @@ macro_rules! settings {
             /// one client if that is more.
             #[arg(
                 id = CLIENT_MEMORY, long = CLIENT_MEMORY, env = "CHATROOM_MAX_CLIENT_MEMORY",
-                value_name = "MAX", help_heading = "Limits"
+                value_name = "MAX", help_heading = "Limits", value_parser = size::<usize>
             )]
             pub(crate) client_memory: Option<usize>,
             /// The defaults for all timeouts and intervals. Use the same value on all servers of a
@@ -103,7 +114,7 @@ macro_rules! settings {
             $(
                 #[arg(
                     id = $time_long, long = $time_long, env = $time_env, value_name = "MS", help_heading = "Times",
-                    value_parser = clap::value_parser!(u64).range(..=HOUR),
+                    value_parser = milliseconds,
                     help = time_help($time_help, |times| times.$time)
                 )]
                 $time: Option<u64>,
@@ -281,7 +292,7 @@ fn set<T: FromStr>(text: &str, name: &str, field: &mut T) -> Result<(), String> 
 
 settings! {
     limits {
-        text: usize, "max-message", "CHATROOM_MAX_MESSAGE",
+        text: usize = size::<usize>, "max-message", "CHATROOM_MAX_MESSAGE",
             "Maximum message size in bytes. Larger requests from clients are rejected with an error.";
         unidentified: usize, "max-unidentified", "CHATROOM_MAX_UNIDENTIFIED",
             "Maximum number of connections at each port that have not yet identified themselves or sent a valid command. At the limit, new connections wait until one of these can be closed.";
@@ -289,13 +300,13 @@ settings! {
             "Maximum number of connected clients, counted from their first valid command. At the limit, a new client replaces one that has been idle for 10 s, or is refused.";
         accepts: u32, "max-accepts", "CHATROOM_MAX_ACCEPTS",
             "Maximum number of connections accepted per second at each port, not counting those that identify themselves or disconnect. Further connections wait.";
-        high_water: usize, "max-high-water", "CHATROOM_MAX_HIGH_WATER",
+        high_water: usize = size::<usize>, "max-high-water", "CHATROOM_MAX_HIGH_WATER",
             "Backpressure threshold in bytes. While more than this is queued for a peer, clients that broadcast have to wait.";
-        lag: usize, "max-lag", "CHATROOM_MAX_LAG",
+        lag: usize = size::<usize>, "max-lag", "CHATROOM_MAX_LAG",
             "Maximum number of bytes queued for a peer. A peer that falls further behind is disconnected, and may reconnect.";
-        replies: usize, "max-replies", "CHATROOM_MAX_REPLIES",
+        replies: usize = size::<usize>, "max-replies", "CHATROOM_MAX_REPLIES",
             "Number of bytes of unsent replies to a client at which the server stops reading its requests.";
-        watch: usize, "max-watch", "CHATROOM_MAX_WATCH",
+        watch: usize = size::<usize>, "max-watch", "CHATROOM_MAX_WATCH",
             "Maximum number of bytes of unsent events for a watching client. A client that falls further behind is disconnected.";
     }
     chat {
@@ -321,6 +332,44 @@ settings! {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_and_times_take_units() {
+        use clap::{Command, FromArgMatches};
+        let read = |size: &str, time: &str| {
+            let sizes = [
+                "message",
+                "high-water",
+                "lag",
+                "replies",
+                "watch",
+                "log",
+                "client-memory",
+            ];
+            let times = [
+                "heartbeat",
+                "suspicion",
+                "greeting",
+                "dial",
+                "backoff-min",
+                "backoff-max",
+            ];
+            let line = (sizes.map(|name| format!("--max-{name}={size}")).into_iter())
+                .chain(times.map(|name| format!("--{name}={time}")));
+            let command = Settings::augment_args(Command::new("serve").no_binary_name(true));
+            let matches = command.try_get_matches_from(line).ok()?;
+            Some(format!(
+                "{:?}",
+                Settings::from_arg_matches(&matches).unwrap()
+            ))
+        };
+        assert_eq!(
+            read("3MiB", "2s").unwrap(),
+            read("3145728", "2000").unwrap()
+        );
+        assert_eq!(read("3MB", "2s"), None);
+        assert_eq!(read("3MiB", "61m"), None);
+    }
 
     #[test]
     fn header_round_trips_the_configuration() {

@@ -13,7 +13,8 @@ use chatroom_replica::numbers::{push_number_text, whole_number};
 use chatroom_replica::state_machine::{
     Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine,
 };
-use chatroom_replica::usage::{EXPECTED_SIZE, Usage, parse_size};
+use chatroom_replica::units::{EXPECTED_SIZE, parse_size};
+use chatroom_replica::usage::Usage;
 use core::hash::{Hash, Hasher};
 
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same

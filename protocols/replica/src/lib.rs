@@ -2,8 +2,8 @@
 //! `chatroom-paxos` runs one replica group, and `chatroom-agents` runs many. Each has its own
 //! messages and files, and both take their rules from this crate, which does no I/O.
 //!
-//! A service implements [`StateMachine`]. The hidden modules serve only those two *hosts* and the
-//! key-value store, which depend on this crate's exact version.
+//! A service implements [`StateMachine`]. The hidden modules serve only those two *hosts*, the
+//! key-value store and the command lines, which depend on this crate's exact version.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 
@@ -27,6 +27,8 @@ pub mod sessions;
 pub mod state_machine;
 #[doc(hidden)]
 pub mod transfer;
+#[doc(hidden)]
+pub mod units;
 #[doc(hidden)]
 pub mod usage;
 #[doc(hidden)]

@@ -6,8 +6,6 @@ use chatroom_core::Warning;
 pub const USED_METRIC: (&str, &str) = ("used_bytes", "Bytes that count against the quota");
 /// The name and help text of the metric for [`Usage::quota`].
 pub const QUOTA_METRIC: (&str, &str) = ("quota_bytes", "Bytes beyond which writes are refused");
-/// What [`parse_size`] accepts, for error messages.
-pub const EXPECTED_SIZE: &str = "expected a size such as 4096, 64KiB, 512MiB or 2GiB";
 
 const WARN_PERCENT: u64 = 80;
 /// Writes are refused before the last byte is used, so a service counts as full from this
@@ -51,20 +49,6 @@ impl Usage {
     }
 }
 
-/// Parses a number of bytes with an optional binary unit.
-#[must_use]
-pub fn parse_size(text: &str) -> Option<usize> {
-    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    let shift = match unit.trim_ascii_start() {
-        "" | "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        _ => return None,
-    };
-    digits.parse::<usize>().ok()?.checked_mul(1 << shift)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,16 +60,5 @@ mod tests {
             levels,
             [None, Some("nearly-full"), Some("full"), Some("full")]
         );
-    }
-
-    #[test]
-    fn sizes_have_binary_units() {
-        assert_eq!(
-            ["7", "3 KiB", "2GiB"].map(parse_size),
-            [7, 3 << 10, 2 << 30].map(Some)
-        );
-        for text in ["", "GiB", "-1", "1.5GiB", "2GB", "99999999999999GiB"] {
-            assert_eq!(parse_size(text), None, "{text}");
-        }
     }
 }

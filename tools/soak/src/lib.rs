@@ -76,18 +76,9 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
 /// # Errors
 /// If the text is not such a duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration such as 90s, 60m or 8h");
-    let number = text.trim_end_matches(['s', 'm', 'h']);
-    let unit = match &text[number.len()..] {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err(wrong()),
-    };
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let most = 7 * 24 * 3600;
-    match number.checked_mul(unit).filter(|s| (1..=most).contains(s)) {
-        Some(seconds) => Ok(Duration::from_secs(seconds)),
-        None => Err(format!("{text}: expected 1 s to a week")),
+    let duration = chatroom_cli::sim::duration(text)?;
+    if !(1..=7 * 24 * 3600).contains(&duration.as_secs()) {
+        return Err(format!("{text}: expected 1 s to a week"));
     }
+    Ok(duration)
 }

@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::reply::Events;
 use chatroom_entity_protocol::{After, Code, Failure, Position};
 use chatroom_machine::Duration;
-use chatroom_replica::usage::parse_size;
+use chatroom_replica::units::parse_size;
 
 /// The attribute that says how many bytes of events each entity retains.
 pub(super) const HISTORY: &str = "history";

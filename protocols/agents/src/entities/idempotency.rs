@@ -12,6 +12,7 @@ use crate::agent::Turn;
 use crate::codec::{Read, Write};
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
+use chatroom_replica::units::parse_duration;
 
 /// The attribute that says how long a result is kept after the last attempt of its call. It is also
 /// the payload of the timer that follows its change.
@@ -29,11 +30,7 @@ const MAX_EXPIRED: usize = 16;
 const PREFIX: usize = 6;
 
 pub(crate) fn parse_retention(text: &str) -> Option<Duration> {
-    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", DAY)];
-    let seconds = units.into_iter().find_map(|(unit, seconds)| {
-        let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-        number.checked_mul(seconds)
-    })?;
+    let seconds = parse_duration(text)?.as_secs();
     (1..=3_650 * DAY)
         .contains(&seconds)
         .then(|| Duration::from_micros(seconds * SECOND))

@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_replica::escape::{escape, escaped_len};
-use chatroom_replica::usage::parse_size;
+use chatroom_replica::units::parse_size;
 use chatroom_replica::{Origin, Reply, Request, StateMachine};
 use chatroom_store::{Host, KeyValue};
 use core::fmt;
