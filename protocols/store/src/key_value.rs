@@ -10,6 +10,7 @@ mod host;
 mod leases;
 mod merged_scan;
 mod query;
+mod refusal;
 mod restoration;
 mod rules;
 mod snapshot;
@@ -21,22 +22,22 @@ use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use apply::{LONG_VALUE, NO_LEASE, NO_ROOM, RESTORING};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 use chatroom_replica::escape::{
     HYPHEN, last_word, next_word, push_word, split_word, to_text, unescape,
 };
 use chatroom_replica::state_machine::{
-    Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine, write_text,
+    Answer, Consistency, Origin, Reply, Request, StateMachine, write_text,
 };
 use chatroom_replica::usage::Usage;
 use chatroom_replica::watches::{ChangeLog, MAX_WAIT_MILLIS, Watch};
-use history::{History, NO_REVISION};
+use history::History;
 pub use host::Host;
 use leases::{Leases, MAX_LEASES};
 pub use merged_scan::{Scan, ScanPage};
 use query::{Query, ReplyBuffer};
+use refusal::Refusal;
 use rules::Rules;
 use update::Update;
 
@@ -194,7 +195,9 @@ impl KeyValue {
     fn read_into<B: ReplyBuffer>(&self, query: &str) -> B {
         match Query::parse(query) {
             // The next write might leave the key's revision as it is.
-            Some(Query::Stat(_)) if self.rules == Rules::V0 => format!("error {OLD_RULES}").into(),
+            Some(Query::Stat(_)) if self.rules == Rules::V0 => {
+                format!("error {}", Refusal::OldRules.reason()).into()
+            }
             Some(query) => self.answer(&query),
             None => String::from("none").into(),
         }
@@ -205,7 +208,7 @@ impl StateMachine for KeyValue {
     const WORD: &'static str = "kv";
     const FRAMES: bool = true;
     const REPLIES_FIRST: bool = true;
-    const FULL: &'static str = "the store is full: delete some keys first";
+    const FULL: &'static str = Refusal::Full.tag();
     const BACKUPS: bool = true;
     const WATCH_ARGUMENTS: bool = true;
     const ISSUES_IDS: bool = true;
@@ -218,25 +221,7 @@ impl StateMachine for KeyValue {
     }
 
     fn error_code(reason: &str) -> ErrorCode {
-        // A syntax error begins with the quoted line, or with the command's name and a colon.
-        if reason.starts_with('"')
-            || reason
-                .split_once(' ')
-                .is_some_and(|(name, _)| name.ends_with(':'))
-        {
-            return ErrorCode::Invalid;
-        }
-        let codes = [
-            (Self::FULL, ErrorCode::Full),
-            (NO_ROOM, ErrorCode::Full),
-            (NO_LEASE, ErrorCode::Expired),
-            (NO_REVISION, ErrorCode::Expired),
-            (LONG_VALUE, ErrorCode::TooLong),
-            (OLD_RULES, ErrorCode::Unavailable),
-            (RESTORING, ErrorCode::Unavailable),
-        ];
-        let found = codes.iter().find(|(begin, _)| reason.starts_with(begin));
-        found.map_or(ErrorCode::Rejected, |(_, code)| *code)
+        refusal::code_of(reason)
     }
 
     /// `revision` goes through the log, but read-only clients may send it: they need it to start a

@@ -3,6 +3,7 @@
 use super::history::History;
 use super::leases::{Lease, MAX_HELD, MAX_LEASES};
 use super::query::Query;
+use super::refusal::Refusal;
 use super::rules::Rules;
 use super::update::{Condition, Lifetime, NUMBERS, Restore, Update, Write};
 use super::{Change, Host, KeyValue};
@@ -12,15 +13,6 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::state_machine::{OLD_RULES, StateMachine};
-
-/// This and the next three constants are prefixes of error messages, from which the error code is
-/// derived.
-pub(super) const NO_LEASE: &str = "no lease ";
-pub(super) const NO_ROOM: &str = "no room for ";
-pub(super) const LONG_VALUE: &str = "a value of ";
-pub(super) const RESTORING: &str =
-    "a backup is being restored: wait for that, or run `chatroom restore` again if it has ended";
 
 /// The reply to a command, or why it is refused.
 pub(super) type Outcome = Result<Cow<'static, str>, String>;
@@ -28,9 +20,9 @@ pub(super) type Outcome = Result<Cow<'static, str>, String>;
 fn check_length(host: &Host, value: &[u8]) -> Result<(), String> {
     let (length, most) = (value.len(), host.max_value);
     if length > most {
-        return Err(format!(
-            "{LONG_VALUE}{length} bytes: expected at most {most}"
-        ));
+        return Err(
+            Refusal::LongValue.reason_with(format_args!("{length} bytes: expected at most {most}"))
+        );
     }
     Ok(())
 }
@@ -73,19 +65,17 @@ impl KeyValue {
             return Ok(());
         }
         Err(match self.rules {
-            Rules::V0 => Self::FULL.into(),
-            Rules::V1 => format!(
-                "{}. Its quota is {} bytes: for more, {}",
-                Self::FULL,
-                host.quota,
-                host.advice
-            ),
+            Rules::V0 => Refusal::Full.reason(),
+            Rules::V1 => Refusal::Full.reason_with(format_args!(
+                ". Its quota is {} bytes: for more, {}",
+                host.quota, host.advice
+            )),
         })
     }
 
     pub(super) fn change(&mut self, host: &Host, change: Change<'_>) -> Outcome {
         match change {
-            _ if self.restoration.is_some() => Err(RESTORING.into()),
+            _ if self.restoration.is_some() => Err(Refusal::Restoring.reason()),
             Change::Cas(key, old, _) if self.get(&key) != old.as_deref() => Ok("differs".into()),
             Change::Put(key, value) | Change::Cas(key, _, value) => {
                 check_length(host, &value)?;
@@ -137,13 +127,13 @@ impl KeyValue {
 
     pub(super) fn update(&mut self, host: &Host, update: Update<'_>) -> Outcome {
         if self.rules == Rules::V0 && update.needs_v1() {
-            return Err(OLD_RULES.into());
+            return Err(Refusal::OldRules.reason());
         }
         self.is_upgraded = true;
         match update {
             Update::BeginRestoration => return self.begin_restoration(self.first_id + host.index),
             Update::Restore(number, step) => self.restore_step(host, number, step)?,
-            _ if self.restoration.is_some() => return Err(RESTORING.into()),
+            _ if self.restoration.is_some() => return Err(Refusal::Restoring.reason()),
             Update::Transaction(all) => {
                 if !all
                     .conditions
@@ -192,14 +182,16 @@ impl KeyValue {
     /// Returns the lease that a client names.
     fn lease(&self, id: u64) -> Result<Lease, String> {
         let lease = self.leases.get(id).filter(|lease| !lease.is_private);
-        lease.ok_or_else(|| format!("{NO_LEASE}{id}: it has ended, or never began"))
+        lease.ok_or_else(|| {
+            Refusal::NoLease.reason_with(format_args!("{id}: it has ended, or never began"))
+        })
     }
 
     fn check_room_for_leases(&self, host: &Host, count: usize) -> Result<(), String> {
         if self.rules == Rules::V0 && self.leases.all.len() + count > MAX_LEASES {
-            return Err(format!(
-                "{NO_ROOM}another lease: there are at most {MAX_LEASES}, and keys can share one"
-            ));
+            return Err(Refusal::NoRoom.reason_with(format_args!(
+                "another lease: there are at most {MAX_LEASES}, and keys can share one"
+            )));
         }
         self.check_quota(host, count * self.rules.lease_size(), || 0)
     }
@@ -234,9 +226,9 @@ impl KeyValue {
                 let held = held.entry(id).or_insert(lease.size);
                 *held += rules.held_size(key);
                 if *held > MAX_HELD {
-                    return Err(format!(
-                        "{NO_ROOM}another key in lease {id}: its keys have at most {MAX_HELD} bytes"
-                    ));
+                    return Err(Refusal::NoRoom.reason_with(format_args!(
+                        "another key in lease {id}: its keys have at most {MAX_HELD} bytes"
+                    )));
                 }
             }
         }

@@ -4,6 +4,7 @@
 //! `Rules::V0` and `Rules::V1` are the old and the new version of what the store's commands do.
 
 use super::query::{PAGE, ReplyBuffer};
+use super::refusal::Refusal;
 use super::rules::Rules;
 use crate::pairs::Pair;
 use alloc::collections::VecDeque;
@@ -17,8 +18,6 @@ const MAX_SIZE: usize = 4 << 20;
 const MIN_REVISIONS: u64 = 64;
 /// The bytes that a change counts in addition to its key and value.
 const OVERHEAD: usize = 18;
-/// The prefix of the error message for a revision that is not retained.
-pub(super) const NO_REVISION: &str = "no revision ";
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct History {
@@ -177,9 +176,10 @@ impl History {
                 Some(oldest) => format!("the store has {oldest} to {}", self.revision),
                 None => "the store keeps none yet".into(),
             };
-            return B::from(format!(
-                "error {NO_REVISION}{after}: {kept}: ask for the revision, scan, and watch from there"
+            let reason = Refusal::NoRevision.reason_with(format_args!(
+                "{after}: {kept}: ask for the revision, scan, and watch from there"
             ));
+            return B::from(format!("error {reason}"));
         }
         let (mut page, mut count) = (B::default(), 0);
         let (mut last, mut next) = (after, self.revision);

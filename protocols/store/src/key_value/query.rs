@@ -1,6 +1,6 @@
 //! Parses and answers queries, as lines of text or as length-prefixed frames.
 
-use super::apply::RESTORING;
+use super::refusal::Refusal;
 use super::{KeyValue, last_key};
 use alloc::borrow::Cow;
 use alloc::format;
@@ -129,7 +129,9 @@ fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
 impl KeyValue {
     pub(super) fn answer<B: ReplyBuffer>(&self, query: &Query<'_>) -> B {
         match query {
-            _ if self.restoration.is_some() => format!("error {RESTORING}").into(),
+            _ if self.restoration.is_some() => {
+                format!("error {}", Refusal::Restoring.reason()).into()
+            }
             Query::Get(key) | Query::Stat(key) => {
                 let Some(pair) = self.pairs.get(key) else {
                     return String::from("none").into();

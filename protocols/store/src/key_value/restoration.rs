@@ -1,6 +1,7 @@
 //! Generates the commands that restore a backup into a new group of servers.
 
 use super::history::History;
+use super::refusal::Refusal;
 use super::update::{Lifetime, MAX_STEPS, NUMBERS, Write};
 use super::{Host, KeyValue};
 use crate::pairs::Pair;
@@ -85,7 +86,7 @@ impl KeyValue {
 /// starts at 0.
 #[doc(hidden)]
 impl KeyValue {
-    pub const RESTORING: &'static str = super::apply::RESTORING;
+    pub const RESTORING: &'static str = Refusal::Restoring.tag();
 
     #[must_use]
     pub const fn has_leases(&self) -> bool {
