@@ -3,22 +3,24 @@
 //! The file belongs to the user once it exists. Only new types are appended to it, and addresses
 //! replaced if the command line asks for others.
 
+mod edits;
+
 use crate::options::LocalOptions;
 use crate::site::address;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::{GridFile, input};
+use edits::{add_types, move_addresses, new_document};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+use toml_edit::DocumentMut;
 
 /// How long the processes of a previous run, which may just have been killed, get to release their
 /// lock and ports.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// More voters only slow a type down.
-const MAX_VOTERS: usize = 5;
 const HINT: &str = "--state chooses another folder";
 
 #[derive(Debug)]
@@ -118,75 +120,45 @@ impl Folder {
 
         let grid = self.grid();
         if self.stored.is_empty() {
-            replace(&grid, &(self.head() + &tables(types, self.servers.len())))?;
+            let mut document = new_document(&self.servers);
+            add_types(&mut document, types, self.servers.len());
+            replace(&grid, &document)?;
         } else if self.stored != self.servers {
-            let text = read_text(&grid)?;
-            let moves = self
-                .stored
-                .as_flattened()
-                .iter()
-                .zip(self.servers.as_flattened());
-            let parts = text.split_inclusive(['"', '\'']).map(|part| {
-                let (value, quote) = part.split_at(part.trim_end_matches(['"', '\'']).len());
-                let moved = moves.clone().find(|(old, _)| value.parse() == Ok(**old));
-                moved.map_or_else(|| part.to_owned(), |(_, new)| format!("{new}{quote}"))
-            });
-            replace(&grid, &parts.collect::<String>())?;
+            let moves = self.stored.as_flattened().iter().copied();
+            let moves = moves.zip(self.servers.as_flattened().iter().copied());
+            let mut document = read(&grid)?;
+            move_addresses(&mut document, moves.collect());
+            replace(&grid, &document)?;
         }
         Ok(())
-    }
-
-    fn head(&self) -> String {
-        let mut text = String::from(
-            "# `chatroom run` appends new entity types to this file. After editing a type, run\n\
-             # `chatroom grid apply` with this file.\n\
-             name = \"local\"\n",
-        );
-        for (id, [listen, clients]) in self.servers.iter().enumerate() {
-            text += &format!(
-                "\n[[server]]\nid = {id}\nlisten = \"{listen}\"\nclients = \"{clients}\"\n"
-            );
-        }
-        text
     }
 }
 
 /// Appends a table to the grid file for each of `types` that has none.
 pub(crate) fn append_types(grid: &Path, types: &[String]) -> Result<(), Failure> {
-    let file = GridFile::read(grid)?;
-    let orders = file.orders();
-    let mut new = types.to_vec();
-    new.retain(|name| !orders.contains(&format!("@grid want agent {name} ")));
-    if new.is_empty() {
-        return Ok(());
+    let servers = GridFile::read(grid)?.servers() as usize;
+    let mut document = read(grid)?;
+    if add_types(&mut document, types, servers) {
+        replace(grid, &document)?;
     }
-    let added = tables(&new, file.servers() as usize);
-    replace(grid, &(read_text(grid)? + &added))
+    Ok(())
 }
 
 /// Reads a grid file in any encoding that the servers accept.
-fn read_text(grid: &Path) -> Result<String, Failure> {
-    fs::read(grid).and_then(input::text).map_err(failed(grid))
-}
-
-fn tables(types: &[String], servers: usize) -> String {
-    let voters = servers.min(MAX_VOTERS);
-    // An agent without `shards` could never be split.
-    let table =
-        |name| format!("\n[agent.{name}]\ntype = \"entity\"\nvoters = {voters}\nshards = 1\n");
-    types.iter().map(table).collect()
+fn read(grid: &Path) -> Result<DocumentMut, Failure> {
+    let text = fs::read(grid).and_then(input::text).map_err(failed(grid))?;
+    text.parse().map_err(io::Error::other).map_err(failed(grid))
 }
 
 /// Replaces a grid file atomically and durably, unless the servers could not read the new text.
-fn replace(grid: &Path, text: &str) -> Result<(), Failure> {
+fn replace(grid: &Path, document: &DocumentMut) -> Result<(), Failure> {
     let draft = grid.with_extension("partial");
     let write = || {
         let mut file = File::create(&draft)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(document.to_string().as_bytes())?;
         file.sync_all()
     };
     write().map_err(failed(grid))?;
-    // For example, no table can be added to `agent = { … }`.
     GridFile::read(&draft)?;
     fs::rename(&draft, grid)
         .and_then(|()| File::open(grid.with_file_name("."))?.sync_all())

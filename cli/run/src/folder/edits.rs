@@ -1,0 +1,128 @@
+//! The changes that `chatroom run` makes to a grid file. They keep the user's comments and layout.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use toml_edit::visit_mut::VisitMut;
+use toml_edit::{ArrayOfTables, DocumentMut, Formatted, Item, Table, Value, value};
+
+/// More voters only slow a type down.
+const MAX_VOTERS: usize = 5;
+const HEADER: &str = "\
+# `chatroom run` appends new entity types to this file. After editing a type, run
+# `chatroom grid apply` with this file.
+";
+
+/// Returns the file of a grid whose servers have these `listen` and `clients` addresses.
+pub(super) fn new_document(servers: &[[SocketAddr; 2]]) -> DocumentMut {
+    let server = |(id, [listen, clients]): (i64, &[SocketAddr; 2])| {
+        Table::from_iter([
+            ("id", Value::from(id)),
+            ("listen", listen.to_string().into()),
+            ("clients", clients.to_string().into()),
+        ])
+    };
+    let mut document = DocumentMut::new();
+    document.decor_mut().set_prefix(HEADER);
+    document["name"] = value("local");
+    document["server"] = ArrayOfTables::from_iter((0..).zip(servers).map(server)).into();
+    document
+}
+
+/// Adds an agent for each of `types` that has none. Returns whether there was such a type.
+pub(super) fn add_types(document: &mut DocumentMut, types: &[String], servers: usize) -> bool {
+    let agents = document.entry("agent").or_insert_with(|| {
+        let mut agents = Table::new();
+        agents.set_implicit(true);
+        agents.into()
+    });
+    let is_inline = agents.is_inline_table();
+    let Some(agents) = agents.as_table_like_mut() else {
+        return false;
+    };
+    let before = agents.len();
+    for name in types {
+        let agent = Table::from_iter([
+            ("type", Value::from("entity")),
+            ("voters", (servers.min(MAX_VOTERS) as i64).into()),
+            // An agent without `shards` could never be split.
+            ("shards", 1.into()),
+        ]);
+        let agent = if is_inline {
+            value(agent.into_inline_table())
+        } else {
+            Item::Table(agent)
+        };
+        agents.entry(name).or_insert(agent);
+    }
+    agents.len() > before
+}
+
+/// Replaces old addresses by new ones in the servers' settings, such as `address` and `route`.
+pub(super) fn move_addresses(document: &mut DocumentMut, moves: BTreeMap<SocketAddr, SocketAddr>) {
+    Moves(moves).visit_document_mut(document);
+}
+
+struct Moves(BTreeMap<SocketAddr, SocketAddr>);
+
+impl VisitMut for Moves {
+    fn visit_string_mut(&mut self, string: &mut Formatted<String>) {
+        let old = string.value().parse().ok();
+        if let Some(new) = old.and_then(|old| self.0.get(&old)) {
+            let comments = string.decor().clone();
+            *string = Formatted::new(new.to_string());
+            *string.decor_mut() = comments;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    #[test]
+    fn a_new_file_lists_servers_and_then_types() {
+        let mut document = new_document(&[[3000, 10000].map(address)]);
+        add_types(&mut document, &["Cart".into()], 1);
+        let rest = "name = \"local\"\n\n\
+                    [[server]]\nid = 0\nlisten = \"127.0.0.1:3000\"\nclients = \"127.0.0.1:10000\"\n\n\
+                    [agent.Cart]\ntype = \"entity\"\nvoters = 1\nshards = 1\n";
+        assert_eq!(document.to_string(), format!("{HEADER}{rest}"));
+    }
+
+    #[test]
+    fn types_are_added_in_any_notation_and_only_once() {
+        for old in [
+            "[agent.Cart] # mine\ntype = 'entity'\n",
+            "agent = { Cart = { type = 'entity' } } # mine\n",
+            "agent.Cart.type = 'entity' # mine\n",
+        ] {
+            let mut document: DocumentMut = old.parse().unwrap();
+            assert!(!add_types(&mut document, &["Cart".into()], 9));
+            assert_eq!(document.to_string(), old);
+            assert!(add_types(&mut document, &["Till".into(), "Cart".into()], 9));
+            let text = document.to_string();
+            let read: DocumentMut = text.parse().unwrap();
+            assert_eq!(read["agent"]["Till"]["voters"].as_integer(), Some(5));
+            assert!(read["agent"]["Cart"].get("voters").is_none(), "{text}");
+            // The first agent gets the clients that name none.
+            assert!(text.find("Cart") < text.find("Till"), "{text}");
+            assert!(text.contains("# mine"), "{text}");
+        }
+    }
+
+    #[test]
+    fn addresses_move_once_and_comments_stay() {
+        let old = "# was \"127.0.0.1:1\"\n\
+                   server = [{ listen = '127.0.0.1:1', route = { 1 = \"127.0.0.1:2\" } }] # mine\n";
+        let mut document = old.parse().unwrap();
+        let moves = [(1, 2), (2, 3)].map(|(old, new)| (address(old), address(new)));
+        move_addresses(&mut document, moves.into());
+        let new = "# was \"127.0.0.1:1\"\n\
+                   server = [{ listen = \"127.0.0.1:2\", route = { 1 = \"127.0.0.1:3\" } }] # mine\n";
+        assert_eq!(document.to_string(), new);
+    }
+}
