@@ -3,8 +3,21 @@
 //! The web UI uses WebSockets, since a browser opens at most six other connections to one address,
 //! for all its tabs together. Programs can read the same streams as server-sent events.
 
+use crate::grid::Grid;
+use crate::http::{Response, Socket, response};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use http_body_util::{Either, StreamBody};
+use hyper::StatusCode;
+use hyper::body::Frame;
+use hyper::header::{CONNECTION, CONTENT_TYPE, SEC_WEBSOCKET_ACCEPT, UPGRADE};
+use hyper::upgrade::OnUpgrade;
 use sha1_smol::Sha1;
+use smol::channel::Receiver;
+use smol::future::or;
+use smol::io::{AsyncReadExt, AsyncWriteExt};
+use smol::stream::StreamExt;
+use smol_hyper::rt::FuturesIo;
+use std::io;
 
 /// What RFC 6455 appends to a client's key.
 const SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -20,20 +33,28 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// Returns the status of the response that begins the stream, and its headers.
-    pub(crate) fn response(&self) -> (&'static str, String) {
+    /// Returns the response that begins the stream, and then sends `batches` until either side ends.
+    pub(crate) fn respond(
+        &self,
+        grid: &Grid,
+        upgrade: OnUpgrade,
+        batches: Receiver<Vec<u8>>,
+    ) -> Response {
         match self {
-            Self::Events => (
-                "200 OK",
-                "Connection: close\r\nContent-Type: text/event-stream; charset=utf-8\r\n".into(),
-            ),
+            Self::Events => {
+                let headers = [(CONTENT_TYPE, "text/event-stream; charset=utf-8")];
+                let frames = batches.map(|batch| Ok(Frame::data(batch.into())));
+                let head = response(StatusCode::OK, headers, String::new());
+                head.map(|_| Either::Right(StreamBody::new(frames.boxed())))
+            }
             Self::WebSocket(key) => {
-                let hash = Sha1::from(format!("{key}{SUFFIX}")).digest().bytes();
-                let accept = BASE64_STANDARD.encode(hash);
-                let headers = format!(
-                    "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {accept}\r\n"
-                );
-                ("101 Switching Protocols", headers)
+                grid.spawn(async move { _ = send_on_web_socket(upgrade, batches).await });
+                let headers = [
+                    (CONNECTION, "Upgrade"),
+                    (UPGRADE, "websocket"),
+                    (SEC_WEBSOCKET_ACCEPT, &accept(key)),
+                ];
+                response(StatusCode::SWITCHING_PROTOCOLS, headers, String::new())
             }
         }
     }
@@ -69,6 +90,25 @@ impl Stream {
     }
 }
 
+fn accept(key: &str) -> String {
+    BASE64_STANDARD.encode(Sha1::from(format!("{key}{SUFFIX}")).digest().bytes())
+}
+
+async fn send_on_web_socket(upgrade: OnUpgrade, batches: Receiver<Vec<u8>>) -> io::Result<()> {
+    let upgraded = upgrade.await.map_err(io::Error::other)?;
+    let parts = upgraded.downcast::<FuturesIo<Socket>>();
+    let socket = parts.expect("the server has no other sockets").io;
+    let (mut reads, mut writes) = smol::io::split(socket.into_inner());
+    let sending = async {
+        while let Ok(batch) = batches.recv().await {
+            writes.write_all(&batch).await?;
+        }
+        Ok(())
+    };
+    // The page sends nothing but a close frame.
+    or(sending, async { reads.read(&mut [0; 64]).await.map(drop) }).await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,9 +123,9 @@ mod tests {
     #[test]
     fn web_sockets_are_those_of_the_standard() {
         // The example in section 1.3 of RFC 6455.
-        let stream = Stream::WebSocket("dGhlIHNhbXBsZSBub25jZQ==".into());
-        let (_, headers) = stream.response();
-        assert!(headers.contains("Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
+        let key = "dGhlIHNhbXBsZSBub25jZQ==";
+        assert_eq!(accept(key), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        let stream = Stream::WebSocket(key.into());
         for (length, head) in [
             (125, &[TEXT, 125][..]),
             (126, &[TEXT, 126, 0, 126]),
