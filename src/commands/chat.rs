@@ -1,6 +1,6 @@
 //! `chatroom chat`: a chat on a terminal, or in plain lines for a pipe.
 
-use super::servers::Servers;
+use super::servers::ServersOrArguments;
 use crate::people::app::{App, Entry, now};
 use crate::people::client::Client;
 use crate::people::input::{self, InvalidLine};
@@ -31,9 +31,9 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    chatroom chat --as ann 10000 10001 10002
+    chatroom chat --as ann --server 10000,10001,10002
 
-    echo 'the build is done' | chatroom chat --as robot --room builds 10000
+    echo 'the build is done' | chatroom chat --as robot --room builds
 
 KEYS
     Tab, Shift-Tab     the next room, the one before
@@ -54,7 +54,7 @@ pub(crate) struct Chat {
     #[arg(long, value_name = "ROOM", value_parser = Room::typed)]
     room: Option<Room>,
     #[command(flatten)]
-    servers: Servers,
+    servers: ServersOrArguments,
 }
 
 /// The events that the plain chat waits for.
@@ -85,8 +85,7 @@ impl Chat {
         if let Some(room) = &self.room {
             app.handle_input(now(), &format!("/join {room}"));
         }
-        let dialler = self.servers.tls.dialler()?;
-        let servers = self.servers.servers;
+        let (dialler, servers) = self.servers.0.resolve()?;
         if stdin().is_terminal() && stdout().is_terminal() {
             return match screen::run(app, servers, dialler) {
                 Ok(()) => Ok(ExitCode::SUCCESS),

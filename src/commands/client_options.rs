@@ -1,48 +1,33 @@
 //! What the subcommands on `chatroom_client` share: their options, and the hints for its errors.
 
-use super::connection::Tls;
+use super::servers::{HINT, Servers};
 use crate::people::escape::escape_untrusted;
 use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, Error, ErrorCode};
-use chatroom_serve::ClientAddresses;
 use chatroom_serve::input::duration;
 use clap::Args;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// Which servers a client uses, and how.
 #[derive(Debug, Args)]
 pub(crate) struct ClientOptions {
-    /// Use the servers in this grid file.
-    #[arg(long, value_name = "FILE")]
-    grid: Option<PathBuf>,
-    /// The client ports of the servers, as HOST:PORT, or PORT on this machine. Ignored with --grid.
-    #[arg(
-        long = "server",
-        value_name = "ADDRESS",
-        env = "CHATROOM_SERVERS",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:10000"
-    )]
-    servers: Vec<String>,
     /// The timeout of each request, including its retries on all servers.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
-    tls: Tls,
+    servers: Servers,
 }
 
 impl ClientOptions {
     /// Reads the grid's file and the certificates.
     pub(crate) fn config(&self) -> Result<Config, Failure> {
-        let (mut dialler, mut config) = (self.tls.dialler()?, Config::new(&self.servers));
-        if let Some(path) = &self.grid {
-            let grid = ClientAddresses::read(path)?;
-            dialler = dialler.for_grid(&grid)?;
-            config = Config::new(grid.remotes()?);
-        }
-        let hint = "give --server as in 10000,10001 or alpha.example.org:10000";
-        let config = config.map_err(|error| Failure::usage(error.message, hint))?;
+        let grid = self.servers.grid()?;
+        let dialler = self.servers.dialler(grid.as_ref())?;
+        let config = match grid {
+            Some(grid) => Config::new(grid.remotes()?),
+            None => Config::new(&self.servers.names),
+        };
+        let config = config.map_err(|error| Failure::usage(error.message, HINT))?;
         let config = config.timeout(self.timeout);
         Ok(dialler.0.into_iter().fold(config, Config::tls))
     }

@@ -4,8 +4,10 @@
 //! *Agents* are the named state machines that a grid replicates. Its TOML file lists them, and the
 //! servers.
 
+mod step;
+
 use super::connection::{Dialler, Stream, Tls};
-use super::servers::{address, connect_by};
+use super::servers::{address, connect_by, resolve_grid};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{ClientAddresses, GridCommand, GridFile};
@@ -16,6 +18,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+use step::{Kind, Step};
 
 /// How long a request is retried, for example while the servers are still starting.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,6 +66,9 @@ pub(crate) enum Change {
         /// Change nothing unless the grid is still at this version, which `plan` has printed.
         #[arg(long, value_name = "VERSION")]
         from: Option<u64>,
+        /// For `chatroom run`: change nothing unless the steps only add entity types.
+        #[arg(long, hide = true)]
+        only_new_entity_types: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -140,10 +146,24 @@ impl Change {
         for step in &steps {
             print_line(format_args!("  {step}"))?;
         }
-        let Self::Apply { delete, from, .. } = self else {
+        let Self::Apply {
+            delete,
+            from,
+            only_new_entity_types,
+            ..
+        } = self
+        else {
             return Ok(());
         };
-        if !delete && steps.iter().any(|step| step.starts_with("delete ")) {
+        let adds_entity_type =
+            |step: &Step| matches!(step.kind, Kind::AddEntityType | Kind::Finish);
+        if *only_new_entity_types && !steps.iter().all(adds_entity_type) {
+            return Err(Failure::usage(
+                "its file has other changes too",
+                "`chatroom grid plan` shows them",
+            ));
+        }
+        if !delete && steps.iter().any(|step| step.kind == Kind::Delete) {
             return Err(Failure::usage(
                 "this would delete agents, which cannot be undone: nothing was changed",
                 "use --delete, or keep them in the file",
@@ -189,16 +209,20 @@ enum RequestError {
     Permanent(Failure),
 }
 
+impl RequestError {
+    fn into_failure(self) -> Failure {
+        let (Self::Transient(failure) | Self::Permanent(failure)) = self;
+        failure
+    }
+}
+
 impl Operator {
     fn new(target: &Target) -> Result<Self, Failure> {
         let (mut dialler, mut servers) = (target.tls.dialler()?, target.servers.clone());
         if servers.is_empty() {
             let grid = ClientAddresses::read(&target.file)?;
             dialler = dialler.for_grid(&grid)?;
-            let found = grid.remotes()?.into_iter();
-            servers = found
-                .filter_map(|at| address(&at.to_string()).ok())
-                .collect();
+            servers = resolve_grid(&grid)?;
         }
         let reset = |name: &String| format!("@grid want reset {}\n", name.escape_default());
         Ok(Self {
@@ -264,17 +288,14 @@ impl Operator {
     }
 
     /// Sends a read-only request, and retries after transient errors for up to [`RETRY_TIMEOUT`].
-    fn request_with_retries(&mut self, lines: &str) -> Result<Vec<String>, Failure> {
+    fn request_with_retries(&mut self, lines: &str) -> Result<Vec<String>, RequestError> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.request(lines) {
-                Ok(reply) => return Ok(reply),
                 Err(RequestError::Transient(_)) if Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL)
                 }
-                Err(RequestError::Transient(failure) | RequestError::Permanent(failure)) => {
-                    return Err(failure);
-                }
+                reply => return reply,
             }
         }
     }
@@ -289,17 +310,31 @@ impl Operator {
 
     /// Returns the version of the grid's configuration, and the steps that lead from it to the
     /// file's agents.
-    fn plan(&mut self) -> Result<(u64, Vec<String>), Failure> {
-        let mut reply = match self.request_with_retries(&(self.orders() + "@grid plan\n")) {
-            Ok(reply) => reply,
+    fn plan(&mut self) -> Result<(u64, Vec<Step>), Failure> {
+        let typed = self.orders() + "@grid want typed-steps\n@grid plan\n";
+        let version =
+            |reply: &[String]| numbers(reply, "plan").first().copied().unwrap_or_default();
+        match self.request_with_retries(&typed) {
+            Ok(reply) => Ok((version(&reply), step::parse(&reply[1..]))),
+            // An old server knows no typed steps. Any other mistake is reported again.
+            Err(RequestError::Permanent(_)) => {
+                let reply = self.plan_of_old_server()?;
+                Ok((version(&reply), step::parse_old(&reply[1..])))
+            }
+            Err(RequestError::Transient(failure)) => Err(failure),
+        }
+    }
+
+    fn plan_of_old_server(&mut self) -> Result<Vec<String>, Failure> {
+        let reply = self.request_with_retries(&(self.orders() + "@grid plan\n"));
+        match reply.map_err(RequestError::into_failure) {
+            // Release 502d186 quotes the item that it does not know.
             Err(failure) if self.states_size && failure.message().starts_with("\"servers ") => {
                 self.states_size = false;
-                return self.plan();
+                self.plan_of_old_server()
             }
-            Err(failure) => return Err(failure),
-        };
-        let version = numbers(&reply, "plan").first().copied().unwrap_or_default();
-        Ok((version, reply.split_off(1)))
+            reply => reply,
+        }
     }
 
     /// Starts the change if the grid's configuration is still at version `from`. Returns the new
@@ -307,9 +342,7 @@ impl Operator {
     fn apply(&mut self, from: u64) -> Result<Option<u64>, Failure> {
         let orders = self.orders();
         let reply = self.request(&format!("{orders}@grid apply {from}\n"));
-        let reply = reply.map_err(
-            |(RequestError::Transient(failure) | RequestError::Permanent(failure))| failure,
-        )?;
+        let reply = reply.map_err(RequestError::into_failure)?;
         let applied = numbers(&reply, "applied").first().copied();
         if applied.is_some() {
             self.resets.clear();
@@ -320,7 +353,7 @@ impl Operator {
     /// Like [`apply`](Self::apply), but retries from newer versions for up to `RETRY_TIMEOUT`, as
     /// long as they need the same steps. The version also advances without an operator, whenever a
     /// replica chain is repaired.
-    fn apply_steps(&mut self, mut from: u64, steps: &[String]) -> Result<Option<u64>, Failure> {
+    fn apply_steps(&mut self, mut from: u64, steps: &[Step]) -> Result<Option<u64>, Failure> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let applied = self.apply(from)?;
@@ -329,7 +362,11 @@ impl Operator {
             }
             sleep(RETRY_INTERVAL);
             let (version, later_steps) = self.plan()?;
-            if !actions(&later_steps).eq(actions(steps)) {
+            if !later_steps
+                .iter()
+                .map(Step::action)
+                .eq(steps.iter().map(Step::action))
+            {
                 return Ok(None);
             }
             from = version;
@@ -350,9 +387,7 @@ impl Operator {
                 Err(RequestError::Transient(failure)) if answered.elapsed() < OUTAGE_TIMEOUT => {
                     vec![failure.message().to_owned()]
                 }
-                Err(RequestError::Transient(failure) | RequestError::Permanent(failure)) => {
-                    return Err(failure);
-                }
+                Err(error) => return Err(error.into_failure()),
             };
             if reported.elapsed() >= PROGRESS_INTERVAL {
                 reported = Instant::now();
@@ -364,13 +399,6 @@ impl Operator {
             sleep(RETRY_INTERVAL);
         }
     }
-}
-
-/// Returns steps without their estimates of sizes, which change under load.
-fn actions(steps: &[String]) -> impl Iterator<Item = &str> {
-    steps
-        .iter()
-        .filter_map(|step| step.split(':').next()?.split(" with its state").next())
 }
 
 /// Returns the numbers that follow `word` in a reply's first field, or none if the field does not

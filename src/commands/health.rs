@@ -18,10 +18,10 @@ const HINT: &str = "is the server running with --metrics at this address?";
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    A server with metrics, and a check that it is ready:
+    A server with metrics, and a wait until it is ready:
 
-        chatroom serve 0 3 10000 --metrics 127.0.0.1:9100 &
-        chatroom health 127.0.0.1:9100
+        chatroom serve 0 1 10000 --metrics 127.0.0.1:9100 &
+        until chatroom health 127.0.0.1:9100; do sleep 0.2; done
 
 READY
     A chat server is ready while it is up with more than half of its grid. A server of another

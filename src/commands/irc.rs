@@ -1,6 +1,6 @@
 //! `chatroom irc`: a gateway for IRC clients.
 
-use super::servers::Servers;
+use super::servers::ServersOrArguments;
 use crate::people::app::now;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::logging::{self, LogFormat, Verbosity};
@@ -21,8 +21,10 @@ use std::process::ExitCode;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    chatroom irc 10000 10001 10002 &
-    irssi --connect 127.0.0.1 --nick ann
+    The gateway, and a client in another terminal:
+
+        chatroom irc --server 10000,10001,10002
+        irssi --connect 127.0.0.1 --nick ann
 
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
@@ -30,7 +32,7 @@ EXIT STATUS
     2  the command line is wrong")]
 pub(crate) struct Irc {
     #[command(flatten)]
-    servers: Servers,
+    servers: ServersOrArguments,
     /// The address for IRC clients.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:6667")]
     listen: SocketAddr,
@@ -72,7 +74,19 @@ impl Observer<Secured<Gateway>> for LogObserver {
 impl Irc {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         serve::abort_on_panic();
-        let (ip, tls) = (self.listen.ip(), self.servers.tls.read()?);
+        let servers = &self.servers.0;
+        let grid = servers.grid()?;
+        let remotes = servers.addresses(grid.as_ref())?;
+        let (ip, tls) = (self.listen.ip(), servers.tls.read()?);
+        match (grid, &tls) {
+            (Some(grid), Some((_, credentials, _))) => credentials.set_nodes(grid.node_names),
+            // The gateway would show a server's certificate to IRC clients.
+            (Some(grid), None) if grid.tls.is_some() => {
+                let what = "the grid uses TLS: expected --tls-cert, with a client's certificate";
+                return Err(Failure::usage(what, super::connection::HINT));
+            }
+            _ => {}
+        }
         let hint = "set --tls-cert, or use --expose to allow unauthenticated clients; see `chatroom irc --help`";
         serve::check_exposure(ip, self.expose || tls.is_some(), hint)?;
         let stop = serve::stop()?;
@@ -92,7 +106,6 @@ impl Irc {
                 tracing::warn!("closed a connection: {refusal}");
             })
         });
-        let remotes = self.servers.servers;
         let gateway = Gateway::new(Config {
             servers: u32::try_from(remotes.len()).unwrap_or(u32::MAX),
             clock: |_| now(),

@@ -47,7 +47,12 @@ pub(crate) struct Replay {
     #[arg(long, value_enum)]
     format: Option<OutputFormat>,
     /// The file to write to, instead of standard output.
-    #[arg(long, value_name = "FILE", requires = "format")]
+    #[arg(
+        long,
+        visible_alias = "output",
+        value_name = "FILE",
+        requires = "format"
+    )]
     out: Option<PathBuf>,
     /// The grid's file, if the recorded servers had agents.
     #[cfg(unix)]

@@ -1,7 +1,8 @@
 //! `chatroom status`: the status of all servers of a group.
 
 use super::group::Group;
-use super::status_query::Targets;
+use super::servers::ServersOrArguments;
+use super::status_query::StatusPoller;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use clap::Args;
@@ -22,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 EXAMPLE
     Three servers on this machine, which do not know each other's client ports:
 
-        chatroom status 10000 10001 10002
+        chatroom status --server 10000,10001,10002
 
     All servers of a grid's file, updated every second:
 
@@ -50,12 +51,12 @@ pub(crate) struct Status {
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
-    targets: Targets,
+    servers: ServersOrArguments,
 }
 
 impl Status {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let mut poller = self.targets.poller()?;
+        let mut poller = StatusPoller::new(&self.servers.0)?;
         if !self.watch {
             let group = poller.ask()?;
             print_line(self.show(&group))?;

@@ -3,13 +3,10 @@
 use super::connection::Dialler;
 use super::group::{Group, Member};
 use super::servers::Servers;
-use chatroom_serve::ClientAddresses;
 use chatroom_serve::failure::Failure;
-use clap::Args;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,16 +16,6 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum length of the reply, in bytes.
 const MAX_REPLY: usize = 1 << 20;
-
-/// The servers to ask.
-#[derive(Debug, Args)]
-pub(crate) struct Targets {
-    /// Query the servers in this grid file. Its certificate is used unless --tls-cert is given.
-    #[arg(long, value_name = "FILE", conflicts_with = "servers")]
-    grid: Option<PathBuf>,
-    #[command(flatten)]
-    servers: Servers,
-}
 
 /// The address of a server, as `HOST:PORT`, and its id if that is known.
 type Address = (Option<u32>, String);
@@ -43,15 +30,11 @@ pub(crate) struct StatusPoller {
     local: BTreeSet<SocketAddr>,
 }
 
-impl Targets {
+impl StatusPoller {
     /// Reads the grid's file and the certificates.
-    pub(crate) fn poller(&self) -> Result<StatusPoller, Failure> {
-        let grid = self.grid.as_deref().map(ClientAddresses::read);
-        let grid = grid.transpose()?;
-        let mut dialler = self.servers.tls.dialler()?;
-        if let Some(grid) = &grid {
-            dialler = dialler.for_grid(grid)?;
-        }
+    pub(crate) fn new(given: &Servers) -> Result<Self, Failure> {
+        let grid = given.grid()?;
+        let dialler = given.dialler(grid.as_ref())?;
         let mut local = BTreeSet::new();
         let mut servers: Vec<Address> = Vec::new();
         for (id, server) in (0..).zip(grid.iter().flat_map(|grid| &grid.servers)) {
@@ -61,17 +44,20 @@ impl Targets {
             }
         }
         if grid.is_none() {
-            servers.extend(self.servers.servers.iter().map(|at| (None, at.to_string())));
+            servers.extend(
+                given
+                    .addresses(None)?
+                    .iter()
+                    .map(|at| (None, at.to_string())),
+            );
         }
-        Ok(StatusPoller {
+        Ok(Self {
             dialler,
             servers,
             local,
         })
     }
-}
 
-impl StatusPoller {
     /// Asks the given servers, then those whose addresses they know.
     pub(crate) fn ask(&mut self) -> Result<Group, Failure> {
         let mut servers = self.servers.clone();

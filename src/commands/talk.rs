@@ -1,7 +1,7 @@
 //! `chatroom say`, `chatroom watch` and `chatroom get`: a grid from a shell.
 
-use super::connection::{Stream, Tls};
-use super::servers::{Servers, address, connect};
+use super::connection::Stream;
+use super::servers::{Servers, ServersOrArguments, connect_by};
 use crate::people::app::now;
 use crate::people::escape::escape_untrusted;
 use crate::people::input::{self, InvalidLine};
@@ -17,7 +17,7 @@ use std::process::ExitCode;
 /// Broadcast messages: the arguments, or each line of standard input.
 ///
 /// The command exits once the server has accepted all messages. They are then in its log and on
-/// their way to the other servers.
+/// their way to the other servers. It uses the first server that responds.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -38,19 +38,8 @@ pub(crate) struct Say {
     /// The person's room.
     #[arg(long, value_name = "ROOM", default_value = "#lobby", value_parser = Room::typed, requires = "name")]
     room: Room,
-    /// The client ports of the servers, as HOST:PORT, or PORT on this machine. The first server
-    /// that responds is used.
-    #[arg(
-        long = "server",
-        value_name = "ADDRESS",
-        env = "CHATROOM_SERVERS",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:10000",
-        value_parser = address
-    )]
-    servers: Vec<SocketAddr>,
     #[command(flatten)]
-    tls: Tls,
+    servers: Servers,
 }
 
 /// Print the events of a grid as they happen, one per line.
@@ -78,7 +67,7 @@ pub(crate) struct Watch {
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
     #[command(flatten)]
-    servers: Servers,
+    servers: ServersOrArguments,
 }
 
 /// Print the log of a server: every message that it received, joined by commas.
@@ -90,7 +79,7 @@ EXIT STATUS
     2  the command line is wrong")]
 pub(crate) struct Get {
     #[command(flatten)]
-    servers: Servers,
+    servers: ServersOrArguments,
 }
 
 /// How much is read from a server at once, in bytes.
@@ -105,8 +94,9 @@ struct Client {
 }
 
 impl Client {
-    fn connect(servers: &[SocketAddr], tls: &Tls) -> Result<Self, Failure> {
-        let (stream, server) = connect(servers, tls)?;
+    fn connect(servers: &Servers) -> Result<Self, Failure> {
+        let (dialler, addresses) = servers.resolve()?;
+        let (stream, server) = connect_by(&dialler, &addresses)?;
         let reads = BufReader::with_capacity(BUFFER, stream);
         let mut client = Self {
             reads,
@@ -186,7 +176,7 @@ impl Client {
 
 impl Say {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let mut server = Client::connect(&self.servers, &self.tls)?;
+        let mut server = Client::connect(&self.servers)?;
         let mut last = now();
         if !self.words.is_empty() {
             return match self.say(&mut server, &mut last, &self.words.join(" "))? {
@@ -267,7 +257,7 @@ impl Say {
 
 impl Watch {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let mut server = Client::connect(&self.servers.servers, &self.servers.tls)?;
+        let mut server = Client::connect(&self.servers.0)?;
         match self.past {
             0 => server.send("watch\n")?,
             past => server.send(&format!("watch {past}\n"))?,
@@ -321,7 +311,7 @@ impl Watch {
 
 impl Get {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let mut server = Client::connect(&self.servers.servers, &self.servers.tls)?;
+        let mut server = Client::connect(&self.servers.0)?;
         server.send("get\n")?;
         let answer = server.read_line()?;
         let Some(log) = answer.strip_prefix(b"messages ") else {

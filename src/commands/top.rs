@@ -1,6 +1,7 @@
 //! `chatroom top`: the table of `chatroom status`, updated on a terminal.
 
-use super::status_query::{StatusPoller, Targets};
+use super::servers::ServersOrArguments;
+use super::status_query::StatusPoller;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::print_line;
 use chatroom_cli::sim::duration;
@@ -26,7 +27,7 @@ use std::time::Duration;
 EXAMPLE
     Three servers on this machine, twice a second:
 
-        chatroom top 10000 10001 10002 --every 500ms
+        chatroom top --server 10000,10001,10002 --every 500ms
 
     All servers of a grid's file:
 
@@ -41,7 +42,7 @@ pub(crate) struct Top {
     #[arg(long, value_parser = duration, default_value = "1s")]
     every: Duration,
     #[command(flatten)]
-    targets: Targets,
+    servers: ServersOrArguments,
 }
 
 /// What changes the screen.
@@ -52,7 +53,7 @@ enum Next {
 
 impl Top {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let mut poller = self.targets.poller()?;
+        let mut poller = StatusPoller::new(&self.servers.0)?;
         if !stdout().is_terminal() {
             let group = poller.ask()?;
             print_line(group.table())?;

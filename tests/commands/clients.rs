@@ -300,6 +300,59 @@ fn tls_needs_a_role_and_the_same_grid() -> Result<(), Error> {
 }
 
 #[test]
+fn commands_name_their_servers_alike() {
+    let grid = Service::start("", "", false);
+    let at = &grid.addresses[0];
+    let mut client = grid.servers[0].master();
+    client.wait_for("alive", "alive [0, 1, 2]");
+    let nobody = format!("{}:10000", host());
+    let file = grid.file.path("grid.toml");
+    let ways = [
+        format!("--server {at}"),
+        format!("--server {nobody},{at}"),
+        format!("--grid {}", file.display()),
+        format!("--server {nobody} {at}"),
+        format!("{nobody} --server {at}"),
+        at.clone(),
+    ];
+    let output = |words: &str| {
+        let mut command = chatroom(words);
+        let output = run_with(command.env("CHATROOM_SERVERS", "no address"), b"").unwrap();
+        [text(&output.stdout), text(&output.stderr)].concat()
+    };
+    for way in &ways[..3] {
+        assert_eq!(output(&format!("say {way} hello")), "", "{way}");
+    }
+    for way in &ways {
+        assert_eq!(
+            output(&format!("get {way}")),
+            "hello,hello,hello\n",
+            "{way}"
+        );
+        let watch = format!("watch {way} --texts --past 100 --count 1");
+        assert_eq!(output(&watch), "hello\n", "{way}");
+        assert!(output(&format!("status {way}")).contains(at), "{way}");
+    }
+    assert!(output("get").starts_with("error: server \"no address\": expected HOST:PORT"));
+    for command in [
+        "top",
+        "chat",
+        "irc",
+        "ask",
+        "backup",
+        "restore",
+        "kv get",
+        "entity keys",
+    ] {
+        let help = output(&format!("{command} -h"));
+        assert!(
+            help.contains("--server <ADDRESS>") && help.contains("--grid <FILE>"),
+            "{help}"
+        );
+    }
+}
+
+#[test]
 fn shell_tells_outcomes_by_exit_status() -> Result<(), Error> {
     let mut grid = Service::store();
     let after = Store::new(grid.config()).revision()?;

@@ -115,34 +115,15 @@ impl Registrar {
             return Err(lasting("only its operator changes it"));
         };
         append_types(&self.grid, types).map_err(|failure| lasting(failure.message()))?;
-        let run = |words: &[&str]| {
-            let mut command = children.chatroom();
-            let output = command.arg("grid").args(words).arg(&self.grid).output();
-            let output = output.map_err(|error| Obstacle::Passing(error.to_string()))?;
-            let why = String::from_utf8_lossy(&output.stderr);
-            match output.status.code() {
-                Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-                Some(WRONG_FILE) => Err(lasting(why.trim())),
-                _ => Err(Obstacle::Passing(why.trim().to_owned())),
-            }
-        };
-        let plan = run(&["plan"])?;
-        let version = version_if_additive(&plan);
-        let version = version.ok_or_else(|| lasting("its file has other changes too"))?;
-        run(&["apply", "--from", version]).map(drop)
+        let mut command = children.chatroom();
+        command.args(["grid", "apply", "--only-new-entity-types"]);
+        let output = command.arg(&self.grid).output();
+        let output = output.map_err(|error| Obstacle::Passing(error.to_string()))?;
+        let why = String::from_utf8_lossy(&output.stderr);
+        match output.status.code() {
+            Some(0) => Ok(()),
+            Some(WRONG_FILE) => Err(lasting(why.trim())),
+            _ => Err(Obstacle::Passing(why.trim().to_owned())),
+        }
     }
-}
-
-/// Returns the version in the output of `chatroom grid plan`, if its steps only add entity types.
-fn version_if_additive(plan: &str) -> Option<&str> {
-    let (version, steps) = plan.strip_prefix("from version ")?.split_once(":\n")?;
-    let is_additive = |step: &str| {
-        step.starts_with("add ") && step.contains(", of type entity;")
-            || step.starts_with("finish ")
-    };
-    steps
-        .lines()
-        .map(str::trim)
-        .all(is_additive)
-        .then_some(version)
 }

@@ -1,7 +1,7 @@
 //! Passes each line or frame of a client to the part of the server that serves it.
 
 use super::denials::Asker;
-use super::operator::{MAX_TABLE, Order, Planner};
+use super::operator::{MAX_TABLE, Order, Planner, TYPED_STEPS};
 use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
 use crate::event::{AgentsEvent, Cx};
@@ -164,15 +164,17 @@ impl Agents {
                 return cx.reply(client, &trace::line(cx.now(), &table.unwrap_or_default()));
             }
             Order::Clock => return cx.reply(client, &trace::line(cx.now(), &[])),
-            Order::Plan => self.prepare(client).map(|next| {
-                let size = |group| self.groups.sizes.get(&group).copied().unwrap_or_default();
-                let table = &self.groups.directory.table;
-                let steps = next
-                    .steps(table, &size)
-                    .into_iter()
-                    .map(|step| format!("\t{step}"));
-                format!("plan {}{}", table.version, steps.collect::<String>())
-            }),
+            Order::Plan => {
+                let mut items = self.gateway.wants(client).lines();
+                let is_typed = items.any(|item| item == TYPED_STEPS);
+                self.prepare(client).map(|next| {
+                    let size = |group| self.groups.sizes.get(&group).copied().unwrap_or_default();
+                    let table = &self.groups.directory.table;
+                    let steps = next.steps(table, &size);
+                    let steps: String = steps.iter().map(|step| step.encode(is_typed)).collect();
+                    format!("plan {}{steps}", table.version)
+                })
+            }
             Order::Apply(version) => {
                 let is_outdated = version.is_some_and(|version| version != table.version);
                 match self.prepare(client) {

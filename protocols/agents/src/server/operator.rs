@@ -25,6 +25,8 @@ use chatroom_core::{ErrorCode, MAX_SERVERS};
 pub(super) const MAX_TABLE: usize = 4 << 20;
 /// The prefix of the `@grid want` item that restarts an agent's lost groups with an empty state.
 const RESET: &str = "reset ";
+/// The `@grid want` item that asks `plan` for steps that a program can read.
+pub(super) const TYPED_STEPS: &str = "typed-steps";
 
 /// An administrative command. Except for `want` and `trace`, its reply is one line, whose parts are
 /// separated by tabs.
@@ -37,7 +39,9 @@ pub enum Order<'a> {
     /// `SETTINGS` is an agent's name and settings, as in `stock type=kv voters=3`. Has no reply.
     Want(&'a str),
     /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
-    /// the desired configuration. Changes nothing.
+    /// the desired configuration. Changes nothing. After `@grid want typed-steps`, each step has
+    /// three parts: its kind (`add-entity-type`, `finish`, `delete`, or another word), what it does,
+    /// and the rest of its description, which changes with the size of the state.
     Plan,
     /// `@grid apply [VERSION]`: starts the change to the desired configuration. Replies
     /// `applied VERSION`, or `outdated` if the table's version has changed meanwhile.
@@ -137,7 +141,8 @@ impl Planner<'_> {
                 "the description of the agents has more than {MAX_TABLE} bytes"
             ));
         }
-        for line in lines.lines().filter(|line| !line.starts_with(RESET)) {
+        let is_setting = |line: &&str| !line.starts_with(RESET) && *line != TYPED_STEPS;
+        for line in lines.lines().filter(is_setting) {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
             } else if goal.set_servers(line).is_none() {

@@ -1,4 +1,4 @@
-//! Describes the steps of a reconfiguration in words, for `grid plan`.
+//! Lists the steps of a reconfiguration, for `grid plan`.
 
 use super::change::distribute;
 use super::placement::same;
@@ -8,6 +8,60 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+
+/// What a step does, as far as programs decide by it.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    AddEntityType,
+    /// Completes an earlier change, and begins nothing.
+    Finish,
+    /// Deletes an agent with its state.
+    Delete,
+    Other,
+}
+
+/// One step of a reconfiguration.
+#[derive(Debug)]
+pub(crate) struct Step {
+    kind: Kind,
+    /// What is done, for people.
+    action: String,
+    /// The rest of the description, with the sizes that change under load.
+    estimate: String,
+}
+
+impl Step {
+    fn new(action: String) -> Self {
+        Self::of(Kind::Other, action)
+    }
+
+    const fn of(kind: Kind, action: String) -> Self {
+        Self {
+            kind,
+            action,
+            estimate: String::new(),
+        }
+    }
+
+    /// Returns the step's part of a reply: its description or, if `is_typed`, three fields.
+    pub(crate) fn encode(&self, is_typed: bool) -> String {
+        let Self {
+            kind,
+            action,
+            estimate,
+        } = self;
+        if !is_typed {
+            return format!("\t{action}{estimate}");
+        }
+        let kind = match kind {
+            Kind::AddEntityType => "add-entity-type",
+            Kind::Finish => "finish",
+            Kind::Delete => "delete",
+            Kind::Other => "other",
+        };
+        format!("\t{kind}\t{action}\t{estimate}")
+    }
+}
 
 /// Formats server ids, as in `servers 0, 2`.
 pub(crate) fn servers(ids: impl IntoIterator<Item = u32>) -> String {
@@ -41,7 +95,7 @@ impl TableEntry {
         added: &[&AgentSpec],
         zones: &[String],
         size: &dyn Fn(GroupId) -> u64,
-    ) -> Vec<String> {
+    ) -> Vec<Step> {
         let (name, mut steps) = (&spec.name, Vec::new());
         let mut was = self.spec.clone();
         // An entity type's route to a new one comes with that type, and is no step of its own.
@@ -55,20 +109,25 @@ impl TableEntry {
         let spare = || self.groups.iter().filter(|group| group.is_spare);
         let initial_voters = servers(spare().flat_map(Group::hosts));
         if self.is_spare() {
-            return [format!(
+            let kind = if spec.kind == "entity" {
+                Kind::AddEntityType
+            } else {
+                Kind::Other
+            };
+            let action = format!(
                 "add {name}, of type {}; waits for {initial_voters}",
                 spec.kind
-            )]
-            .into();
+            );
+            return [Step::of(kind, action)].into();
         }
         if self.is_leaving {
-            steps.push(format!("keep {name}"));
+            steps.push(Step::new(format!("keep {name}")));
         }
         if spec.kind != was.kind {
-            steps.push(format!(
+            steps.push(Step::new(format!(
                 "upgrade {name} from type {} to {}",
                 was.kind, spec.kind
-            ));
+            )));
         }
         let settings = [
             ("attrs", spec.attributes != was.attributes),
@@ -77,21 +136,21 @@ impl TableEntry {
             ("without", spec.without != was.without),
         ];
         let changed = settings.iter().filter(|(_, differs)| *differs);
-        steps.extend(changed.map(|(setting, _)| format!("set {setting} of {name}")));
+        steps.extend(changed.map(|(setting, _)| Step::new(format!("set {setting} of {name}"))));
         for (shard, group) in self.groups.iter().enumerate() {
             let voters = self.voters(spec, zones, shard);
             if same(&voters, &group.voters) {
                 continue;
             }
             let (from, to) = (servers(group.voters.clone()), servers(voters.clone()));
-            let mut step = format!("move {} from {from} to {to}", self.name_of(shard));
+            let mut step = Step::new(format!("move {} from {from} to {to}", self.name_of(shard)));
             let new: Vec<_> = voters
                 .into_iter()
                 .filter(|id| group.since(*id).is_none())
                 .collect();
             if !new.is_empty() {
                 let bytes = amount(size(group.id) * new.len() as u64);
-                step += &format!(": copies {bytes}; waits for {}", servers(new));
+                step.estimate = format!(": copies {bytes}; waits for {}", servers(new));
             }
             steps.push(step);
         }
@@ -110,15 +169,17 @@ impl TableEntry {
             let all: u64 = self.groups.iter().map(|group| size(group.id)).sum();
             let bytes = amount(all * moved as u64 / now.len() as u64);
             let verb = if to > from { "split" } else { "merge" };
-            let mut step =
-                format!("{verb} {name} from {from} to {to} shards: moves {moved} buckets, {bytes}");
+            let mut step = Step::new(format!("{verb} {name} from {from} to {to} shards"));
+            step.estimate = format!(": moves {moved} buckets, {bytes}");
             if spare().next().is_some() {
-                step += &format!("; waits for {initial_voters}");
+                step.estimate += &format!("; waits for {initial_voters}");
             }
             steps.push(step);
         }
         if steps.is_empty() && *spec != was {
-            steps.push(format!("set servers of {name}, which moves no replica"));
+            steps.push(Step::new(format!(
+                "set servers of {name}, which moves no replica"
+            )));
         }
         steps
     }
@@ -128,7 +189,7 @@ impl Table {
     /// Describes the steps from the cluster metadata `before` to the configuration that this
     /// version [prepares](Self::prepare). Deletions come last. `size` returns a group's state size
     /// in bytes.
-    pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {
+    pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<Step> {
         let mut by_name: BTreeMap<_, _> = self
             .agents
             .iter()
@@ -136,10 +197,12 @@ impl Table {
             .collect();
         let mut steps = Vec::new();
         let added = self.servers().filter(|id| !before.has_server(*id));
-        steps.extend(added.map(|id| format!("add server {id}")));
+        steps.extend(added.map(|id| Step::new(format!("add server {id}"))));
         let first = |table: &Self| table.wanted().next().map(|spec| spec.name.clone());
         if let Some(name) = first(self).filter(|_| first(self) != first(before)) {
-            steps.push(format!("send clients that name no agent to {name}"));
+            steps.push(Step::new(format!(
+                "send clients that name no agent to {name}"
+            )));
         }
         let is_new = |spec: &&AgentSpec| {
             by_name
@@ -153,9 +216,10 @@ impl Table {
             }
         }
         if !before.is_settled() {
-            steps.push(
+            steps.push(Step::of(
+                Kind::Finish,
                 "finish what remains of the last change, as far as it is still wanted".into(),
-            );
+            ));
         }
         let groups = self.agents.iter().flat_map(|agent| &agent.groups);
         let kept: BTreeSet<_> = groups.map(|group| group.id).collect();
@@ -163,15 +227,19 @@ impl Table {
             for (shard, group) in agent.groups.iter().enumerate() {
                 if !group.is_spare && !kept.contains(&group.id) {
                     let (name, voters) = (agent.name_of(shard), servers(group.voters.clone()));
-                    steps.push(format!("reset {name}, which has lost its state: it begins empty; waits for {voters}"));
+                    let mut step = Step::new(format!("reset {name}, which has lost its state"));
+                    step.estimate = format!(": it begins empty; waits for {voters}");
+                    steps.push(step);
                 }
             }
         }
         let removed = before.servers().filter(|id| !self.has_server(*id));
-        steps.extend(removed.map(|id| format!("remove server {id}")));
+        steps.extend(removed.map(|id| Step::new(format!("remove server {id}"))));
         for (name, agent) in by_name.into_iter().filter(|(name, _)| *name != TABLE) {
             let bytes = amount(agent.groups.iter().map(|group| size(group.id)).sum());
-            steps.push(format!("delete {name} with its state, {bytes}"));
+            let mut step = Step::of(Kind::Delete, format!("delete {name} with its state"));
+            step.estimate = format!(", {bytes}");
+            steps.push(step);
         }
         steps
     }
