@@ -5,6 +5,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod commands;
+mod help;
 #[cfg(all(unix, feature = "tools"))]
 mod people;
 #[cfg(feature = "tools")]
@@ -28,18 +29,17 @@ use std::process::ExitCode;
     version,
     propagate_version = true,
     disable_help_subcommand = true,
-    max_term_width = 100
+    max_term_width = help::WIDTH
 )]
 #[command(after_long_help = "\
 EXAMPLE
-    A grid of two servers, each with its own client port, and a client in bash:
+    A grid of two servers, each with its own client port, and a message from one to the other:
 
         chatroom serve 0 2 10000 &
         chatroom serve 1 2 10001 &
-        sleep 1
-        exec 3<>/dev/tcp/127.0.0.1/10000
-        printf 'broadcast hello\\nget\\n' >&3
-        head -n 1 <&3
+        until chatroom status --server 10000,10001; do sleep 0.2; done
+        chatroom say --server 10000 hello
+        chatroom watch --server 10001 --past 1 --count 1
 
 EXIT STATUS
     0  success
@@ -63,7 +63,7 @@ enum Server {
 
 /// Parses the full command line, and runs a subcommand other than `serve`.
 fn run() -> Result<ExitCode, Failure> {
-    let mut options = Arguments::<Command>::command();
+    let mut options = help::grouped(Arguments::<Command>::command());
     #[cfg(unix)]
     {
         options = chatroom_serve::without_empty_variables(options);
