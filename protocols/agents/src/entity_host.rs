@@ -9,8 +9,8 @@
 //!    [`dispatch`] finds the ticket in the local replica, and gives one of the [`supervisors`] a
 //!    *task*.
 //! 3. [`reports`] checks the supervisor's report, which is then submitted with the ticket.
-//! 4. The log applies it, and replies to the request of step 1. [`connections`] sends the reply with
-//!    the request's *tag*, so replies leave in any order and a slow entity holds up no other.
+//! 4. The log applies it, and replies to the request of step 1. [`connections`] sends that with the
+//!    request's *tag*, so replies leave in any order and a slow entity holds up no other.
 //!
 //! Nothing here must survive a crash. Clients repeat their requests, and a ticket stays valid until
 //! one report is applied, so a lost task only runs again.

@@ -1,7 +1,6 @@
-//! Starts and runs the local replicas, and carries out their outputs.
+//! Runs the local replicas, carries out their outputs, and retransmits when a route has changed.
 //!
-//! A *group* is the replicas of one shard, which share a log. A *checkpoint* is a snapshot in the
-//! server's write-ahead log, and is written in steps.
+//! A *group* is the replicas of one shard, which share a log.
 
 use super::Agents;
 use super::peers::FRAME;
