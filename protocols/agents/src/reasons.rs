@@ -7,6 +7,9 @@ use alloc::string::String;
 /// How the error begins for a client that selects an unknown agent. The quoted name follows.
 pub const UNKNOWN_AGENT: &str = "there is no agent ";
 
+/// The error for a client that begins a restore which is complete already.
+pub const ALREADY_RESTORED: &str = "this backup has already been restored here, completely";
+
 /// Returns how a server's refusal to start begins if `agent` does not reproduce its stored log.
 #[must_use]
 pub fn replay_refused(agent: &str) -> String {
@@ -44,7 +47,9 @@ impl Unanswered {
         Self::ALL.into_iter().find(|why| reply.contains(why.text()))
     }
 
-    pub(crate) const fn text(self) -> &'static str {
+    /// Returns the error's text.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
         match self {
             Self::Slow => "the agent has not answered in time",
             Self::NoLeader => {

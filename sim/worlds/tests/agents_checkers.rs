@@ -1,6 +1,7 @@
 //! Each checker of the agents' world catches an injected bug. The reference runs the same buggy
 //! code as the servers, so it agrees with them, and only an independent checker can object.
 
+use chatroom_agents::reasons::Unanswered;
 use chatroom_agents::{Agent, AgentType, Agents, AgentsEvent, Composition, Key, Locks, Turn};
 use chatroom_core::{CloseReason, Node, NodeEvent};
 use chatroom_machine::Duration;
@@ -199,9 +200,9 @@ fn an_extra_wrong_or_missing_reply_is_caught() {
 #[test]
 fn an_exemption_covers_one_group_and_one_interval() {
     stateless!(Blames, |turn, _| turn.reply(if turn.index() == 0 {
-        "none"
+        "none".into()
     } else {
-        "error uncertain too few replicas"
+        format!("error uncertain {}", Unanswered::NoQuorum.text())
     }));
     stateless!(Fails, |turn, _| turn.reply(if turn.index() == 0 {
         "none"

@@ -83,6 +83,22 @@ impl Leases {
         healthy_since: Option<Instant>,
         sometimes: &mut Sometimes,
     ) -> Result<(), Finding> {
+        let code = exchange
+            .reply
+            .strip_prefix("error ")
+            .map(KeyValue::error_code);
+        let is_gone = code == Some(ErrorCode::Expired);
+        self.check_lease(exchange, is_gone, healthy_since, sometimes)
+    }
+
+    /// Checks a reply, which says that the request's lease no longer exists if `is_gone`.
+    fn check_lease(
+        &mut self,
+        exchange: &Exchange<'_>,
+        is_gone: bool,
+        healthy_since: Option<Instant>,
+        sometimes: &mut Sometimes,
+    ) -> Result<(), Finding> {
         let Exchange {
             request,
             reply,
@@ -115,8 +131,7 @@ impl Leases {
         if is_overdue {
             sometimes.hit("judged an expiry");
         }
-        let code = reply.strip_prefix("error ").map(KeyValue::error_code);
-        if code == Some(ErrorCode::Expired) && lease.granted < sent {
+        if is_gone && lease.granted < sent {
             return self.check_end(id, received, sometimes);
         }
         if reply != "ok" {
@@ -160,15 +175,16 @@ impl Leases {
         let (request, reply) = &match (command.strip_prefix("ttl "), kind) {
             (Some(millis), "ok") => (format!("lease {millis}"), format!("lease {id}")),
             (None, "stat") => (format!("hold {id}"), "ok".into()),
-            (None, "none") => (format!("hold {id}"), "error no lease".into()),
+            (None, "none") => (format!("hold {id}"), "none".into()),
             _ => return Ok(()),
         };
-        self.check(
+        self.check_lease(
             &Exchange {
                 request,
                 reply,
                 ..*exchange
             },
+            kind == "none",
             healthy_since,
             sometimes,
         )

@@ -14,6 +14,7 @@ use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::GroupId;
 use crate::message::{Action, Endpoint, Mode, Step};
+use crate::reasons::ALREADY_RESTORED;
 use crate::server::clients::Clients;
 use crate::server::groups::Groups;
 use crate::server::setup::TICK;
@@ -206,7 +207,7 @@ impl Restore {
             }
             Stage::Checking if complete == results.len() => {
                 // The command of version 0.1.0 looks for these words.
-                return rejected("this backup has already been restored here, completely");
+                return rejected(ALREADY_RESTORED);
             }
             // No interruption leaves this, since all groups begin before any completes. The complete
             // ones have gone on, and would take the others' next messages for duplicates.

@@ -8,6 +8,7 @@ use super::generate::{self, KEYS};
 use super::transcript::{Connection, Exchange, Transcript};
 use crate::agents::{Defect, PROGRESS};
 use chatroom_agents::backup::Manifest;
+use chatroom_agents::reasons::ALREADY_RESTORED;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_sim::engine::Engine;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
@@ -216,7 +217,7 @@ impl Checker {
         for ending in outcome.observer.later_operators().map(ending) {
             self.sometimes
                 .add("repeated an interrupted restore", (ending == "done").into());
-            let is_complete = ending == "done" || ending.contains("already been restored");
+            let is_complete = ending == "done" || ending.ends_with(ALREADY_RESTORED);
             require(is_complete, PROGRESS, || {
                 format!("a restore without faults ended with: {ending}")
             })?;
