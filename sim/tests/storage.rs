@@ -122,10 +122,9 @@ fn seeds(usual: u64) -> u64 {
     asked.map_or(usual, |text| text.parse().expect("a number of seeds"))
 }
 
-#[test]
-fn acknowledged_data_survives_all_faults() {
+/// Runs `count` seeds and some more with flipped bits, and returns the cases that came up.
+fn sweep(count: u64) -> checker::Seen {
     let mut seen = checker::Seen::default();
-    let count = seeds(1_000);
     // Only half of all damage is a flipped bit, which has more cases than a lost end.
     let flips = |plan: Plan| {
         plan.events
@@ -137,6 +136,18 @@ fn acknowledged_data_survives_all_faults() {
         assert_eq!(outcome.violation, None, "seed {seed}");
         seen.add(&outcome.observer.seen);
     }
+    seen
+}
+
+#[test]
+fn acknowledged_data_survives_faults() {
+    sweep(60);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn acknowledged_data_survives_all_faults() {
+    let seen = sweep(seeds(1_000));
     println!("{seen:?}");
     assert!(seen.has_everything(), "a case never came up: {seen:?}");
 }

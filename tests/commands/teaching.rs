@@ -52,12 +52,15 @@ fn every_broken_server_is_caught_and_replayable() {
             "--broken",
             name,
             "--seeds",
-            "0..300",
+            "300",
             "--failures",
             failures,
         ]);
         assert_eq!(sweep.status.code(), Some(1), "{name}");
         let sweep = said(&sweep);
+        let (_, verdict) = sweep.split_once(" violates ").expect("a violation");
+        let property = verdict.lines().next().expect("its property");
+        assert!(line.contains(property), "{line}: {property}");
         let replay = sweep
             .lines()
             .find_map(|line| line.strip_prefix("replay: chatroom sim "));

@@ -178,13 +178,8 @@ fn run(script: &str, seed: u64) -> Result<Vec<String>, String> {
     Ok(master.printed)
 }
 
-#[test]
-fn scripts_of_the_lab_print_the_same_in_any_order_of_steps() {
+fn run_scripts(seeds: u64) {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/commit");
-    let seeds = match std::env::var_os("CHATROOM_LONG") {
-        Some(_) => 300,
-        None => 30,
-    };
     let (mut scripts, mut wrong) = (0, vec![]);
     for entry in fs::read_dir(folder).expect("it is there") {
         let path = entry.expect("it is readable").path();
@@ -200,4 +195,18 @@ fn scripts_of_the_lab_print_the_same_in_any_order_of_steps() {
         wrong.extend(first.map(|(seed, printed)| format!("{path:?}, seed {seed}: {printed:?}")));
     }
     assert!(wrong.is_empty() && scripts > 60, "{}", wrong.join("\n"));
+}
+
+#[test]
+fn scripts_of_the_lab_print_the_same_in_any_order_of_steps() {
+    run_scripts(3);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn scripts_of_the_lab_print_the_same_in_any_order_of_steps_with_many_seeds() {
+    run_scripts(match std::env::var_os("CHATROOM_LONG") {
+        Some(_) => 300,
+        None => 30,
+    });
 }

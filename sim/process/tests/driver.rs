@@ -25,24 +25,48 @@ fn first<S: Subject>(
     })
 }
 
+fn sweep_chat(seeds: u64) {
+    for profile in Profile::ALL {
+        let found = first(&Driven::new(ChatServers::new(server)), profile, 0..seeds);
+        assert_eq!(found, None, "{profile}");
+    }
+}
+
 #[test]
 fn the_chat_keeps_its_properties_on_the_driver() {
-    for profile in Profile::ALL {
-        let found = first(&Driven::new(ChatServers::new(server)), profile, 0..20);
+    sweep_chat(1);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn the_chat_keeps_its_properties_on_the_driver_with_many_seeds() {
+    sweep_chat(20);
+}
+
+fn sweep_with_volumes(seeds: u64) {
+    let found = first(&Driven::new(commit::servers()), Profile::Crash, 0..seeds);
+    assert_eq!(found, None);
+    for profile in [Profile::Crash, Profile::Chaos] {
+        let found = first(
+            &Driven::new(Servers::<ChatRoom>::new(None)),
+            profile,
+            0..seeds,
+        );
+        assert_eq!(found, None, "{profile}");
+        let found = first(&Driven::new(AgentServers::default()), profile, 0..seeds);
         assert_eq!(found, None, "{profile}");
     }
 }
 
 #[test]
 fn protocols_with_volumes_keep_their_properties() {
-    let found = first(&Driven::new(commit::servers()), Profile::Crash, 0..15);
-    assert_eq!(found, None);
-    for profile in [Profile::Crash, Profile::Chaos] {
-        let found = first(&Driven::new(Servers::<ChatRoom>::new(None)), profile, 0..15);
-        assert_eq!(found, None, "{profile}");
-        let found = first(&Driven::new(AgentServers::default()), profile, 0..15);
-        assert_eq!(found, None, "{profile}");
-    }
+    sweep_with_volumes(2);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn protocols_with_volumes_keep_their_properties_with_many_seeds() {
+    sweep_with_volumes(15);
 }
 
 #[test]

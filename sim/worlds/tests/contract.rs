@@ -5,10 +5,9 @@ use chatroom_machine::{Checked, Checks};
 use chatroom_sim::generate::Profile;
 use chatroom_worlds::chat::{run_seed, server};
 
-#[test]
-fn thorough_checks_find_no_breach() {
+fn sweep(seeds: u64) {
     for profile in Profile::ALL {
-        for seed in 0..30 {
+        for seed in 0..seeds {
             let checks = Checks::thorough().panicking();
             let checked = run_seed(|config| Checked::new(server(config), checks), seed, profile);
             // A breach would be a panic that names the rule.
@@ -21,4 +20,15 @@ fn thorough_checks_find_no_breach() {
             assert_eq!(checked.hash, hash, "{profile}, seed {seed}");
         }
     }
+}
+
+#[test]
+fn thorough_checks_find_no_breach() {
+    sweep(3);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn thorough_checks_find_no_breach_with_many_seeds() {
+    sweep(30);
 }

@@ -54,6 +54,7 @@ fn commit_of_three_holds_in_every_order_of_a_crash() {
 }
 
 #[test]
+#[ignore = "slow: exhaustive search"]
 fn commit_defects_are_caught() {
     for (defect, property, crashes) in [
         (commit::Defect::PreCommitSkipped, commit::AGREEMENT, 2),
@@ -65,6 +66,7 @@ fn commit_defects_are_caught() {
 }
 
 #[test]
+#[ignore = "slow: exhaustive search"]
 fn log_holds_in_every_order_of_messages_and_crashes() {
     for bounds in [bounds(3, 2, 0, 0), bounds(3, 1, 1, 0)] {
         holds(&paxos::Explored::new(None), &bounds);
@@ -72,6 +74,7 @@ fn log_holds_in_every_order_of_messages_and_crashes() {
 }
 
 #[test]
+#[ignore = "slow: exhaustive search"]
 fn log_defects_are_caught() {
     for (defect, property) in [
         (paxos::Defect::NothingAdopted, paxos::AGREEMENT),

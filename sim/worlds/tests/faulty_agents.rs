@@ -439,6 +439,7 @@ fn a_deploy_under_load_keeps_servers_ready_and_answering() {
 }
 
 #[test]
+#[ignore = "slow: six deploys under load"]
 fn a_deploy_goes_on_although_every_request_diverges() {
     for settings in ["voters=3", "voters=3 by=chain"] {
         for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {

@@ -77,9 +77,8 @@ fn partial(hosts: u16, seed: u64, sees: impl Fn(u16, u16) -> bool) -> Plan {
     plan
 }
 
-#[test]
-fn messages_are_decided_in_a_partially_connected_grid() {
-    for seed in 0..30 {
+fn sweep_partial_grids(seeds: u64) {
+    for seed in 0..seeds {
         for (a, b) in [(0, 1), (0, 2), (1, 2)] {
             let cut = |x: u16, y: u16| (x.max(y), x.min(y)) != (b, a);
             let judged = judge(&servers(), &partial(3, seed, cut)).expect("a plan");
@@ -103,6 +102,17 @@ fn messages_are_decided_in_a_partially_connected_grid() {
         let judged = judge(&servers(), &partial(3, seed, chain)).expect("a plan");
         assert_eq!(judged.verdict.violation, None, "a chain, seed {seed}");
     }
+}
+
+#[test]
+fn messages_are_decided_in_a_partially_connected_grid() {
+    sweep_partial_grids(2);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn messages_are_decided_in_a_partially_connected_grid_with_many_seeds() {
+    sweep_partial_grids(30);
 }
 
 type Server = Node<Paxos<ChatRoom, Broken>>;

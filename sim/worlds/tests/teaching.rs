@@ -36,6 +36,7 @@ fn each_defect_is_caught_by_its_property() {
 }
 
 #[test]
+#[ignore = "slow: searches for injected bugs"]
 fn plain_sweep_catches_each_defect() {
     let sweep = Sweep {
         seeds: 0..SEEDS,

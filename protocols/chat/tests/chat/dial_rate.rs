@@ -39,18 +39,30 @@ fn refused_for(s: &mut Solo, span: Duration) -> u64 {
 #[test]
 fn longest_pause_grows_with_missing_peers() {
     // 2.5 ms for each missing peer; for up to 32, the longest pause for a single peer is longer.
-    for (missing, most) in [
+    check_longest_pauses(&[
         (1, 80_000),
         (31, 80_000),
         (32, 80_000),
         (33, 82_500),
         (64, 160_000),
+    ]);
+}
+
+#[test]
+#[ignore = "slow: hundreds of peers"]
+fn longest_pause_grows_up_to_its_limit() {
+    check_longest_pauses(&[
         (360, 900_000),
         (999, 2_497_500),
         (1000, 2_500_000),
         (1001, 2_500_000),
         (1023, 2_500_000),
-    ] {
+    ]);
+}
+
+/// Checks the longest pause, in microseconds, for each number of missing peers.
+fn check_longest_pauses(cases: &[(u32, u64)]) {
+    for &(missing, most) in cases {
         let (mut least, mut longest) = (Duration::from_millis(9999), Duration::ZERO);
         for seed in 0..8 {
             let mut config = Config::new(missing, missing + 1);

@@ -88,6 +88,7 @@ fn agree(bounds: &Bounds) -> String {
 /// The numbers of states are committed; after a change of the server, `CHATROOM_GOLDEN=write` in
 /// the environment updates them.
 #[test]
+#[ignore = "slow: exhaustive search"]
 fn reduction_covers_all_states() {
     let down = Bounds {
         start: Start::Down,
@@ -109,6 +110,7 @@ fn reduction_covers_all_states() {
 
 /// The sleep-set reduction is sound only if independent steps commute.
 #[test]
+#[ignore = "slow: exhaustive search"]
 fn independent_steps_commute_in_every_state() {
     let down = Bounds {
         start: Start::Down,
@@ -413,6 +415,7 @@ fn breach_of_the_driver_contract_is_caught() {
 }
 
 #[test]
+#[ignore = "slow: exhaustive search"]
 fn allowed_behaviour_is_accepted() {
     for fault in [
         Fault::RefusesOnce,

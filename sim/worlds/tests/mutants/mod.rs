@@ -135,7 +135,7 @@ fn table(kills: &[(Mutant, Kill)]) -> String {
          *broken* is a second, simple server of the tests with one defect. All three pass on the \
          same seeds without a defect.\n\n\
          `sim/worlds/tests/mutants/` generates this table: `CHATROOM_GOLDEN=write cargo test -p \
-         chatroom-worlds mutants` writes it, and without the variable the test fails if a mutant \
+         chatroom-worlds mutants -- --ignored` writes it, and without the variable the test fails if a mutant \
          survives or a result differs. `violations.txt` has the messages of the checkers.\n\n\
          | mutant | server | profile | checker | seeds | caught earlier by |\n\
          | --- | --- | --- | --- | --- | --- |\n",
@@ -176,8 +176,26 @@ fn violations(kills: &[(Mutant, Kill)]) -> String {
     lines.collect()
 }
 
+/// Runs only the seed that ended each mutant's search, according to `table.md`.
+#[test]
+fn each_mutant_is_caught_on_its_pinned_seed() {
+    const REMEDY: &str = "CHATROOM_GOLDEN=write cargo test -p chatroom-worlds mutants -- --ignored \
+                          searches for new seeds";
+    let table = std::fs::read_to_string(TABLE).expect("it is committed");
+    for mutant in mutants() {
+        let start = format!("| {} |", mutant.description);
+        let rows = table.lines().filter_map(|row| row.strip_prefix(&start));
+        let mut seeds = rows.filter_map(|row| row.split('|').nth(3)?.trim().parse::<u64>().ok());
+        let is_caught = seeds.any(|seeds| {
+            violation(&mutant, seeds - 1).is_some_and(|found| found.property == mutant.checker)
+        });
+        assert!(is_caught, "{}: {REMEDY}", mutant.description);
+    }
+}
+
 /// A single test, because correct servers must pass on the seeds that caught the mutants.
 #[test]
+#[ignore = "slow: searches for injected bugs"]
 fn each_mutant_is_caught_and_correct_servers_pass() {
     let mutants = mutants();
     let mut kills = Vec::new();
