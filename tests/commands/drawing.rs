@@ -83,7 +83,7 @@ fn recordings_are_aligned_to_one_clock() {
             let from = field(line, "from").unwrap_or_else(|| panic!("{line} has no cause"));
             let from = from
                 .split(',')
-                .map(|each| lines[each.parse::<usize>().unwrap()]);
+                .map(|each| lines[each.trim().parse::<usize>().unwrap()]);
             for cause in from {
                 assert!(number(cause, "at") <= number(line, "at"), "{cause}\n{line}");
                 assert_eq!(field(cause, "lane"), field(line, "peer"));

@@ -2,7 +2,7 @@
 //! frames.
 #![cfg(unix)]
 
-use crate::server::{self, Master, RUNTIMES, SLOW_SUSPICION, Server, host, repeat_if_stalled};
+use crate::server::{self, Master, RUNTIMES, SLOW_SUSPICION, Server, host};
 use std::io::Read;
 
 fn lines(master: &mut Master, count: usize) -> Vec<String> {
@@ -42,28 +42,27 @@ fn requests_wait_for_the_chain_and_are_answered_in_order() {
 
 #[test]
 fn a_full_history_refuses_updates_and_is_copied_whole() {
-    repeat_if_stalled(|| {
-        let host = host();
-        let first = Server::new(host, 0, 2, "--protocol chain");
-        let mut master = first.master();
-        let url = "u".repeat(1024);
-        let too_long = master.ask(&format!("add s {url}u"));
-        assert_eq!(
-            too_long,
-            "error a word of 1025 bytes: expected at most 1024"
-        );
-        // Each of these counts as 2,048 bytes.
-        let add = |number: u32| format!("add {number:0960} {url}");
-        master.send(&(0..2048).map(add).collect::<Vec<_>>().join("\n"));
-        assert_eq!(lines(&mut master, 2048), ["ack commit"; 2048]);
-        let full = "error the history is full: it holds at most 4194304 bytes";
-        assert_eq!(master.ask(&add(2048)), full);
-        let second = Server::new(host, 1, 2, "--protocol chain");
-        let mut master = second.master();
-        assert_eq!(master.ask("delete s"), full);
-        drop(first);
-        master.wait_for(&format!("get {:0960}", 2047), &format!("resp {url}"));
-    });
+    let host = host();
+    let options = format!("--protocol chain {SLOW_SUSPICION}");
+    let first = Server::new(host, 0, 2, &options);
+    let mut master = first.master();
+    let url = "u".repeat(1024);
+    let too_long = master.ask(&format!("add s {url}u"));
+    assert_eq!(
+        too_long,
+        "error a word of 1025 bytes: expected at most 1024"
+    );
+    // Each of these counts as 2,048 bytes.
+    let add = |number: u32| format!("add {number:0960} {url}");
+    master.send(&(0..2048).map(add).collect::<Vec<_>>().join("\n"));
+    assert_eq!(lines(&mut master, 2048), ["ack commit"; 2048]);
+    let full = "error the history is full: it holds at most 4194304 bytes";
+    assert_eq!(master.ask(&add(2048)), full);
+    let second = Server::new(host, 1, 2, &options);
+    let mut master = second.master();
+    assert_eq!(master.ask("delete s"), full);
+    drop(first);
+    master.wait_for(&format!("get {:0960}", 2047), &format!("resp {url}"));
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Tests of how runs and connections end.
 
 use super::timing::{repeat_if_stalled, within};
-use super::{LONG, Plan, Running, Runtime, expect_echo, pattern};
+use super::{LONG, Plan, Running, Runtime, expect_echo, pattern, until};
 use crate::Outcome;
 use crate::system;
 use crate::testing::{FLOOD, ToyEvent};
 use socket2::{Domain, SockRef, Socket, Type};
 use std::io::{Read, Write};
+use std::mem::MaybeUninit;
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -154,14 +155,11 @@ pub fn shutdown_does_not_wait_for_acknowledged_data<R: Runtime>() {
         socket.write_all(b"there").unwrap();
         // Wait until the data has arrived, without reading it.
         let socket = SockRef::from(&socket);
-        let begin = Instant::now();
-        while socket
-            .peek(&mut [std::mem::MaybeUninit::uninit(); 5])
-            .unwrap()
-            < 5
-        {
-            assert!(begin.elapsed() < LONG);
-        }
+        until("the echo arrives", || {
+            socket
+                .peek(&mut [MaybeUninit::uninit(); 5])
+                .is_ok_and(|count| count == 5)
+        });
         let begin = Instant::now();
         running.stop();
         begin.elapsed()
