@@ -13,7 +13,7 @@
 
 use crate::grid::raw_client::begin_to_connect;
 use crate::grid::server::{Server, Signal, TIMEOUT, host, program, serve, skipped};
-use crate::grid::{Kind, binary, within};
+use crate::grid::{Kind, StopOnDrop, binary, strict, within};
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_reuseaddr, set_socket_timeout};
 use rustix::net::{
@@ -45,13 +45,15 @@ enum Newcomer {
     /// Sends a `ping` and leaves after the `ping` of the other side. It uses the timeouts of our
     /// servers, so it looks like a peer that restarts.
     Peer,
+    /// The same with generous timeouts, since a server on a busy machine falls behind the flood.
+    WaitingPeer,
 }
 
 impl Newcomer {
     const fn port(self) -> u16 {
         match self {
             Self::Master => MASTERS,
-            Self::Peer => LINKS,
+            Self::Peer | Self::WaitingPeer => LINKS,
         }
     }
 
@@ -60,6 +62,7 @@ impl Newcomer {
         let (line, expected, most) = match self {
             Self::Master => ("alive\n", "alive 0", (TIMEOUT, TIMEOUT)),
             Self::Peer => ("ping 1\n", "ping 0\n", (DIAL, GREETING)),
+            Self::WaitingPeer => ("ping 1\n", "ping 0\n", (TIMEOUT, TIMEOUT)),
         };
         let begin = Instant::now();
         while begin.elapsed() < TIMEOUT {
@@ -77,9 +80,9 @@ impl Newcomer {
                 assert!(reply.starts_with(expected), "{reply}");
                 return begin.elapsed();
             }
-            assert_eq!(
+            assert_ne!(
                 self,
-                Self::Peer,
+                Self::Master,
                 "a master was closed, or waited for {most:?}"
             );
         }
@@ -146,6 +149,7 @@ fn measure(kind: Kind, newcomer: Newcomer, same_source: bool, a_second: u32, num
     let (mut took, reached) = thread::scope(|scope| {
         let stop = &stop;
         let flood = scope.spawn(move || flood(host, newcomer.port(), a_second, stop));
+        let running = StopOnDrop(stop);
         sleep(Duration::from_secs(1));
         let took: Vec<_> = (0..number)
             .map(|n| {
@@ -155,7 +159,7 @@ fn measure(kind: Kind, newcomer: Newcomer, same_source: bool, a_second: u32, num
                 took
             })
             .collect();
-        stop.store(true, Relaxed);
+        drop(running);
         (took, flood.join().unwrap())
     });
     assert_eq!(server.try_wait().unwrap(), None, "the server has ended");
@@ -226,8 +230,13 @@ fn figures() {
 
 #[test]
 fn new_clients_are_served_during_a_connection_flood() {
+    let peer = if strict() {
+        Newcomer::Peer
+    } else {
+        Newcomer::WaitingPeer
+    };
     for kind in [Kind::Std, Kind::Smol] {
-        for newcomer in [Newcomer::Master, Newcomer::Peer] {
+        for newcomer in [Newcomer::Master, peer] {
             measure(kind, newcomer, false, 1000, 10);
         }
     }

@@ -4,7 +4,8 @@
 use crate::grid::raw_client::RawClient;
 use crate::grid::server::command;
 use crate::grid::{
-    Kind, RecordedGrid, all, binary, link_port, long_timeouts, master_port, until, within,
+    Kind, RecordedGrid, StopOnDrop, all, binary, link_port, long_timeouts, master_port, until,
+    within,
 };
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 use std::io::{ErrorKind, Read, Write};
@@ -188,15 +189,6 @@ fn slow_readers_stay_connected(kind: Kind, rate: f64) {
         "{:?}",
         watch.events("down")
     );
-}
-
-/// Stops the threads of a case even if the case fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 pub(crate) fn readers_of_100_kb_per_second_keep_their_sessions(kind: Kind) {

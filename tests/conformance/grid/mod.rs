@@ -20,7 +20,7 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{panicking, sleep};
 use std::time::{Duration, Instant};
 use watch::Watch;
@@ -93,6 +93,15 @@ pub(crate) fn long_timeouts() -> &'static str {
 #[track_caller]
 pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) -> Duration {
     until_within(timeout(), what, holds)
+}
+
+/// Stops the threads of a case even if the case fails.
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 /// `n` servers of one kind.
