@@ -236,7 +236,7 @@ impl State {
     }
 
     /// Discards the data, which an earlier attempt may have loaded, and the message streams that the
-    /// backup [replaces](Mode::loads).
+    /// backup [replaces](crate::message::Mode::loads).
     fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);
