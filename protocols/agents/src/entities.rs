@@ -14,7 +14,7 @@ mod dead_letters;
 mod effects;
 mod events;
 mod fingerprint;
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 mod flawed;
 mod idempotency;
 mod injected_bugs;
@@ -31,7 +31,7 @@ mod sizes;
 mod tests;
 mod timers;
 
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 pub use flawed::ENTITY_BUGS;
 pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub(crate) use inspect::list_prefix;

@@ -31,11 +31,6 @@
 //! - **Reconfiguration.** A new version of the table gives groups other voters, buckets or
 //!   settings. Each group applies the change through its own log while it keeps running.
 //!
-//! # Features
-//! `testing`, on by default, has what only tests and simulations need: the `harness` for one agent,
-//! the `Reference` model for a whole grid, `examples` of messages, and injected bugs. A program that
-//! only runs servers can turn it off.
-//!
 //! # Sources
 //! - Altinbuken and van Renesse, "Ovid: A Software-Defined Distributed Systems Framework", HotCloud
 //!   2016: agents, and their transformations.
@@ -64,12 +59,12 @@ mod entity_host;
 mod envelope;
 mod epoch;
 mod event;
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 pub mod examples;
 mod format;
 mod frame;
 mod gateway;
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 pub mod harness;
 mod journal;
 mod keys;
@@ -79,7 +74,7 @@ mod proposals;
 mod query;
 #[doc(hidden)]
 pub mod reasons;
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 mod reference;
 mod replica;
 mod reply;
@@ -100,9 +95,9 @@ pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
 pub use entities::entity_type;
 pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 #[doc(hidden)]
 pub use server::injected_bugs as flaws;
 pub use server::{Agents, Command, Order};

@@ -33,7 +33,7 @@ mod denials;
 mod entities;
 mod groups;
 mod inbound;
-#[cfg(feature = "testing")]
+#[cfg(not(feature = "_server-only"))]
 #[doc(hidden)]
 pub mod injected_bugs;
 mod losses;
