@@ -40,7 +40,7 @@ pub struct Run {
     profile: Profile,
     /// Save the run's plan (its schedule of requests and faults) in FILE, to be edited, replayed or
     /// traced.
-    #[arg(long, alias = "save", value_name = "FILE")]
+    #[arg(long = "save", visible_alias = "output", value_name = "FILE")]
     output: Option<PathBuf>,
     #[command(flatten)]
     failures: Failures,
@@ -59,7 +59,7 @@ pub struct Shrink {
     /// The plan's file, as saved by `run --output` or by a failing run.
     pub plan: PathBuf,
     /// Write the smaller plan to FILE instead of replacing the old one.
-    #[arg(long, alias = "into", value_name = "FILE")]
+    #[arg(long = "into", visible_alias = "output", value_name = "FILE")]
     output: Option<PathBuf>,
     /// The time limit for trying smaller plans.
     #[arg(long, value_parser = duration, default_value = "10s")]

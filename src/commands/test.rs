@@ -41,7 +41,7 @@ pub(crate) struct Test {
     #[arg(long, value_parser = range, value_name = "N|A..B", default_value = "0..100")]
     seeds: Range<u64>,
     /// The older spelling of A in `--seeds A..B`.
-    #[arg(long, hide = true, value_name = "SEED")]
+    #[arg(long, value_name = "SEED")]
     first_seed: Option<u32>,
     /// Run only the calls and faults that a failed test has saved in this file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]

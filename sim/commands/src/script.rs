@@ -44,7 +44,7 @@ pub(super) struct Script {
     #[arg(long)]
     print: bool,
     /// Save the run of one script under one seed as a plan, and compare nothing.
-    #[arg(long, alias = "save", value_name = "FILE")]
+    #[arg(long = "save", visible_alias = "output", value_name = "FILE")]
     output: Option<PathBuf>,
     /// Write what happens in one script under one seed, and compare nothing.
     #[arg(long, value_enum, conflicts_with = "print")]
