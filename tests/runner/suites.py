@@ -17,7 +17,8 @@ from .cargo import BENCHMARKS, ROOT, Build, Target
 from .execution import Job
 
 # Suites on real servers and real time. So are all others in tests/, except those in `SMOKE`.
-ONLY_WITH_ALL = ["runtime-*/suite", "runtime-std/threads", "cli/python/servers"]
+ONLY_WITH_ALL = ["runtime-*/suite", "runtime-std/threads", "cli/python/addresses", "cli/python/servers",
+                 "cli/python/signals"]
 LAB_CASES = ["message", "ten_broadcasts", "non_ascii", "late_joiner", "crash_detected", "restart_empty_log"]
 # These run by default, with arguments that select a part of them.
 SMOKE = {
@@ -33,7 +34,8 @@ SMOKE = {
 # These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
 COMBINED = ["commands", "hostile", "operations", "services"]
 # The suites that take longest begin first.
-SLOWEST = ["conformance", "sim/worlds/suite", "documentation", "sim/commands/*", "network", "released", "lab/*"]
+SLOWEST = ["conformance", "sim/worlds/suite", "sim/commands/*", "network", "documentation", "released",
+           "cli/python/*", "entities/*"]
 # `.ci/run lab` runs these, since they need the release build.
 LAB_TOOLS = ROOT / "tests/lab"
 PROCESSORS = os.cpu_count() or 1
@@ -124,7 +126,8 @@ def find_suites(targets: list[Target]) -> list[Suite]:
     for path in sorted(ROOT.glob("cli/python/tests/**/test_*.py")):
         suites.append(python_suite(path, "cli/python", ROOT / "cli/python"))
     for path in sorted(ROOT.glob("tests/**/test_*.py")):
-        if path.parent != LAB_TOOLS:
+        # What releases have stored includes their users' tests.
+        if path.parent != LAB_TOOLS and ROOT / "tests/released" not in path.parent.parents:
             suites.append(python_suite(path, path.parent.name, ROOT))
     return sorted(suites, key=lambda suite: [not fnmatch(suite.name, pattern) for pattern in SLOWEST])
 

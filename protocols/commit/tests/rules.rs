@@ -8,6 +8,8 @@ use chatroom_commit::{Framing, Mode, Options, Vote};
 
 /// How many random orders of steps a test tries, if its outcome must not depend on the order.
 const ORDERS: u64 = 100;
+/// The same for the tests that run by default.
+const FEW_ORDERS: u64 = 10;
 
 /// Starts a grid with all its servers, and a client at each.
 fn started(servers: usize) -> (SteppedGrid, Vec<usize>) {
@@ -228,6 +230,16 @@ fn run_with_crash(
 
 #[test]
 fn every_crash_point_has_the_specified_outcome() {
+    check_crash_points(FEW_ORDERS);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn every_crash_point_has_the_specified_outcome_in_many_orders() {
+    check_crash_points(ORDERS);
+}
+
+fn check_crash_points(orders: u64) {
     for (at, arm, said, there) in [
         // The coordinator dies: no ack, and the state of the others decides.
         (0, "crashVoteREQ", "", false),
@@ -249,7 +261,7 @@ fn every_crash_point_has_the_specified_outcome() {
         let expected = (said.to_owned(), there);
         assert_eq!(run_with_crash(started(3), at, arm), expected, "{at} {arm}");
         // The labs' scripts expect it whichever link a server reads first.
-        for seed in 0..ORDERS {
+        for seed in 0..orders {
             let outcome = run_with_crash(started_by_seed(3, seed), at, arm);
             assert_eq!(outcome, expected, "{at} {arm}, seed {seed}");
         }
@@ -270,6 +282,16 @@ fn armed_crash_expires_after_one_transaction() {
 
 #[test]
 fn cascading_coordinator_crashes_still_commit() {
+    check_cascades(FEW_ORDERS);
+}
+
+#[test]
+#[ignore = "slow: a large sweep"]
+fn cascading_coordinator_crashes_still_commit_in_many_orders() {
+    check_cascades(ORDERS);
+}
+
+fn check_cascades(orders: u64) {
     // 0 sends the pre-commit to one server. 1 takes over, and dies before it has told all others.
     let cascades = [
         (2, "crashPartialPreCommit"),
@@ -278,7 +300,7 @@ fn cascading_coordinator_crashes_still_commit() {
         (1, "crashPartialPreCommit 3"),
         (1, "crashPartialCommit"),
     ];
-    let runs = (0..ORDERS).flat_map(|seed| cascades.map(|(told, arm)| (told, arm, seed)));
+    let runs = (0..orders).flat_map(|seed| cascades.map(|(told, arm)| (told, arm, seed)));
     for (told, arm, seed) in runs {
         let (mut grid, clients) = started_by_seed(4, seed);
         grid.send(clients[0], &format!("crashPartialPreCommit {told}"));

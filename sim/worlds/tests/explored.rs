@@ -43,6 +43,7 @@ fn violates(model: &impl Model, bounds: &Bounds, property: &str, defect: &str) {
 }
 
 #[test]
+#[ignore = "slow: an exhaustive search"]
 fn commit_holds_in_every_order_of_a_crash() {
     holds(&commit::Explored::new(None), &bounds(2, 1, 1, 1));
 }

@@ -361,12 +361,22 @@ mod tests {
     use super::*;
     use chatroom_agents::harness::check;
 
+    fn check_agents(messages: u64) {
+        check::<Till>(messages);
+        check::<Stock>(messages);
+        check::<Depot>(messages);
+        check::<Ledger>(messages);
+    }
+
     #[test]
     fn agents_are_right_by_themselves() {
-        check::<Till>(2_000);
-        check::<Stock>(2_000);
-        check::<Depot>(2_000);
-        check::<Ledger>(2_000);
+        check_agents(100);
+    }
+
+    #[test]
+    #[ignore = "slow: thousands of messages"]
+    fn agents_are_right_by_themselves_with_many_messages() {
+        check_agents(2_000);
     }
 
     #[test]
