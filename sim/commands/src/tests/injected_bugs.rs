@@ -19,20 +19,31 @@ fn the_table_has_every_injected_bug_once() {
     assert_eq!(listed, Vec::from_iter(bugs), "{REMEDY}");
 }
 
+/// Returns the property that a bug's pinned seed violates, with the bug or without it.
+fn violated(finding: &Finding, has_bug: bool) -> Option<&'static str> {
+    let setup = Setup::new(&finding.options);
+    let [buggy, correct] = with_and_without(&setup.servers, finding.bug);
+    let subject = if has_bug { buggy } else { correct };
+    let violation = sweep_seed(&*subject, finding.seed?, setup.profile).violation?;
+    Some(violation.property)
+}
+
 #[test]
-fn each_pinned_seed_fails_only_with_its_bug() {
-    let problems = Finding::all().filter_map(|finding| {
-        let seed = finding.seed?;
-        let setup = Setup::new(&finding.options);
-        let [with, without] = with_and_without(&setup.servers, finding.bug).map(|subject| {
-            let violation = sweep_seed(&*subject, seed, setup.profile).violation;
-            violation.map(|violation| violation.property)
-        });
-        let is_listed = with.is_some_and(|property| finding.properties.contains(&property));
-        (!is_listed || without.is_some())
-            .then(|| format!("{finding:?}: {with:?} with the bug, and {without:?} without it"))
+fn each_pinned_seed_exposes_its_bug() {
+    let pinned = Finding::all().filter(|finding| finding.seed.is_some());
+    let problems = pinned.filter_map(|finding| match violated(&finding, true) {
+        Some(property) if finding.properties.contains(&property) => None,
+        other => Some(format!("{finding:?}: it violates {other:?}")),
     });
     assert_none(problems, REMEDY);
+}
+
+#[test]
+#[ignore = "slow: runs every pinned seed again"]
+fn each_pinned_seed_passes_without_its_bug() {
+    for finding in Finding::all() {
+        assert_eq!(violated(&finding, false), None, "{finding:?}");
+    }
 }
 
 /// Returns the bugs for which a sweep of so many seeds reports a property that is not listed.

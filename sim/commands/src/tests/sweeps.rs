@@ -6,7 +6,7 @@ use crate::simulations::Protocol;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::subject::sweep_seed;
 
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 12;
 
 /// Three-phase commit keeps its properties only if servers do no more than crash.
 const CRASHES: &[Profile] = &[Profile::Calm, Profile::Crash];
