@@ -9,7 +9,7 @@ mod socket;
 
 use crate::grid::Grid;
 use crate::stream::Stream;
-use http_body_util::{BodyExt, Either, Full, Limited, StreamBody};
+use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::header::{
     CONNECTION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN, SEC_WEBSOCKET_KEY,
@@ -128,8 +128,11 @@ async fn read_body(body: Incoming) -> Result<Bytes, StatusCode> {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
     let reading = async {
-        let read = Limited::new(body, BODY).collect().await;
-        Ok(read.map_err(|_| StatusCode::BAD_REQUEST)?.to_bytes())
+        match Limited::new(body, BODY).collect().await {
+            Ok(body) => Ok(body.to_bytes()),
+            Err(error) if error.is::<LengthLimitError>() => Err(StatusCode::PAYLOAD_TOO_LARGE),
+            Err(_) => Err(StatusCode::BAD_REQUEST),
+        }
     };
     let late = async {
         Timer::after(TIMEOUT).await;
@@ -156,8 +159,9 @@ pub(crate) async fn serve(grid: Rc<Grid>, site: Site, listener: Async<TcpListene
         };
         let (task_grid, site) = (Rc::clone(&grid), Rc::clone(&site));
         grid.spawn(async move {
-            let answer = async |request| routes::answer(&task_grid, &site, request).await;
-            serve_connection(Socket::new(stream, slot), &site, &answer).await;
+            let stream = Arc::new(stream);
+            let answer = async |request| routes::answer(&task_grid, &site, &stream, request).await;
+            serve_connection(Socket::new(Arc::clone(&stream), slot), &site, &answer).await;
         });
     }
 }
@@ -178,6 +182,8 @@ async fn serve_connection(
         .timer(SmolTimer::new())
         .header_read_timeout(TIMEOUT)
         .max_buf_size(HEAD)
+        // Scripts end their input after a request, and still expect the response.
+        .half_close(true)
         .title_case_headers(true)
         .serve_connection(FuturesIo::new(socket), service)
         .with_upgrades()
@@ -218,7 +224,6 @@ pub(crate) fn token() -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use smol::future::poll_once;
     use std::io::Write;
     use std::net::Shutdown;
     use std::os::unix::net::UnixStream;
@@ -230,6 +235,7 @@ mod tests {
     fn exchange(port: u16, sent: &str) -> String {
         let (mut client, server) = UnixStream::pair().unwrap();
         client.write_all(sent.as_bytes()).unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
         let site = Site::new(port, TOKEN.into());
         let echo = async |request: Request| {
             let Request {
@@ -237,12 +243,7 @@ mod tests {
             } = request;
             response(StatusCode::OK, [], format!("{method} {path} {body:?}"))
         };
-        let mut serving = Box::pin(serve_connection(Async::new(server).unwrap(), &site, &echo));
-        if smol::block_on(poll_once(&mut serving)).is_none() {
-            client.shutdown(Shutdown::Write).unwrap();
-            smol::block_on(&mut serving);
-        }
-        drop(serving);
+        smol::block_on(serve_connection(Async::new(server).unwrap(), &site, &echo));
         io::read_to_string(client).unwrap()
     }
 

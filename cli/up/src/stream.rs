@@ -13,8 +13,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, SEC_WEBSOCKET_ACCEPT, UPGRADE};
 use hyper::upgrade::OnUpgrade;
 use sha1_smol::Sha1;
 use smol::channel::Receiver;
-use smol::future::or;
-use smol::io::{AsyncReadExt, AsyncWriteExt};
+use smol::io::AsyncWriteExt;
 use smol::stream::StreamExt;
 use smol_hyper::rt::FuturesIo;
 use std::io;
@@ -97,16 +96,14 @@ fn accept(key: &str) -> String {
 async fn send_on_web_socket(upgrade: OnUpgrade, batches: Receiver<Vec<u8>>) -> io::Result<()> {
     let upgraded = upgrade.await.map_err(io::Error::other)?;
     let parts = upgraded.downcast::<FuturesIo<Socket>>();
-    let socket = parts.expect("the server has no other sockets").io;
-    let (mut reads, mut writes) = smol::io::split(socket.into_inner());
-    let sending = async {
-        while let Ok(batch) = batches.recv().await {
-            writes.write_all(&batch).await?;
-        }
-        Ok(())
-    };
-    // The page sends nothing but a close frame.
-    or(sending, async { reads.read(&mut [0; 64]).await.map(drop) }).await
+    let mut socket = parts
+        .expect("the server has no other sockets")
+        .io
+        .into_inner();
+    while let Ok(batch) = batches.recv().await {
+        socket.write_all(&batch).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

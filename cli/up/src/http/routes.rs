@@ -8,12 +8,14 @@ use crate::page::{self, FrameReader};
 use crate::stream::Stream;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use smol::Timer;
 use smol::channel::{self, Sender};
 use smol::future::or;
 use smol::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
-use std::io;
+use smol::{Async, Timer};
+use std::io::{self, Read};
+use std::net::TcpStream;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The size in bytes up to which messages of a stream share a write.
@@ -26,7 +28,12 @@ const CLIENT: &[u8] = b"watch 10000\nwatch\nalive\n";
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
 
-pub(super) async fn answer(grid: &Rc<Grid>, site: &Site, request: Request) -> Response {
+pub(super) async fn answer(
+    grid: &Rc<Grid>,
+    site: &Site,
+    socket: &Arc<Async<TcpStream>>,
+    request: Request,
+) -> Response {
     let outcome = |kind: &str, result| match result {
         Ok(body) => response(StatusCode::OK, [(CONTENT_TYPE, kind)], body),
         Err(error) => response(StatusCode::CONFLICT, [(CONTENT_TYPE, PLAIN)], error),
@@ -37,7 +44,7 @@ pub(super) async fn answer(grid: &Rc<Grid>, site: &Site, request: Request) -> Re
         let Ok((reads, writes)) = grid.connect(id).await else {
             return refusal(StatusCode::BAD_GATEWAY);
         };
-        return begin_stream(grid, request, async |stream, page| {
+        return begin_stream(grid, socket, request, async |stream, page| {
             let _ = relay_client(reads, writes, stream, page).await;
         });
     }
@@ -49,7 +56,7 @@ pub(super) async fn answer(grid: &Rc<Grid>, site: &Site, request: Request) -> Re
         ("GET" | "HEAD", "") => html(site),
         ("GET", "frames") => {
             let source = Rc::clone(grid);
-            begin_stream(grid, request, async move |stream, page| {
+            begin_stream(grid, socket, request, async move |stream, page| {
                 frames(&source, stream, page).await;
             })
         }
@@ -96,13 +103,23 @@ fn html(site: &Site) -> Response {
 /// while one batch is unsent.
 fn begin_stream(
     grid: &Grid,
+    socket: &Arc<Async<TcpStream>>,
     request: Request,
     produce: impl AsyncFnOnce(&Stream, &Sender<Vec<u8>>) + 'static,
 ) -> Response {
     let (page, batches) = channel::bounded(1);
     let response = request.stream.respond(grid, request.upgrade, batches);
-    // A recording has no new frames, so no failed write would reveal that the page was closed.
-    grid.spawn(async move { or(produce(&request.stream, &page), page.closed()).await });
+    let socket = Arc::clone(socket);
+    grid.spawn(async move {
+        // A recording has no new frames, so no failed write would reveal that the page was closed.
+        // The page sends nothing but a WebSocket's close frame.
+        let left = async {
+            _ = socket
+                .read_with(|mut socket| socket.read(&mut [0; 64]))
+                .await
+        };
+        or(produce(&request.stream, &page), or(left, page.closed())).await;
+    });
     response
 }
 

@@ -7,17 +7,18 @@ use smol::{Async, Timer};
 use std::io;
 use std::net::TcpStream;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub(crate) struct Socket {
-    stream: Async<TcpStream>,
+    stream: Arc<Async<TcpStream>>,
     /// Runs while a write makes no progress. hyper has no timeout for that.
     stall: Option<Timer>,
     _slot: SemaphoreGuardArc,
 }
 
 impl Socket {
-    pub(super) const fn new(stream: Async<TcpStream>, slot: SemaphoreGuardArc) -> Self {
+    pub(super) const fn new(stream: Arc<Async<TcpStream>>, slot: SemaphoreGuardArc) -> Self {
         Self {
             stream,
             stall: None,
@@ -28,11 +29,11 @@ impl Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_read(cx, into)
+        Pin::new(&mut &*self.stream).poll_read(cx, into)
     }
 }
 
@@ -42,7 +43,7 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        let written = Pin::new(&mut &*self.stream).poll_write(cx, bytes);
         if written.is_ready() {
             self.stall = None;
             return written;
@@ -53,11 +54,11 @@ impl AsyncWrite for Socket {
             .map(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut &*self.stream).poll_flush(cx)
     }
 
-    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_close(cx)
+    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut &*self.stream).poll_close(cx)
     }
 }
