@@ -122,13 +122,14 @@ impl Folder {
         if self.stored.is_empty() {
             let mut document = new_document(&self.servers);
             add_types(&mut document, types, self.servers.len());
-            replace(&grid, &document)?;
+            replace(&grid, &document.to_string())?;
         } else if self.stored != self.servers {
             let moves = self.stored.as_flattened().iter().copied();
             let moves = moves.zip(self.servers.as_flattened().iter().copied());
-            let mut document = read(&grid)?;
-            move_addresses(&mut document, moves.collect());
-            replace(&grid, &document)?;
+            edit(&grid, |document| {
+                move_addresses(document, moves.collect());
+                true
+            })?;
         }
         Ok(())
     }
@@ -137,25 +138,34 @@ impl Folder {
 /// Appends a table to the grid file for each of `types` that has none.
 pub(crate) fn append_types(grid: &Path, types: &[String]) -> Result<(), Failure> {
     let servers = GridFile::read(grid)?.servers() as usize;
-    let mut document = read(grid)?;
-    if add_types(&mut document, types, servers) {
-        replace(grid, &document)?;
-    }
-    Ok(())
+    edit(grid, |document| add_types(document, types, servers))
 }
 
-/// Reads a grid file in any encoding that the servers accept.
-fn read(grid: &Path) -> Result<DocumentMut, Failure> {
-    let text = fs::read(grid).and_then(input::text).map_err(failed(grid))?;
-    text.parse().map_err(io::Error::other).map_err(failed(grid))
+/// Edits a grid file in any encoding that the servers accept, and saves it if `change` returns true.
+fn edit(grid: &Path, change: impl FnOnce(&mut DocumentMut) -> bool) -> Result<(), Failure> {
+    let old = fs::read(grid).and_then(input::text).map_err(failed(grid))?;
+    let parsed = old.parse().map_err(io::Error::other);
+    let mut document = parsed.map_err(failed(grid))?;
+    if !change(&mut document) {
+        return Ok(());
+    }
+    let mut new = document.to_string();
+    if old.contains("\r\n") {
+        new = new.lines().flat_map(|line| [line, "\r\n"]).collect();
+    }
+    // If the file is a link, it stays one.
+    replace(&fs::canonicalize(grid).map_err(failed(grid))?, &new)
 }
 
 /// Replaces a grid file atomically and durably, unless the servers could not read the new text.
-fn replace(grid: &Path, document: &DocumentMut) -> Result<(), Failure> {
+fn replace(grid: &Path, text: &str) -> Result<(), Failure> {
     let draft = grid.with_extension("partial");
     let write = || {
         let mut file = File::create(&draft)?;
-        file.write_all(document.to_string().as_bytes())?;
+        if let Ok(old) = fs::metadata(grid) {
+            file.set_permissions(old.permissions())?;
+        }
+        file.write_all(text.as_bytes())?;
         file.sync_all()
     };
     write().map_err(failed(grid))?;
@@ -177,4 +187,25 @@ fn until_released<T, E>(attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
             result => return result,
         }
     }
+}
+
+#[test]
+fn an_edit_keeps_links_permissions_and_line_ends() {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    let folder = std::env::temp_dir().join(format!("chatroom-folder-{}", std::process::id()));
+    fs::create_dir_all(&folder).unwrap();
+    let (real, link) = (folder.join("real.toml"), folder.join("grid.toml"));
+    let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let old = new_document(&[[3000, 10000].map(address)]).to_string();
+    fs::write(&real, old.replace('\n', "\r\n")).unwrap();
+    fs::set_permissions(&real, PermissionsExt::from_mode(0o600)).unwrap();
+    symlink(&real, &link).unwrap();
+
+    append_types(&link, &["Cart".into()]).unwrap();
+    let new = fs::read_to_string(&real).unwrap();
+    let mode = fs::metadata(&real).unwrap().permissions().mode();
+    fs::remove_dir_all(folder).unwrap();
+    assert!(new.contains("[agent.Cart]\r\n"), "{new}");
+    assert_eq!(new.matches('\n').count(), new.matches("\r\n").count());
+    assert_eq!(mode & 0o777, 0o600);
 }

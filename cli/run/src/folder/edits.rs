@@ -30,31 +30,33 @@ pub(super) fn new_document(servers: &[[SocketAddr; 2]]) -> DocumentMut {
 
 /// Adds an agent for each of `types` that has none. Returns whether there was such a type.
 pub(super) fn add_types(document: &mut DocumentMut, types: &[String], servers: usize) -> bool {
-    let agents = document.entry("agent").or_insert_with(|| {
-        let mut agents = Table::new();
-        agents.set_implicit(true);
-        agents.into()
-    });
-    let is_inline = agents.is_inline_table();
-    let Some(agents) = agents.as_table_like_mut() else {
-        return false;
-    };
-    let before = agents.len();
-    for name in types {
-        let agent = Table::from_iter([
+    let agents = document.get("agent");
+    let mut new = types.to_vec();
+    new.retain(|name| agents.is_none_or(|agents| agents.get(name).is_none()));
+    for name in &new {
+        let mut agent = Table::from_iter([
             ("type", Value::from("entity")),
             ("voters", (servers.min(MAX_VOTERS) as i64).into()),
             // An agent without `shards` could never be split.
             ("shards", 1.into()),
         ]);
-        let agent = if is_inline {
-            value(agent.into_inline_table())
-        } else {
-            Item::Table(agent)
-        };
-        agents.entry(name).or_insert(agent);
+        if document.get("agent").is_some_and(Item::is_inline_table) {
+            document["agent"][name] = value(agent.into_inline_table());
+            continue;
+        }
+        // A setting that is commented out must stay in its table, so the new one comes after all.
+        let comments = document.trailing().as_str().unwrap_or_default();
+        agent.decor_mut().set_prefix(format!("{comments}\n"));
+        agent.set_position(Some(isize::MAX));
+        document.set_trailing("");
+        let agents = document.entry("agent").or_insert_with(|| {
+            let mut agents = Table::new();
+            agents.set_implicit(true);
+            agents.into()
+        });
+        agents[name] = agent.into();
     }
-    agents.len() > before
+    !new.is_empty()
 }
 
 /// Replaces old addresses by new ones in the servers' settings, such as `address` and `route`.
@@ -111,6 +113,23 @@ mod tests {
             // The first agent gets the clients that name none.
             assert!(text.find("Cart") < text.find("Till"), "{text}");
             assert!(text.contains("# mine"), "{text}");
+        }
+    }
+
+    #[test]
+    fn new_types_follow_all_comments() {
+        for old in [
+            "[agent.Cart]\n# shards = 2\n",
+            "[agent.Cart]\n# shards = 2\n[[server]]\n# zone = 'a'\n",
+        ] {
+            let mut document = old.parse().unwrap();
+            add_types(&mut document, &["Till".into(), "Bin".into()], 1);
+            let table =
+                |name| format!("\n[agent.{name}]\ntype = \"entity\"\nvoters = 1\nshards = 1\n");
+            assert_eq!(
+                document.to_string(),
+                old.to_owned() + &table("Till") + &table("Bin")
+            );
         }
     }
 
