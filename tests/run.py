@@ -21,7 +21,7 @@ import time
 
 from runner import report
 from runner.cargo import Build, test_targets
-from runner.execution import execute
+from runner.execution import execute, stop_signals
 from runner.suites import Tier, choose, find_suites
 
 # A suite that takes this many seconds hangs. The slowest needs a few minutes on a busy machine.
@@ -88,8 +88,8 @@ def main() -> int:
 
 if __name__ == "__main__":
     # These end the suites as Ctrl-C does.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    signal.signal(signal.SIGHUP, signal.default_int_handler)
+    for number in stop_signals():
+        signal.signal(number, signal.default_int_handler)
     try:
         sys.exit(main())
     except KeyboardInterrupt:

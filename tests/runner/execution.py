@@ -1,4 +1,4 @@
-"""Runs commands side by side, each within a time limit, and leaves none of their processes behind."""
+"""Runs commands side by side, each within a time limit, and ends the processes that they leave behind."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from process_tree import ProcessTree
 # In the environment of a job, by which those of its processes are known that have left its session.
 MARK = "TEST_SUITE"
 # What Rust's and Python's harnesses print if they find no test.
-NO_TESTS = re.compile(r"\A\s*running 0 tests$|^Ran 0 tests ", re.MULTILINE)
+NO_TESTS = re.compile(r"\A\s*running 0 tests$|^Ran 0 tests .*\s+OK$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -49,9 +49,11 @@ class Running:
         self.processor_time = 0.0
         # Not a pipe, which a stray process would keep open.
         self.output = tempfile.TemporaryFile()  # noqa: SIM115 (`end` closes it)
-        mark = f"{os.getpid()} {job.name}"
+        mark = f"{os.getpid()} {job.name!a}"
+        # Python would lose what it has buffered when it is killed.
+        environment = {**os.environ, **job.environment, MARK: mark, "PYTHONUNBUFFERED": "1"}
         self.process = subprocess.Popen(
-            job.command, cwd=job.folder, env={**os.environ, **job.environment, MARK: mark},
+            job.command, cwd=job.folder, env=environment,
             stdin=subprocess.DEVNULL, stdout=self.output, stderr=self.output, start_new_session=True)
         self.tree = ProcessTree(self.process.pid, mark, MARK)
 
@@ -75,14 +77,20 @@ class Running:
         if not failure and self.process.returncode:
             failure = f"exit status {self.process.returncode}"
         if not failure and self.job.needs_tests and NO_TESTS.search(output):
-            failure = "its arguments select no test"
+            failure = "it has run no test"
         return Outcome(self.job.name, failure, output, time.monotonic() - self.begin, self.processor_time)
+
+
+def stop_signals() -> list[signal.Signals]:
+    """Returns the signals that end a run. Under `nohup`, a hangup does not."""
+    is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    return [signal.SIGINT, signal.SIGTERM, *([] if is_nohup else [signal.SIGHUP])]
 
 
 def execute(jobs: list[Job], at_once: int, time_limit: float) -> Iterator[Outcome]:
     """Yields the outcome of each job as it ends. After Ctrl-C, those that run fail and no others begin."""
     stopped = []
-    signals = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
+    signals = stop_signals()
     # An exception could arrive between the start of a process and its entry in `running`.
     handlers = [signal.signal(number, lambda number, _: stopped.append(number)) for number in signals]
     waiting = list(jobs)

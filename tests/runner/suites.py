@@ -66,7 +66,7 @@ class Suite:
                 "CHATROOM_TEST_BINARY": build.programs["chatroom"],
                 "LAB_BINARY": build.programs["chatroom"],
                 "RUST_CLIENT": build.programs.get("store_conformance", ""),
-            }, self.is_part)
+            }, needs_tests=True)
         # The tests of the program itself start servers and wait for them.
         waits = self.folder == ROOT
         environment = {

@@ -22,6 +22,7 @@ subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"], stdin=
 print("begun", flush=True)
 """
 IS_FREE = 'import fcntl; fcntl.flock(open("held"), fcntl.LOCK_EX | fcntl.LOCK_NB)'
+SKIP_CLASS = "setUpClass = classmethod(lambda _: unittest.TestCase().skipTest('not here'))"
 SKIPPING = '''
 import unittest
 
@@ -74,7 +75,16 @@ class Execution(unittest.TestCase):
 
     def test_a_part_without_tests_fails(self):
         empty = ["import unittest; unittest.main(exit=False)", "print('\\nrunning 0 tests')"]
-        self.assertEqual(self.failures(*empty, needs_tests=True), ["its arguments select no test"] * 2)
+        self.assertEqual(self.failures(*empty, needs_tests=True), ["it has run no test"] * 2)
+
+    def test_a_class_that_skips_itself_is_no_failure(self):
+        program = SKIPPING.replace("def test_a(self):\n        pass", SKIP_CLASS)
+        self.assertEqual(self.failures(program, needs_tests=True), [None])
+
+    def test_a_hangup_is_ignored_under_nohup(self):
+        self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
+        hang_up = f"import os; os.kill(os.getppid(), {signal.SIGHUP.value})"
+        self.assertEqual(self.failures(hang_up, "pass"), [None, None])
 
     def test_skips_in_python_are_found(self):
         [outcome] = self.outcomes(SKIPPING)
