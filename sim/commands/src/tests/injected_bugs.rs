@@ -82,6 +82,15 @@ fn every_sweep_reports_a_listed_property() {
 }
 
 #[test]
+fn a_bug_of_paxos_changes_nothing_else_in_the_store() {
+    let setup = Setup::new(&["--protocol", "kv"]);
+    let [buggy, _] = with_and_without(&setup.servers, "stale-promised");
+    // This seed loses all disks, and checks that ids stay unique.
+    let violation = sweep_seed(&*buggy, 3, setup.profile).violation;
+    assert_eq!(violation.map(|violation| violation.property), None);
+}
+
+#[test]
 fn the_listing_has_properties_and_the_options_that_a_sweep_needs() {
     let lines = listing(&[
         ("gap", "Drops."),

@@ -106,8 +106,8 @@ impl<S: Service> World for Servers<S> {
         }
         match Node::new(config) {
             // Rollback detection is off, or servers would exit before the checker sees the injected
-            // bug.
-            Ok(server) if self.rules.0.is_some() => server.without_witness(),
+            // bug. That also makes them act as the first release, whose ids repeat after a restore.
+            Ok(server) if self.rules.0.is_some() && !S::ISSUES_IDS => server.without_witness(),
             Ok(server) => server,
             Err(error) => panic!("the defaults are out of their bounds: {error}"),
         }
