@@ -66,7 +66,7 @@ pub(crate) enum Change {
         /// Change nothing unless the grid is still at this version, which `plan` has printed.
         #[arg(long, value_name = "VERSION")]
         from: Option<u64>,
-        /// For `chatroom run`: change nothing unless the steps only add entity types.
+        /// For `chatroom run`: change nothing, and exit with 3, unless the steps only add entity types.
         #[arg(long, hide = true)]
         only_new_entity_types: bool,
         #[command(flatten)]
@@ -129,18 +129,19 @@ impl Grid {
                 );
                 grid.run()
             }
-            Self::Running(change) => change.run().map(|()| ExitCode::SUCCESS),
+            Self::Running(change) => change.run(),
         }
     }
 }
 
 impl Change {
-    fn run(&self) -> Result<(), Failure> {
+    fn run(&self) -> Result<ExitCode, Failure> {
         let (Self::Plan(target) | Self::Apply { target, .. }) = self;
         let mut grid = Operator::new(target)?;
         let (version, steps) = grid.plan()?;
         if steps.is_empty() {
-            return print_line("nothing to do: the grid has the agents of the file");
+            print_line("nothing to do: the grid has the agents of the file")?;
+            return Ok(ExitCode::SUCCESS);
         }
         print_line(format_args!("from version {version}:"))?;
         for step in &steps {
@@ -153,15 +154,12 @@ impl Change {
             ..
         } = self
         else {
-            return Ok(());
+            return Ok(ExitCode::SUCCESS);
         };
         let adds_entity_type =
             |step: &Step| matches!(step.kind, Kind::AddEntityType | Kind::Finish);
         if *only_new_entity_types && !steps.iter().all(adds_entity_type) {
-            return Err(Failure::usage(
-                "its file has other changes too",
-                "`chatroom grid plan` shows them",
-            ));
+            return Ok(ExitCode::from(3));
         }
         if !delete && steps.iter().any(|step| step.kind == Kind::Delete) {
             return Err(Failure::usage(
@@ -176,7 +174,8 @@ impl Change {
         grid.wait_for(applied.ok_or_else(concurrent_change)?)?;
         match grid.plan()? {
             (version, steps) if steps.is_empty() => {
-                print_line(format_args!("done: version {version}"))
+                print_line(format_args!("done: version {version}"))?;
+                Ok(ExitCode::SUCCESS)
             }
             _ => Err(concurrent_change()),
         }

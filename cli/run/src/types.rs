@@ -14,6 +14,8 @@ use tracing::{info, warn};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit status of `chatroom grid` for a file that can't be applied.
 const WRONG_FILE: i32 = 2;
+/// Its status if the file would change more than `--only-new-entity-types` allows.
+const OTHER_CHANGES: i32 = 3;
 
 #[derive(Debug)]
 pub(crate) struct Registrar {
@@ -123,6 +125,7 @@ impl Registrar {
         match output.status.code() {
             Some(0) => Ok(()),
             Some(WRONG_FILE) => Err(lasting(why.trim())),
+            Some(OTHER_CHANGES) => Err(lasting("its file has other changes too")),
             _ => Err(Obstacle::Passing(why.trim().to_owned())),
         }
     }
