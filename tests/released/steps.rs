@@ -190,9 +190,14 @@ fn stored_files_of_2b7bf95_open_whole() {
         let processes = sample.start_all("processes");
         // The servers that `chatroom run` starts have no port for health checks.
         for port in sample.list("ports") {
-            let mut client = Master::connect((sample.host, number(port)), TIMEOUT);
-            let status = || (&sample.name, client.ask("status"));
-            wait_for(status, |(_, status)| !status.contains(" unready="));
+            // `chatroom run` first listens there itself, to see that the port is free.
+            let client = || Master::connect((sample.host, number(port)), TIMEOUT);
+            let status = || (&sample.name, client().try_ask("status"));
+            wait_for(status, |(_, status)| {
+                status
+                    .as_ref()
+                    .is_ok_and(|status| !status.contains(" unready="))
+            });
         }
         sample.check_steps(processes);
     });
