@@ -314,7 +314,7 @@ impl Operator {
         let version =
             |reply: &[String]| numbers(reply, "plan").first().copied().unwrap_or_default();
         match self.request_with_retries(&typed) {
-            Ok(reply) => Ok((version(&reply), step::parse(&reply[1..]))),
+            Ok(reply) => Ok((version(&reply), step::parse(&reply[1..])?)),
             // An old server knows no typed steps. Any other mistake is reported again.
             Err(RequestError::Permanent(_)) => {
                 let reply = self.plan_of_old_server()?;

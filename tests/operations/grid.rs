@@ -527,9 +527,9 @@ fn apply_with_replies(options: &str, replies: &[&str]) -> (Option<i32>, Vec<Stri
 #[test]
 fn apply_tries_again_only_if_the_steps_are_the_same() {
     let mut replies = [
-        "plan 1\tmove a: copies about 200 kB",
+        "plan 1\tother\tmove a\t: copies about 200 kB",
         "outdated",
-        "plan 2\tmove a: copies about 300 kB",
+        "plan 2\tother\tmove a\t: copies about 300 kB",
         "applied 3",
         "table 5 5",
         "plan 5",
@@ -542,9 +542,14 @@ fn apply_tries_again_only_if_the_steps_are_the_same() {
         apply_with_replies("--from 1", &replies),
         (Some(1), vec!["1".into()])
     );
-    replies[2] = "plan 2\tmove a\tdelete b with its state";
+    replies[2] = "plan 2\tother\tmove a\t\tdelete\tdelete b with its state\t";
     assert_eq!(
         apply_with_replies("", &replies),
         (Some(1), vec!["1".into()])
+    );
+    // A step that can't be read is not taken for none.
+    assert_eq!(
+        apply_with_replies("", &["plan 1\tmove a"]),
+        (Some(1), vec![])
     );
 }

@@ -1,5 +1,6 @@
 //! The steps of a change, as a server replies to `@grid plan`.
 
+use chatroom_serve::failure::Failure;
 use std::fmt;
 
 /// What a step does, as far as this command decides by it.
@@ -35,7 +36,14 @@ impl fmt::Display for Step {
 }
 
 /// Parses typed steps, which have three fields each.
-pub(super) fn parse(fields: &[String]) -> Vec<Step> {
+pub(super) fn parse(fields: &[String]) -> Result<Vec<Step>, Failure> {
+    let (steps, []) = fields.as_chunks() else {
+        let what = format!("the server planned {fields:?}: expected three fields for each step");
+        return Err(Failure::denied(
+            what,
+            "use the program that the servers run",
+        ));
+    };
     let step = |[kind, action, estimate]: &[String; 3]| Step {
         kind: match kind.as_str() {
             "add-entity-type" => Kind::AddEntityType,
@@ -46,7 +54,7 @@ pub(super) fn parse(fields: &[String]) -> Vec<Step> {
         action: action.clone(),
         estimate: estimate.clone(),
     };
-    fields.as_chunks().0.iter().map(step).collect()
+    Ok(steps.iter().map(step).collect())
 }
 
 /// Translates the steps of servers of version 0.1.0, which send only sentences.
@@ -91,7 +99,7 @@ fn old_servers_steps_equal_typed_ones() {
         ],
         ["delete", "delete stock with its state", ", about 120 kB"],
     ] {
-        let typed = parse(&fields.map(String::from));
+        let typed = parse(&fields.map(String::from)).unwrap();
         assert_eq!(parse_old(&[typed[0].to_string()]), typed);
     }
 }
