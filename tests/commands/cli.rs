@@ -302,8 +302,11 @@ fn help_and_hints_name_nothing_that_only_a_checkout_has() {
         assert!(output.status.success(), "{page}: {}", text(&output.stderr));
         let help = text(&output.stdout);
         let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+        let commands = commands.filter(|line| !line.is_empty());
         let commands = commands.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
-        let commands = commands.filter(|name| !["", "help"].contains(name));
+        // The headings of groups are in capitals.
+        let commands =
+            commands.filter(|name| name.starts_with(char::is_lowercase) && *name != "help");
         pages.extend(commands.map(|name| format!("{page} {name}")));
         let absent: &[&str] = match page.trim() {
             // It writes those files.

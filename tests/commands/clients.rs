@@ -304,7 +304,7 @@ fn commands_name_their_servers_alike() {
     let grid = Service::start("", "", false);
     let at = &grid.addresses[0];
     let mut client = grid.servers[0].master();
-    client.wait_for("alive", "alive [0, 1, 2]");
+    client.wait_for("alive", "alive 0,1,2");
     let nobody = format!("{}:10000", host());
     let file = grid.file.path("grid.toml");
     let ways = [
