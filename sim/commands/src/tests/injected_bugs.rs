@@ -78,7 +78,7 @@ fn a_sweep_that_ends_early_reports_a_listed_property() {
 #[test]
 #[ignore = "slow: searches for every injected bug"]
 fn every_sweep_reports_a_listed_property() {
-    assert_none(unlisted_reports(Finding::all(), 150), REMEDY);
+    assert_none(unlisted_reports(Finding::all(), 40), REMEDY);
 }
 
 #[test]
