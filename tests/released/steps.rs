@@ -192,12 +192,9 @@ fn stored_files_of_2b7bf95_open_whole() {
         for port in sample.list("ports") {
             // `chatroom run` first listens there itself, to see that the port is free.
             let client = || Master::connect((sample.host, number(port)), TIMEOUT);
-            let status = || (&sample.name, client().try_ask("status"));
-            wait_for(status, |(_, status)| {
-                status
-                    .as_ref()
-                    .is_ok_and(|status| !status.contains(" unready="))
-            });
+            let status = || (&sample.name, client().try_ask("status").ok());
+            let is_ready = |status: &String| !status.contains(" unready=");
+            wait_for(status, |(_, status)| status.as_ref().is_some_and(is_ready));
         }
         sample.check_steps(processes);
     });
