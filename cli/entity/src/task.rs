@@ -105,6 +105,7 @@ pub(crate) fn call<E: Entity>(task: &Task<'_>) -> Result<E::Call> {
     match task.origin {
         Origin::Entity | Origin::Timer => call.decode::<E>(),
         Origin::Callback(result) => call.decode_callback::<E>(&from_outcome(result)?),
+        Origin::Query | Origin::Job(_) | Origin::Authorize => todo!(),
         Origin::Client | Origin::Unknown => call.decode_public::<E>(),
     }
 }
@@ -113,6 +114,7 @@ pub(crate) fn run<E: Entity>(attempt: Attempt<'_>, mocks: Option<&mut Mocks>) ->
     let task = attempt.task;
     let call = call::<E>(task).map_err(|error| match task.origin {
         Origin::Client => error,
+        Origin::Query | Origin::Job(_) | Origin::Authorize => todo!(),
         // Newer code may have sent this call, and nobody could repeat it.
         Origin::Entity | Origin::Timer | Origin::Callback(_) | Origin::Unknown => {
             Error::retry(error.reason())

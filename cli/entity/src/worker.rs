@@ -70,6 +70,7 @@ fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>
     let pool = Pool::start(thread_limit(), run, decline)?;
     for line in lines {
         match ToWorker::parse(&line).ok_or_else(|| unknown_message(&line))? {
+            ToWorker::Data(_) | ToWorker::Cancel(_) => todo!(),
             ToWorker::Ping => output.send(FromWorker::Pong.to_string()),
             ToWorker::Task(Assignment { id, task }) => {
                 let task = task.to_owned();

@@ -91,7 +91,7 @@ impl Connection {
 
     pub(crate) fn ping(&mut self) {
         self.unanswered += 1;
-        self.send(&Request::Ping.encode(PING_TAG));
+        self.send(&Request::Ping { date: None }.encode(PING_TAG));
     }
 
     /// Returns whether the server has read everything up to the last ping or offer.

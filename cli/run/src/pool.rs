@@ -241,6 +241,7 @@ impl Pool {
                     self.handle_declined(io, id, task);
                 }
             }
+            FromWorker::Read { .. } | FromWorker::Emit { .. } => todo!(),
             FromWorker::Pong => {
                 worker.note_pong();
                 self.send_next(io, id);

@@ -152,6 +152,12 @@ impl Entities {
             Operation::Redrive(numbers) => self.repair_in_bulk(turn, key, Bulk::Redrive, numbers),
             Operation::Drop(numbers) => self.repair_in_bulk(turn, key, Bulk::Drop, numbers),
             Operation::Purge(numbers) => self.repair_in_bulk(turn, key, Bulk::Purge, numbers),
+            Operation::Submit(_)
+            | Operation::Result { .. }
+            | Operation::Pending { .. }
+            | Operation::Hold(_)
+            | Operation::Emit(..)
+            | Operation::End(..) => todo!(),
         };
         turn.reply(result);
         Ok(())

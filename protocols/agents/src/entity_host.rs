@@ -128,6 +128,7 @@ impl EntityHost {
             Ok(Inbound::Report { task, report }) => {
                 self.handle_report(cx, server, client, task?, report)
             }
+            Ok(Inbound::Read { .. }) => todo!(),
             Err(failure) => cx.refuse_with(client, ErrorCode::Invalid, &failure.reason),
         }
         None
@@ -166,7 +167,9 @@ impl EntityHost {
                     .start(cx, server, waiter, agent(), filter, after)?;
             }
             Request::Types => connections.answer(cx, waiter, encode_types(entity_types(directory))),
-            Request::Ping => connections.answer(cx, waiter, OK),
+            Request::Find { .. } | Request::Declare(_) => todo!(),
+            Request::Recent { .. } | Request::Next { .. } => todo!(),
+            Request::Ping { .. } => connections.answer(cx, waiter, OK),
             Request::Bye => {
                 self.calls.visits.say_goodbye(cx, server, waiter.client);
                 connections.answer(cx, waiter, OK);

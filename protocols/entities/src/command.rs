@@ -20,7 +20,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    fn parse(fields: &mut Fields<'_>) -> Result<Self, Failure> {
+    pub(crate) fn parse(fields: &mut Fields<'_>) -> Result<Self, Failure> {
         Ok(Self {
             epoch: fields.number("epoch")?,
             number: fields.number("ticket")?,

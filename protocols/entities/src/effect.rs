@@ -1,7 +1,10 @@
 //! What a handler has done. The effects of one run commit together.
 
-use crate::fields::{Fields, Invocation};
+use crate::dates::Schedule;
+use crate::fields::{Fields, Invocation, Optional};
+use crate::job::Policy;
 use crate::limits::{MAX_CONTEXT, MAX_NAME};
+use crate::operation::Syntax;
 use crate::outcome::{Failure, Outcome};
 use crate::words::{messages, one_of};
 use alloc::vec::Vec;
@@ -54,10 +57,92 @@ messages! {
             /// The handler.
             invocation: Invocation<'a>,
         },
-        /// Cancels the timer with this name, even if its call already waits in the mailbox.
+        /// Cancels the timer, send or job with this name, even if its call already waits in the mailbox.
         "cancel" => Cancel(&'a str),
         /// Publishes an event.
         "event" => Event(&'a str),
+        /// Calls a handler of this entity at a date.
+        "at" => At {
+            /// A timer with the same name is replaced.
+            name: &'a str,
+            /// The date.
+            date: u64,
+            /// The handler.
+            invocation: Invocation<'a>,
+        },
+        /// Calls a handler of this entity at each date of a schedule.
+        "every" => Every {
+            /// A timer with the same name is replaced.
+            name: &'a str,
+            /// The dates.
+            schedule: Schedule<'a>,
+            /// The handler.
+            invocation: Invocation<'a>,
+        },
+        /// A send with a name, a delay or a timeout.
+        "post" => Post {
+            /// The name by which it can be cancelled, or empty.
+            name: &'a str,
+            /// The milliseconds before it leaves.
+            delay: u64,
+            /// The milliseconds from then on after which its callback gets `timeout`.
+            timeout: Option<u64>,
+            /// Normally the receiver's type.
+            route: &'a str,
+            /// The receiver's key.
+            key: &'a str,
+            /// The receiver's handler.
+            invocation: Invocation<'a>,
+            /// The sender's handler that gets the result.
+            callback: Option<Invocation<'a>>,
+        },
+        /// Starts a [job](crate::job). Its id is the call's, a dot, and its number among the call's
+        /// starts, from 1.
+        "start" => Start {
+            /// The name by which it can be cancelled, or empty.
+            name: &'a str,
+            /// The milliseconds before its first attempt.
+            delay: u64,
+            /// How it is run.
+            policy: Policy,
+            /// Its function, with the arguments.
+            invocation: Invocation<'a>,
+            /// The owner's handler that gets the result.
+            callback: Option<Invocation<'a>>,
+        },
+        /// Stores an item of a map.
+        "put" => Put {
+            /// The map's field.
+            map: &'a str,
+            /// The item's key.
+            key: &'a str,
+            /// Its JSON.
+            value: &'a str,
+        },
+        /// Removes an item of a map.
+        "remove" => Remove {
+            /// The map's field.
+            map: &'a str,
+            /// The item's key.
+            key: &'a str,
+        },
+        /// Removes all items of the map with this field.
+        "clear" => Clear(&'a str),
+        /// Gives the `traceparent` that the call's sends, timers and jobs get.
+        "trace" => Trace(&'a str),
+    }
+}
+
+impl EffectKind {
+    /// Returns the first syntax that has the effect.
+    #[must_use]
+    pub const fn since(self) -> Syntax {
+        match self {
+            Self::Return | Self::Defer | Self::Reply | Self::State | Self::Delete => Syntax::V2,
+            Self::Send | Self::Ask | Self::Timer | Self::Cancel | Self::Event => Syntax::V2,
+            Self::At | Self::Every | Self::Post | Self::Start => Syntax::V3,
+            Self::Put | Self::Remove | Self::Clear | Self::Trace => Syntax::V3,
+        }
     }
 }
 
@@ -115,6 +200,43 @@ impl<'a> Effect<'a> {
             },
             EffectKind::Cancel => Self::Cancel(fields.name("timer")?),
             EffectKind::Event => Self::Event(fields.payload("an event")?),
+            EffectKind::At => Self::At {
+                name: fields.name("timer")?,
+                date: fields.number("date")?,
+                invocation: fields.invocation()?,
+            },
+            EffectKind::Every => Self::Every {
+                name: fields.name("timer")?,
+                schedule: Schedule::parse(fields)?,
+                invocation: fields.invocation()?,
+            },
+            EffectKind::Post => Self::Post {
+                name: fields.optional_name("a send's name")?,
+                delay: fields.number("delay")?,
+                timeout: fields.optional_number("timeout")?,
+                route: fields.name("route")?,
+                key: fields.name("the receiver's key")?,
+                invocation: fields.invocation()?,
+                callback: parse_callback(fields)?,
+            },
+            EffectKind::Start => Self::Start {
+                name: fields.optional_name("a task's name")?,
+                delay: fields.number("delay")?,
+                policy: Policy::parse(fields)?,
+                invocation: fields.invocation()?,
+                callback: parse_callback(fields)?,
+            },
+            EffectKind::Put => Self::Put {
+                map: fields.name("map")?,
+                key: fields.name("an item's key")?,
+                value: fields.payload("an item")?,
+            },
+            EffectKind::Remove => Self::Remove {
+                map: fields.name("map")?,
+                key: fields.name("an item's key")?,
+            },
+            EffectKind::Clear => Self::Clear(fields.name("map")?),
+            EffectKind::Trace => Self::Trace(fields.name("traceparent")?),
         })
     }
 }
@@ -137,7 +259,11 @@ impl fmt::Display for Effect<'_> {
             Self::Defer | Self::Delete => Ok(()),
             Self::Return(result) => write!(f, "\t{result}"),
             Self::Reply { id, result } => write!(f, "\t{id}\t{result}"),
-            Self::State(text) | Self::Cancel(text) | Self::Event(text) => write!(f, "\t{text}"),
+            Self::State(text)
+            | Self::Cancel(text)
+            | Self::Event(text)
+            | Self::Clear(text)
+            | Self::Trace(text) => write!(f, "\t{text}"),
             Self::Send {
                 route,
                 key,
@@ -160,6 +286,41 @@ impl fmt::Display for Effect<'_> {
                 millis,
                 invocation,
             } => write!(f, "\t{name}\t{millis}\t{invocation}"),
+            Self::At {
+                name,
+                date,
+                invocation,
+            } => write!(f, "\t{name}\t{date}\t{invocation}"),
+            Self::Every {
+                name,
+                schedule,
+                invocation,
+            } => write!(f, "\t{name}\t{schedule}\t{invocation}"),
+            Self::Post {
+                name,
+                delay,
+                timeout,
+                route,
+                key,
+                invocation,
+                callback,
+            } => {
+                let callback = callback.unwrap_or(NO_CALLBACK);
+                write!(f, "\t{name}\t{delay}\t{}", Optional(timeout))?;
+                write!(f, "\t{route}\t{key}\t{invocation}\t{callback}")
+            }
+            Self::Start {
+                name,
+                delay,
+                policy,
+                invocation,
+                callback,
+            } => {
+                let callback = callback.unwrap_or(NO_CALLBACK);
+                write!(f, "\t{name}\t{delay}\t{policy}\t{invocation}\t{callback}")
+            }
+            Self::Put { map, key, value } => write!(f, "\t{map}\t{key}\t{value}"),
+            Self::Remove { map, key } => write!(f, "\t{map}\t{key}"),
         }
     }
 }

@@ -3,8 +3,9 @@
 use crate::limits::{MAX_NAME, MAX_PAYLOAD};
 use crate::outcome::{Code, Failure, OK, Outcome};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use core::fmt;
+use core::ops::RangeInclusive;
 
 /// Returns whether a text can be a key, or the name of a route, handler, timer, client or tag.
 #[must_use]
@@ -24,6 +25,15 @@ pub struct Invocation<'a> {
 impl fmt::Display for Invocation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\t{}", self.handler, self.arguments)
+    }
+}
+
+/// Writes a value, or an empty field for `None`.
+pub(crate) struct Optional<T>(pub(crate) Option<T>);
+
+impl<T: fmt::Display> fmt::Display for Optional<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |value| value.fmt(f))
     }
 }
 
@@ -87,6 +97,14 @@ impl<'a> Fields<'a> {
         Ok(name)
     }
 
+    /// Reads a name, or an empty field.
+    pub(crate) fn optional_name(&mut self, what: &str) -> Result<&'a str, Failure> {
+        match self.text() {
+            "" => Ok(""),
+            name => Self(name).name(what),
+        }
+    }
+
     pub(crate) fn payload(&mut self, what: &str) -> Result<&'a str, Failure> {
         self.bounded(what, MAX_PAYLOAD)
     }
@@ -97,6 +115,30 @@ impl<'a> Fields<'a> {
         field
             .parse()
             .map_err(|_| Failure::unexpected(what, field, "a number"))
+    }
+
+    /// Reads a decimal number, or an empty field.
+    pub(crate) fn optional_number(&mut self, what: &str) -> Result<Option<u64>, Failure> {
+        match self.text() {
+            "" => Ok(None),
+            number => Self(number).number(what).map(Some),
+        }
+    }
+
+    pub(crate) fn number_in(
+        &mut self,
+        what: &str,
+        range: RangeInclusive<u64>,
+    ) -> Result<u64, Failure> {
+        let number = self.number(what)?;
+        let expected = if number < *range.start() {
+            format!("at least {}", range.start())
+        } else if number > *range.end() {
+            format!("at most {}", range.end())
+        } else {
+            return Ok(number);
+        };
+        Err(Failure::unexpected(what, &number.to_string(), &expected))
     }
 
     /// Reads the result of a handler, which has one of [its codes](Code::OF_HANDLERS).

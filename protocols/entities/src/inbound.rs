@@ -5,6 +5,7 @@ use crate::fields::Fields;
 use crate::limits::MAX_REPORT;
 use crate::operation::Syntax;
 use crate::outcome::Failure;
+use crate::read::{READ, Read};
 use crate::report::{Report, ReportKind};
 use crate::request::{Request, Verb};
 use crate::task::TaskId;
@@ -27,6 +28,13 @@ pub enum Inbound<'a> {
         /// The report, or why its call must fail.
         report: Result<Report<'a>, Failure>,
     },
+    /// A read of a running handler, which gets [`Data`](crate::read::Data).
+    Read {
+        /// The task.
+        task: TaskId,
+        /// The read, or the error to answer with.
+        read: Result<Read<'a>, Failure>,
+    },
 }
 
 impl<'a> Inbound<'a> {
@@ -36,6 +44,12 @@ impl<'a> Inbound<'a> {
         let [word, tag, rest] = core::array::from_fn(|_| parts.next().unwrap_or_default());
         let word = String::from_utf8_lossy(word);
         let tag = Fields::parse(tag)?.name("tag")?;
+        if word == READ
+            && let Some(task) = TaskId::parse(tag)
+        {
+            let read = Fields::parse(rest).and_then(|fields| Read::parse(fields.rest()));
+            return Ok(Self::Read { task, read });
+        }
         Ok(match ReportKind::parse(&word) {
             Some(kind) => Self::Report {
                 task: TaskId::parse(tag),
@@ -73,8 +87,9 @@ impl<'a> RawRequest<'a> {
     #[must_use]
     pub fn entity_type(mut self) -> Option<&'a str> {
         match self.verb {
-            Verb::Entity(_) | Verb::Keys => Some(self.fields.text()),
+            Verb::Entity(_) | Verb::Keys | Verb::Find => Some(self.fields.text()),
             Verb::Types | Verb::Ping | Verb::Bye | Verb::Work => None,
+            Verb::Recent | Verb::Declare | Verb::Next => None,
         }
     }
 

@@ -9,7 +9,7 @@
 //! | --- | --- | --- |
 //! | client or supervisor | server | [`Request`], read as an [`Inbound`] |
 //! | server | client or supervisor | [`Reply`], with the fields in [`reply`] |
-//! | server | supervisor | [`Assignment`] of a [`Task`] |
+//! | server | supervisor | [`Assignment`] of a [`Task`], [`read::Data`], [`dates::When`] |
 //! | supervisor | worker | [`ToWorker`] |
 //! | worker | supervisor | [`Hello`], then [`FromWorker`] with each [`Effect`] |
 //! | supervisor | server | [`Report`], read as an [`Inbound`] |
@@ -27,13 +27,19 @@
 
 extern crate alloc;
 
+pub mod activity;
 mod command;
+pub mod dates;
 mod effect;
 mod fields;
+pub mod find;
 mod inbound;
+pub mod job;
 pub mod limits;
+mod lineage;
 mod operation;
 mod outcome;
+pub mod read;
 pub mod reply;
 mod report;
 mod request;
@@ -47,6 +53,7 @@ pub use command::{AgentCall, Command, Ticket};
 pub use effect::{Effect, EffectKind};
 pub use fields::{Fields, Invocation, is_name};
 pub use inbound::{Inbound, RawRequest};
+pub use lineage::Lineage;
 pub use operation::{
     After, CallId, ClientCall, Numbers, Operation, OperationKind, Position, Syntax,
 };
@@ -56,4 +63,7 @@ pub use report::{Report, ReportKind};
 pub use request::{ACCEPTED, Access, Filter, GREETING, GREETING_FRAMES, Request, Verb};
 pub use task::{Assignment, Origin, OriginKind, Task, TaskId};
 pub use wakeup::Wakeup;
-pub use worker::{FromWorker, Hello, SOURCES, ToWorker, WORKER_VERSION, is_type_name};
+pub use worker::{
+    FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, SOURCES, ToWorker, UPGRADE, WORKER_VERSION,
+    is_type_name,
+};

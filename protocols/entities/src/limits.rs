@@ -35,3 +35,13 @@ pub const MAX_WINDOW: usize = 4_096;
 pub const MAX_OPEN: usize = 1 << 16;
 /// How long a server holds a request for events while there are none.
 pub const EVENTS_WAIT: Duration = Duration::from_secs(30);
+/// How many keys, items or events a page may be asked for.
+pub const MAX_PAGE: u64 = 1_000;
+/// How many indexes a type may have.
+pub const MAX_INDEXES: usize = 16;
+/// How many conditions one `find` may have.
+pub const MAX_CONDITIONS: usize = 64;
+/// For how much log time a `hold` gives a supervisor an attempt of a job.
+pub const LEASE: Duration = Duration::from_secs(15);
+/// The longest pause between two attempts of a job, unless its first pause is longer.
+pub const MAX_JOB_BACKOFF: Duration = Duration::from_secs(600);

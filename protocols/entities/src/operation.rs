@@ -2,8 +2,12 @@
 //! [command](crate::Command) into the log.
 
 use crate::fields::{Fields, Invocation};
+use crate::job::{Ending, Hold, Lease, Progress};
+use crate::limits::MAX_CONTEXT;
+use crate::lineage::Lineage;
 use crate::outcome::Failure;
 use crate::words::messages;
+use alloc::string::ToString;
 use core::fmt;
 use core::num::NonZeroU64;
 
@@ -12,7 +16,7 @@ use core::num::NonZeroU64;
 pub enum Syntax {
     /// That of version 0.1.0.
     V2,
-    /// Adds dead letters, repairs in bulk, goodbyes, and positions that name their history.
+    /// That of version 0.1.1.
     V3,
 }
 
@@ -40,6 +44,28 @@ messages! {
         "drop" => Drop(Numbers),
         /// Fails a batch of calls in the mailbox.
         "purge" => Purge(Numbers),
+        /// Calls a handler with an idempotency key. The reply comes once the call is in its mailbox.
+        "submit" => Submit(ClientCall<'a>),
+        /// Asks for the result of a call with an idempotency key.
+        "result" => Result {
+            /// That key.
+            id: &'a str,
+            /// Whether the reply waits like that of a call, or is `pending` at once.
+            waits: bool,
+            /// The call's caller, or empty.
+            caller: &'a str,
+        },
+        /// Lists [timers, sends and jobs](crate::activity::Pending).
+        "pending" => Pending {
+            /// The cursor after which the list begins, or empty.
+            after: &'a str,
+        },
+        /// Takes or renews leases on jobs. The reply says which are [held](crate::job::Held).
+        "hold" => Hold(Hold<'a>),
+        /// Publishes events of a job. The reply is that of a `hold` of its lease.
+        "emit" => Emit(Lease<'a>, Progress<'a>),
+        /// Ends an attempt of a job.
+        "end" => End(Lease<'a>, Ending<'a>),
     }
 }
 
@@ -50,6 +76,8 @@ impl OperationKind {
         match self {
             Self::Call | Self::Events | Self::Show | Self::Retry | Self::Skip => Syntax::V2,
             Self::Dead | Self::Redrive | Self::Drop | Self::Purge => Syntax::V3,
+            Self::Submit | Self::Result | Self::Pending => Syntax::V3,
+            Self::Hold | Self::Emit | Self::End => Syntax::V3,
         }
     }
 }
@@ -62,7 +90,7 @@ impl<'a> Operation<'a> {
         syntax: Syntax,
     ) -> Result<Self, Failure> {
         Ok(match kind {
-            OperationKind::Call => Self::Call(ClientCall::parse(fields)?),
+            OperationKind::Call => Self::Call(ClientCall::parse(fields, syntax)?),
             OperationKind::Events => Self::Events(Position::parse(fields, syntax)?),
             OperationKind::Show => Self::Show,
             OperationKind::Dead => Self::Dead {
@@ -73,6 +101,24 @@ impl<'a> Operation<'a> {
             OperationKind::Redrive => Self::Redrive(Numbers::parse(fields)?),
             OperationKind::Drop => Self::Drop(Numbers::parse(fields)?),
             OperationKind::Purge => Self::Purge(Numbers::parse(fields)?),
+            OperationKind::Submit => {
+                let call = ClientCall::parse(fields, syntax)?;
+                if let CallId::Numbered { number, .. } = call.id {
+                    return Err(Failure::unexpected("number", &number.to_string(), "0"));
+                }
+                Self::Submit(call)
+            }
+            OperationKind::Result => Self::Result {
+                id: fields.name("idempotency key")?,
+                waits: fields.number_in("wait", 0..=1)? == 1,
+                caller: fields.optional_name("caller")?,
+            },
+            OperationKind::Pending => Self::Pending {
+                after: fields.bounded("a cursor", MAX_CONTEXT)?,
+            },
+            OperationKind::Hold => Self::Hold(Hold::parse(fields)?),
+            OperationKind::Emit => Self::Emit(Lease::parse(&mut fields)?, Progress::parse(fields)?),
+            OperationKind::End => Self::End(Lease::parse(&mut fields)?, Ending::parse(fields)?),
         })
     }
 
@@ -80,7 +126,16 @@ impl<'a> Operation<'a> {
     pub(crate) fn write_fields(&self, out: &mut impl fmt::Write) -> fmt::Result {
         match self {
             Self::Show | Self::Retry | Self::Skip => Ok(()),
-            Self::Call(call) => write!(out, "\t{call}"),
+            Self::Call(call) | Self::Submit(call) => write!(out, "\t{call}"),
+            Self::Result { id, waits, caller } => {
+                write!(out, "\t{id}\t{}\t{caller}", u8::from(*waits))
+            }
+            Self::Pending { after } => write!(out, "\t{after}"),
+            Self::Hold(hold) => write!(out, "\t{hold}"),
+            Self::Emit(lease, Progress { earlier, events }) => {
+                write!(out, "\t{lease}\t{earlier}\t{events}")
+            }
+            Self::End(lease, ending) => write!(out, "\t{lease}\t{ending}"),
             Self::Events(position) => write!(out, "\t{position}"),
             Self::Dead { after } => write!(out, "\t{after}"),
             Self::Redrive(numbers) | Self::Drop(numbers) | Self::Purge(numbers) => {
@@ -113,10 +168,12 @@ pub struct ClientCall<'a> {
     pub id: CallId<'a>,
     /// The results of the client's calls with lower numbers may be forgotten.
     pub oldest: u64,
+    /// An idempotency key applies to one caller.
+    pub lineage: Lineage<'a>,
 }
 
 impl<'a> ClientCall<'a> {
-    fn parse(mut fields: Fields<'a>) -> Result<Self, Failure> {
+    fn parse(mut fields: Fields<'a>, syntax: Syntax) -> Result<Self, Failure> {
         let invocation = fields.invocation()?;
         let client = fields.name("client or idempotency key")?;
         let id = match NonZeroU64::new(fields.number("number")?) {
@@ -127,6 +184,7 @@ impl<'a> ClientCall<'a> {
             invocation,
             id,
             oldest: fields.number("oldest number")?,
+            lineage: Lineage::parse(&mut fields, syntax)?,
         })
     }
 }
@@ -141,7 +199,8 @@ impl fmt::Display for ClientCall<'_> {
             f,
             "{}\t{client}\t{number}\t{}",
             self.invocation, self.oldest
-        )
+        )?;
+        self.lineage.write_if_any(f)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The requests of clients and supervisors. Each has a *tag*, which its reply repeats.
 
-use crate::fields::Fields;
+use crate::fields::{Fields, Optional};
+use crate::find::{Declaration, Find};
 use crate::limits::MAX_WINDOW;
 use crate::operation::{Operation, OperationKind, Syntax};
 use crate::outcome::Failure;
@@ -57,6 +58,14 @@ pub enum Verb {
     Bye,
     /// That of [`Request::Work`].
     Work,
+    /// That of [`Request::Find`].
+    Find,
+    /// That of [`Request::Recent`].
+    Recent,
+    /// That of [`Request::Declare`].
+    Declare,
+    /// That of [`Request::Next`].
+    Next,
 }
 
 impl Verb {
@@ -66,7 +75,8 @@ impl Verb {
         let verbs = (operations.clone().take(2))
             .chain([Self::Types, Self::Keys])
             .chain(operations.skip(2))
-            .chain([Self::Ping, Self::Bye, Self::Work]);
+            .chain([Self::Find, Self::Recent, Self::Ping, Self::Bye])
+            .chain([Self::Work, Self::Declare, Self::Next]);
         let found = verbs.clone().find(|verb| verb.name() == word);
         found.ok_or_else(|| Failure::unexpected("request", word, &one_of(verbs.map(Self::name))))
     }
@@ -81,6 +91,10 @@ impl Verb {
             Self::Ping => "ping",
             Self::Bye => "bye",
             Self::Work => "work",
+            Self::Find => "find",
+            Self::Recent => "recent",
+            Self::Declare => "declare",
+            Self::Next => "next",
         }
     }
 
@@ -88,10 +102,14 @@ impl Verb {
     #[must_use]
     pub const fn access(self) -> Access {
         use OperationKind::{Call, Dead, Drop, Events, Purge, Redrive, Retry, Show, Skip};
+        use OperationKind::{Emit, End, Hold, Pending, Submit};
         match self {
             Self::Types | Self::Keys | Self::Ping | Self::Bye => Access::Read,
-            Self::Entity(Events | Show | Dead) => Access::Read,
-            Self::Entity(Call) => Access::Write,
+            Self::Entity(Events | Show | Dead | Pending) | Self::Find | Self::Recent => {
+                Access::Read
+            }
+            Self::Entity(Call | Submit | OperationKind::Result) => Access::Write,
+            Self::Entity(Hold | Emit | End) | Self::Declare | Self::Next => Access::Admin,
             Self::Entity(Retry | Skip | Redrive | Drop | Purge) | Self::Work => Access::Admin,
         }
     }
@@ -102,6 +120,7 @@ impl Verb {
         match self {
             Self::Entity(operation) => operation.since(),
             Self::Types | Self::Keys | Self::Ping | Self::Bye | Self::Work => Syntax::V2,
+            Self::Find | Self::Recent | Self::Declare | Self::Next => Syntax::V3,
         }
     }
 }
@@ -130,7 +149,10 @@ pub enum Request<'a> {
         after: &'a str,
     },
     /// Tells a slow call from a server that hangs, and shows that a supervisor lives.
-    Ping,
+    Ping {
+        /// A supervisor's date.
+        date: Option<u64>,
+    },
     /// Lets servers forget the results of this connection's numbered calls.
     Bye,
     /// Makes the client a supervisor, or changes what it takes.
@@ -139,6 +161,31 @@ pub enum Request<'a> {
         window: usize,
         /// The types whose tasks it takes.
         types: Vec<&'a str>,
+    },
+    /// Asks for a page of [keys whose states match](crate::find::Found).
+    Find {
+        /// Their type.
+        entity_type: &'a str,
+        /// Which of them.
+        find: Find<'a>,
+    },
+    /// Asks for the [latest runs](crate::activity::Recent) at this server. Empty fields match all.
+    Recent {
+        /// Their entity's type.
+        entity_type: &'a str,
+        /// Their entity's key.
+        key: &'a str,
+        /// The id of their trace.
+        trace: &'a str,
+    },
+    /// Replaces what a supervisor has declared of a type.
+    Declare(Declaration<'a>),
+    /// Answers a [`When`](crate::dates::When).
+    Next {
+        /// Its number.
+        question: u64,
+        /// The date, unless the supervisor knows none.
+        date: Option<u64>,
     },
 }
 
@@ -157,7 +204,23 @@ impl<'a> Request<'a> {
             }),
             Verb::Types => Ok(Self::Types),
             Verb::Keys => Self::parse_keys(fields),
-            Verb::Ping => Ok(Self::Ping),
+            Verb::Ping => Ok(Self::Ping {
+                date: fields.text().parse().ok(),
+            }),
+            Verb::Find => Ok(Self::Find {
+                entity_type: fields.text(),
+                find: Find::parse(fields)?,
+            }),
+            Verb::Recent => Ok(Self::Recent {
+                entity_type: fields.text(),
+                key: fields.text(),
+                trace: fields.text(),
+            }),
+            Verb::Declare => Declaration::parse(fields).map(Self::Declare),
+            Verb::Next => Ok(Self::Next {
+                question: fields.number("question")?,
+                date: fields.optional_number("date")?,
+            }),
             Verb::Bye => Ok(Self::Bye),
             Verb::Work => Self::parse_work(fields),
         }
@@ -206,7 +269,11 @@ impl<'a> Request<'a> {
             Self::Entity { operation, .. } => Verb::Entity(operation.kind()),
             Self::Types => Verb::Types,
             Self::Keys { .. } => Verb::Keys,
-            Self::Ping => Verb::Ping,
+            Self::Ping { .. } => Verb::Ping,
+            Self::Find { .. } => Verb::Find,
+            Self::Recent { .. } => Verb::Recent,
+            Self::Declare(_) => Verb::Declare,
+            Self::Next { .. } => Verb::Next,
             Self::Bye => Verb::Bye,
             Self::Work { .. } => Verb::Work,
         }
@@ -240,7 +307,16 @@ impl<'a> Request<'a> {
                 write!(out, "\t{entity_type}\t{filter}{separator}{after}")
             }
             Self::Work { window, types } => write!(out, "\t{window}\t{}", types.join("\t")),
-            Self::Types | Self::Ping | Self::Bye => Ok(()),
+            Self::Find { entity_type, find } => write!(out, "\t{entity_type}\t{find}"),
+            Self::Recent {
+                entity_type,
+                key,
+                trace,
+            } => write!(out, "\t{entity_type}\t{key}\t{trace}"),
+            Self::Declare(declaration) => write!(out, "\t{declaration}"),
+            Self::Next { question, date } => write!(out, "\t{question}\t{}", Optional(*date)),
+            Self::Ping { date: Some(date) } => write!(out, "\t{date}"),
+            Self::Types | Self::Ping { date: None } | Self::Bye => Ok(()),
         }
     }
 }

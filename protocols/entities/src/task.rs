@@ -1,6 +1,8 @@
 //! A *task*: a call of an entity on one state, which a worker has to run.
 
-use crate::fields::{Fields, Invocation};
+use crate::fields::{Fields, Invocation, Optional};
+use crate::job::Attempt;
+use crate::lineage::Lineage;
 use crate::outcome::{Code, Failure, Outcome};
 use crate::words::messages;
 use core::fmt;
@@ -32,6 +34,12 @@ messages! {
         "timer" => Timer,
         /// The arrival of the result of a message that the entity has sent.
         "callback" => Callback(Outcome<'a>),
+        /// A client, whose call only reads and is not logged.
+        "query" => Query,
+        /// An entity that has started a job. The handler is the job's function.
+        "task" => Job(Attempt<'a>),
+        /// The HTTP gateway, which asks the application's hook about the request in the arguments.
+        "authorize" => Authorize,
         /// Stands for an origin that a later version has added. No server sends this word.
         "unknown" => Unknown,
     }
@@ -56,6 +64,11 @@ pub struct Task<'a> {
     pub invocation: Invocation<'a>,
     /// The committed state, or empty if the entity has none.
     pub state: &'a str,
+    /// What the call has inherited.
+    pub lineage: Lineage<'a>,
+    /// The date at which its timer was due, or the date in a simulation. Otherwise the worker reads
+    /// its clock.
+    pub date: Option<u64>,
 }
 
 impl<'a> Task<'a> {
@@ -73,14 +86,22 @@ impl<'a> Task<'a> {
             arguments: fields.text(),
         };
         let state = fields.text();
+        let result = Outcome::from_fields(fields.text(), fields.text());
+        let lineage = Lineage {
+            caller: fields.text(),
+            trace: fields.text(),
+        };
+        let date = fields.text().parse().ok();
         let origin = match origin {
             Some(OriginKind::Client) => Origin::Client,
             Some(OriginKind::Entity) => Origin::Entity,
             Some(OriginKind::Timer) => Origin::Timer,
             Some(OriginKind::Callback) => Origin::Callback(
-                Outcome::from_fields(fields.text(), fields.text())
-                    .unwrap_or_else(|unknown| Outcome::Error(Code::Failed, unknown.reason)),
+                result.unwrap_or_else(|unknown| Outcome::Error(Code::Failed, unknown.reason)),
             ),
+            Some(OriginKind::Query) => Origin::Query,
+            Some(OriginKind::Job) => Origin::Job(Attempt::parse(&mut fields)?),
+            Some(OriginKind::Authorize) => Origin::Authorize,
             Some(OriginKind::Unknown) | None => Origin::Unknown,
         };
         Ok(Self {
@@ -92,6 +113,8 @@ impl<'a> Task<'a> {
             origin,
             invocation,
             state,
+            lineage,
+            date,
         })
     }
 }
@@ -107,12 +130,23 @@ impl fmt::Display for Task<'_> {
             origin,
             invocation,
             state,
+            lineage,
+            date,
         } = self;
         write!(f, "{entity_type}\t{key}\t{id}\t{time}\t{crashes}\t")?;
         write!(f, "{}\t{invocation}\t{state}\t", origin.kind())?;
-        match origin {
-            Origin::Callback(result) => result.fmt(f),
-            Origin::Client | Origin::Entity | Origin::Timer | Origin::Unknown => f.write_str("\t"),
+        if let Origin::Callback(result) = origin {
+            result.fmt(f)?;
+        } else {
+            f.write_str("\t")?;
+        }
+        let Lineage { caller, trace } = lineage;
+        match (origin, date) {
+            (Origin::Job(attempt), _) => {
+                write!(f, "\t{caller}\t{trace}\t{}\t{attempt}", Optional(*date))
+            }
+            (_, Some(date)) => write!(f, "\t{caller}\t{trace}\t{date}"),
+            (_, None) => lineage.write_if_any(f),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::fields::Fields;
 use crate::limits::MAX_TYPE_NAME;
+use crate::read::{Data, READ};
 use crate::report::ReportKind;
 use crate::task::{Assignment, TaskId};
 use alloc::format;
@@ -14,6 +15,16 @@ pub const WORKER_VERSION: u32 = 1;
 /// Begins the message with a Python worker's sources, which only another such worker reads.
 pub const SOURCES: &str = "code\t";
 
+/// Begins the message with a worker's manifest, which precedes its [`Hello`].
+pub const MANIFEST: &str = "manifest\t";
+/// Is set to 2 in the environment of a worker whose supervisor takes a [`MANIFEST`], and all that a
+/// manifest can declare.
+pub const PROTOCOL_VARIABLE: &str = "CHATROOM_WORKER_PROTOCOL";
+/// The handler that only stores a state in the worker's version.
+pub const UPGRADE: &str = "$upgrade";
+
+const CANCEL: &str = "cancel";
+const EMIT: &str = "emit";
 const PING: &str = "ping";
 const PONG: &str = "pong";
 const DECLINED: &str = "full";
@@ -63,15 +74,22 @@ pub enum ToWorker<'a> {
     Task(Assignment<&'a str>),
     /// Answer with [`FromWorker::Pong`], as long as tasks can start.
     Ping,
+    /// Answers [`FromWorker::Read`].
+    Data(Data<'a>),
+    /// Stop this attempt of a job, and answer its task once it has stopped.
+    Cancel(TaskId),
 }
 
 impl<'a> ToWorker<'a> {
     /// Returns `None` for any other message.
     #[must_use]
     pub fn parse(message: &'a str) -> Option<Self> {
-        match Fields::new(message).text() {
+        let mut fields = Fields::new(message);
+        match fields.text() {
             PING => Some(Self::Ping),
-            _ => Assignment::parse(message).map(Self::Task),
+            CANCEL => TaskId::parse(fields.text()).map(Self::Cancel),
+            _ => (Assignment::parse(message).map(Self::Task))
+                .or_else(|| Data::parse(message).map(Self::Data)),
         }
     }
 }
@@ -81,6 +99,8 @@ impl fmt::Display for ToWorker<'_> {
         match self {
             Self::Task(assignment) => assignment.fmt(f),
             Self::Ping => f.write_str(PING),
+            Self::Data(data) => data.fmt(f),
+            Self::Cancel(task) => write!(f, "{CANCEL}\t{task}"),
         }
     }
 }
@@ -112,11 +132,26 @@ pub enum FromWorker<'a> {
     },
     /// Answers [`ToWorker::Ping`].
     Pong,
+    /// A running handler waits for data. Its supervisor passes the message on to the server.
+    Read {
+        /// Its task.
+        task: TaskId,
+        /// An encoded [`Read`](crate::read::Read).
+        read: &'a str,
+    },
+    /// A running job has an event for its owner's stream.
+    Emit {
+        /// Its task.
+        task: TaskId,
+        /// The event.
+        event: &'a str,
+    },
 }
 
 impl<'a> FromWorker<'a> {
     /// What [`Self::parse`] accepts, for an error.
-    pub const EXPECTED: &'static str = "`done TASK`, `again TASK` or `pong`";
+    pub const EXPECTED: &'static str =
+        "`done TASK`, `again TASK`, `read TASK`, `emit TASK` or `pong`";
 
     /// Returns `None` for any other message.
     #[must_use]
@@ -128,6 +163,11 @@ impl<'a> FromWorker<'a> {
         }
         let task = TaskId::parse(fields.text())?;
         let rest = fields.rest();
+        match word {
+            READ => return Some(Self::Read { task, read: rest }),
+            EMIT => return Some(Self::Emit { task, event: rest }),
+            _ => {}
+        }
         match ReportKind::parse(word)? {
             ReportKind::Done => Some(Self::Done {
                 task,
@@ -150,6 +190,8 @@ impl fmt::Display for FromWorker<'_> {
             Self::Again { task, reason } => write!(f, "{Again}\t{task}\t{reason}"),
             Self::Declined { task, reason } => write!(f, "{Again}\t{task}\t{reason}\t{DECLINED}"),
             Self::Pong => f.write_str(PONG),
+            Self::Read { task, read } => write!(f, "{READ}\t{task}\t{read}"),
+            Self::Emit { task, event } => write!(f, "{EMIT}\t{task}\t{event}"),
         }
     }
 }

@@ -51,7 +51,7 @@ impl Code {
         code.name()
     }
 
-    /// Returns `None` for the one code that ends no request.
+    /// Returns `None` for the codes that end no request.
     pub(super) const fn from_protocol(code: protocol::Code) -> Option<Self> {
         Some(match code {
             protocol::Code::Refused => Self::Refused,
@@ -65,7 +65,9 @@ impl Code {
             protocol::Code::Uncertain => Self::Uncertain,
             protocol::Code::Rejected => Self::Rejected,
             protocol::Code::Expired => Self::Expired,
-            protocol::Code::Pending => return None,
+            protocol::Code::Pending | protocol::Code::Cancelled | protocol::Code::Timeout => {
+                return None;
+            }
         })
     }
 

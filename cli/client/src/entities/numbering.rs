@@ -69,6 +69,7 @@ impl Numbering {
         let oldest = open.first().copied().unwrap_or(*last);
         open.insert(*last);
         let call = ClientCall {
+            lineage: Default::default(),
             invocation,
             id: CallId::Numbered { client, number },
             oldest,

@@ -41,6 +41,12 @@ pub(super) enum Kind {
 impl Kind {
     fn of(operation: Operation<'_>) -> Self {
         match operation {
+            Operation::Submit(_)
+            | Operation::Result { .. }
+            | Operation::Pending { .. }
+            | Operation::Hold(_)
+            | Operation::Emit(..)
+            | Operation::End(..) => todo!(),
             Operation::Events(_) | Operation::Show | Operation::Dead { .. } => Self::Read,
             Operation::Call(_) => Self::Idempotent,
             Operation::Retry | Operation::Skip => Self::Repair,
@@ -258,6 +264,7 @@ impl OwnedOperation {
                     return (Operation::Call(call), Some(slot));
                 };
                 let call = ClientCall {
+                    lineage: Default::default(),
                     invocation,
                     id: CallId::Idempotent(key),
                     oldest: 0,

@@ -269,7 +269,7 @@ impl<W> Session<W> {
             Link::Up if self.ping_at.take_if(|due| now >= *due).is_some() && self.owed > 0 => {
                 self.probed = Some(now);
                 self.owed += 1;
-                Step::Write(unawaited(&protocol::Request::Ping))
+                Step::Write(unawaited(&protocol::Request::Ping { date: None }))
             }
             Link::Up if !self.ready.is_empty() => Step::Write(self.take_batch(now)),
             Link::Down { .. } | Link::Greeting | Link::Up => {

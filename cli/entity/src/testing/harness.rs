@@ -194,6 +194,8 @@ impl<E: Entity> Harness<E> {
                 arguments: &call.arguments.to_string(),
             },
             state: &self.state,
+            lineage: Default::default(),
+            date: None,
         };
         let types = &Types::from([(E::NAME, Type::of::<E>())]);
         let now = self.now;
@@ -210,6 +212,12 @@ impl<E: Entity> Harness<E> {
         for effect in parsed.map_err(|failure| Error::failed(failure.reason))? {
             match effect {
                 Effect::Return(result) => reply = from_outcome(result)?,
+                Effect::At { .. }
+                | Effect::Every { .. }
+                | Effect::Post { .. }
+                | Effect::Start { .. }
+                | Effect::Trace(_) => todo!(),
+                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
                 Effect::Defer => self.deferred.push(id.to_owned()),
                 Effect::Reply { id, result } => {
                     if let Some(index) = self.deferred.iter().position(|token| token == id) {

@@ -87,6 +87,7 @@ impl Simulation {
 
     pub(crate) fn answer(&mut self, types: &Types, line: &str) -> Result<String> {
         match ToWorker::parse(line) {
+            Some(ToWorker::Data(_) | ToWorker::Cancel(_)) => todo!(),
             Some(ToWorker::Ping) => Ok(FromWorker::Pong.to_string()),
             Some(ToWorker::Task(assignment)) => {
                 let (answer, failure) = task::answer(assignment, types, Some(&mut self.mocks))?;

@@ -229,6 +229,14 @@ impl HarnessRun {
     fn expect(&mut self, effect: &[String]) {
         let (verb, values) = effect.split_first().unwrap();
         match EffectKind::parse(verb).expect(verb) {
+            EffectKind::At
+            | EffectKind::Every
+            | EffectKind::Post
+            | EffectKind::Start
+            | EffectKind::Put
+            | EffectKind::Remove
+            | EffectKind::Clear
+            | EffectKind::Trace => todo!(),
             EffectKind::Return if self.is_timer && values[0] == "ok" => {}
             EffectKind::Return => self.expected.add(Subject::Results, values),
             EffectKind::Defer => self.expected.add(Subject::Results, ["ok", "null"]),

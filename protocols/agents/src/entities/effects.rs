@@ -80,6 +80,12 @@ impl Entities {
             | Effect::Send { .. }
             | Effect::Ask { .. }
             | Effect::Event(_) => None,
+            Effect::At { .. }
+            | Effect::Every { .. }
+            | Effect::Post { .. }
+            | Effect::Start { .. }
+            | Effect::Trace(_) => todo!(),
+            Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
         }));
         for (what, kind) in [
             ("timers", Kind::Timer),
@@ -147,6 +153,12 @@ impl Entities {
                 }
                 Effect::Cancel(name) => self.cancel_timer(&Kind::Timer.with(key, name)),
                 Effect::Event(event) => events.push(event),
+                Effect::At { .. }
+                | Effect::Every { .. }
+                | Effect::Post { .. }
+                | Effect::Start { .. }
+                | Effect::Trace(_) => todo!(),
+                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
             }
         }
         if !events.is_empty() {

@@ -316,6 +316,8 @@ impl Entities {
             origin: call.caller.origin(),
             invocation: call.invocation,
             state: self.state(key),
+            lineage: Default::default(),
+            date: None,
         })
     }
 

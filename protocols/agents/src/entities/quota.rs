@@ -172,6 +172,12 @@ impl Entities {
                     freed += self.pending_timer(key, name).map_or(0, size_of_call);
                 }
                 Effect::Event(event) => added += size_of_text(event),
+                Effect::At { .. }
+                | Effect::Every { .. }
+                | Effect::Post { .. }
+                | Effect::Start { .. }
+                | Effect::Trace(_) => todo!(),
+                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
             }
         }
         if !deletes {

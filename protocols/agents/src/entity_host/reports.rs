@@ -107,6 +107,12 @@ impl Checker<'_> {
                 | Effect::Timer { .. }
                 | Effect::Cancel(_)
                 | Effect::Event(_) => {}
+                Effect::At { .. }
+                | Effect::Every { .. }
+                | Effect::Post { .. }
+                | Effect::Start { .. }
+                | Effect::Trace(_) => todo!(),
+                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
             }
         }
         self.check_room(&effects)

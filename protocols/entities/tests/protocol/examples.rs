@@ -1,5 +1,10 @@
 //! The messages of the specification, and the errors that logs hold, with `|` in place of tabs.
 
+use chatroom_entity_protocol::activity::{Pending, Recent};
+use chatroom_entity_protocol::dates::When;
+use chatroom_entity_protocol::find::Found;
+use chatroom_entity_protocol::job::Held;
+use chatroom_entity_protocol::read::{History, Items, Read};
 use chatroom_entity_protocol::reply::{self, Batch, DeadLetter, Events, Summary};
 use chatroom_entity_protocol::testing::{Answer, Question};
 use chatroom_entity_protocol::{
@@ -57,6 +62,19 @@ fn each_request_keeps_its_text() {
         "redrive|t|Account|ann|0",
         "drop|t|Account|ann|3|9",
         "purge|t|Account|ann|0|9",
+        "call|t|Account|ann|deposit|{}|c|7|3|bob|",
+        "submit|t|Account|ann|deposit|{}|order-17|0|0||00-1-2-01",
+        "result|t|Account|ann|order-17|1|bob",
+        "pending|t|Account|ann|",
+        "hold|t|task-charge|charge|h|1|7 9",
+        "emit|t|task-charge|charge|h|1|7|0|\"a\"|\"b\"",
+        "end|t|task-charge|charge|h|1|7|timeout|why",
+        "end|t|task-charge|charge|h|1|7|again|why",
+        "find|t|Order|placed|desc|50||owner|eq|\"ann\"|total|ge|5",
+        "recent|t|Order|o1|",
+        "declare|t|Order|get list|owner|plain|\"\"|placed|instant|null",
+        "next|t|4|1900000000000",
+        "ping|t|1900000000000",
         "types|t",
         "keys|t|Account|all",
         "keys|t|Account|stuck|ann",
@@ -78,7 +96,7 @@ fn a_wrong_request_is_told_the_field_and_what_was_expected() {
     for (text, error) in [
         (
             "get|t",
-            "invalid|request \"get\": expected call, events, types, keys, show, dead, retry, skip, redrive, drop, purge, ping, bye or work",
+            "invalid|request \"get\": expected call, events, types, keys, show, dead, retry, skip, redrive, drop, purge, submit, result, pending, hold, emit, end, find, recent, ping, bye, work, declare or next",
         ),
         (
             "ping",
@@ -162,6 +180,10 @@ fn each_effect_keeps_its_text() {
         "defer|reply|1-1-0-4|ok|5|state|{\"n\":1}|delete",
         "send|Bank|b|pay|{}|||send|Bank|b|pay|{}|paid|{\"n\":1}|return|ok|null",
         "return|ok|1|ask|store|get k|got|{}|timer|t|500|ring|{}|cancel|u|event|7",
+        "defer|at|t|1900000000000|ring|{}|every|u|0 9 * * *|Europe/Berlin|1900000000000|ring|{}",
+        "post|p|0||Bank|b|pay|{}|||post||50|900|Bank|b|pay|{}|paid|{}|defer",
+        "start|payment|0|5|600000|1000|3|charge|{}|paid|{}|trace|00-1-2-01|defer",
+        "defer|clear|notes|put|notes|a|1|remove|notes|b",
     ] {
         let text = tabs(text);
         let effects = Effect::parse_all(&text).unwrap();
@@ -191,7 +213,7 @@ fn effects_end_their_call_once() {
         ),
         (
             "jump",
-            "effect \"jump\": expected return, defer, reply, state, delete, send, ask, timer, cancel or event",
+            "effect \"jump\": expected return, defer, reply, state, delete, send, ask, timer, cancel, event, at, every, post, start, put, remove, clear or trace",
         ),
     ] {
         assert_eq!(Effect::parse_all(&tabs(text)).unwrap_err().reason, error);
@@ -203,6 +225,9 @@ fn a_task_keeps_its_text_and_tolerates_a_later_server() {
     for text in [
         "task|9|Account|ann|1-1-0-4|1500|0|client|deposit|{}|||",
         "task|9|Account|ann|1-1-0-4|1500|2|callback|paid|{}|{\"n\":1}|refused|no money",
+        "task|9|Account|ann|1-1-0-4|1500|0|query|get|{}||||bob|00-1-2-01",
+        "task|9|Account|ann|1-1-0-4|1500|0|timer|ring|{}||||||1900000000000",
+        "task|9|task-f|f|1-1-0-4.1|1500|0|task|f|{}||||bob|||1|7|2|600000|ann",
     ] {
         let message = tabs(text);
         let Some(ToWorker::Task(Assignment { id, task })) = ToWorker::parse(&message) else {
@@ -229,6 +254,14 @@ fn a_workers_messages_keep_their_text() {
         ("again|9|why", FromWorker::Again { task, reason }),
         ("again|9|why|full", FromWorker::Declined { task, reason }),
         ("pong", FromWorker::Pong),
+        ("emit|9|7", FromWorker::Emit { task, event: "7" }),
+        (
+            "read|9|events|0|5",
+            FromWorker::Read {
+                task,
+                read: "events\t0\t5",
+            },
+        ),
     ] {
         assert_eq!(FromWorker::parse(&tabs(text)), Some(message));
         assert_eq!(message.to_string(), tabs(text));
@@ -278,6 +311,29 @@ fn each_result_keeps_its_text() {
             dead,
         ),
         ("ok|256|900", batch),
+        ("ok|7 9|", |fields| Held::parse(fields).unwrap().encode()),
+        ("ok|5|a|1|b|2", |fields| {
+            Items::parse(fields).unwrap().encode()
+        }),
+        ("ok|9|4|1|2", |fields| {
+            History::parse(fields).unwrap().encode()
+        }),
+        ("ok|6f31|o1", |fields| Found::parse(fields).encode()),
+        ("ok|", |fields| Found::parse(fields).encode()),
+        (
+            "ok|5|2|Order|o1|client|place|ok||ann|00-1-2-01|3",
+            |fields| Recent::encode_page(Recent::parse_page(fields).unwrap()),
+        ),
+        (
+            "ok|c|task|payment|charge|-5|||d|date|expiry|cancel||9|",
+            |fields| {
+                let mut result = String::from(reply::OK);
+                for entry in Pending::parse_page(fields) {
+                    entry.append_to(&mut result);
+                }
+                result
+            },
+        ),
     ] {
         let result = tabs(text);
         let Ok(Outcome::Ok(fields)) = Outcome::parse(&result) else {
@@ -285,6 +341,17 @@ fn each_result_keeps_its_text() {
         };
         assert_eq!(recode(fields), result);
     }
+    for text in [
+        "items|notes|[a|(b|desc|9",
+        "items|notes|||asc|0",
+        "events|4|9",
+    ]
+    .map(tabs)
+    {
+        assert_eq!(Read::parse(&text).unwrap().to_string(), text);
+    }
+    let when = tabs("when|4|0 9 * * *|UTC|1|2");
+    assert_eq!(When::parse(&when).unwrap().to_string(), when);
     let numbered = Vec::from_iter(Events::parse("7\ta\tb").unwrap().numbered());
     assert_eq!(numbered, [(6, "a"), (7, "b")]);
     assert!(Events::parse("1\ta\tb").is_err());

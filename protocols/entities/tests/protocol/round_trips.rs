@@ -10,7 +10,7 @@ use proptest::sample::select;
 /// Mostly numbers, which almost any field accepts.
 fn field() -> impl Strategy<Value = String> {
     let words = &[
-        "", "0", "+1", "ok", "failed", "now", "now@", "3@1f", "all", "\n",
+        "", "0", "+1", "ok", "failed", "now", "now@", "3@1f", "all", "\n", "asc", "eq", "plain",
     ];
     prop_oneof![
         6 => any::<u64>().prop_map(|number| number.to_string()),
@@ -29,7 +29,7 @@ fn operation() -> impl Strategy<Value = &'static str> {
 
 /// Returns the text of an effect that does not end its call, with the fewest fields that it needs.
 fn effect() -> impl Strategy<Value = String> {
-    (select(EffectKind::ALL), fields(8..9)).prop_filter_map("invalid", |(kind, fields)| {
+    (select(EffectKind::ALL), fields(11..12)).prop_filter_map("invalid", |(kind, fields)| {
         let text = format!("{kind}\t{fields}");
         let mut beginnings = text.match_indices('\t').map(|(at, _)| &text[..at]);
         let is_whole = |text: &&str| {
@@ -43,12 +43,12 @@ fn effect() -> impl Strategy<Value = String> {
 proptest! {
     #[test]
     fn requests(
-        verb in prop_oneof![3 => operation(), 1 => select(&["types", "keys", "ping", "bye", "work"])],
+        verb in prop_oneof![3 => operation(), 1 => select(&["types", "keys", "ping", "bye", "work", "find", "recent", "declare", "next"])],
         fields in fields(0..9),
     ) {
         let parse = |message| match Inbound::parse(message).unwrap() {
             Inbound::Request { request, .. } => request?.parse(Syntax::V3),
-            Inbound::Report { .. } => panic!("it is a request"),
+            Inbound::Report { .. } | Inbound::Read { .. } => panic!("it is a request"),
         };
         let message = format!("{verb}\tt\t{fields}");
         let encoded;
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn tasks(before in fields(5..6), origin in select(OriginKind::ALL), after in fields(0..7)) {
+    fn tasks(before in fields(5..6), origin in select(OriginKind::ALL), after in fields(0..15)) {
         if let Ok(task) = Task::parse(&format!("{before}\t{origin}\t{after}")) {
             let encoded = task.to_string();
             prop_assert_eq!(Task::parse(&encoded), Ok(task));

@@ -1,0 +1,11 @@
+//! What an application declares: the [`Manifest`] that its worker sends, and the dates of its
+//! [schedules](next_date). The supervisor, the simulator and the Rust SDK share these rules.
+//!
+//! **This is not a stable interface.** Chatroom's crates depend on its exact version, and none has
+//! its types in a public API.
+
+mod manifest;
+mod schedule;
+
+pub use manifest::{Handler, Index, Manifest, Type};
+pub use schedule::next_date;

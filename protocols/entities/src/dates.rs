@@ -1,0 +1,75 @@
+//! Dates, in milliseconds since 1970. Servers have no calendar: supervisors tell them the date with
+//! each [ping](crate::Request::Ping), and when a schedule is due next.
+
+use crate::fields::Fields;
+use crate::outcome::Failure;
+use core::fmt;
+
+const WHEN: &str = "when";
+
+/// The dates at which a timer fires again and again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Schedule<'a> {
+    /// A cron expression, or an interval as a number of milliseconds.
+    pub rule: &'a str,
+    /// The IANA name of the time zone of a cron expression.
+    pub zone: &'a str,
+    /// The date at which it was set. Intervals count from here.
+    pub from: u64,
+}
+
+impl<'a> Schedule<'a> {
+    /// Reads the fields. Only a supervisor can check the rule and the zone.
+    pub fn parse(fields: &mut Fields<'a>) -> Result<Self, Failure> {
+        Ok(Self {
+            rule: fields.name("schedule")?,
+            zone: fields.name("zone")?,
+            from: fields.number("date")?,
+        })
+    }
+}
+
+impl fmt::Display for Schedule<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}\t{}\t{}", self.rule, self.zone, self.from)
+    }
+}
+
+/// A server's question for the first date of a schedule after a given one. The supervisor answers
+/// with [`Request::Next`](crate::Request::Next).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct When<'a> {
+    /// The number that the answer must quote.
+    pub question: u64,
+    /// The schedule.
+    pub schedule: Schedule<'a>,
+    /// The given date.
+    pub after: u64,
+}
+
+impl<'a> When<'a> {
+    /// Returns `None` for any other message.
+    #[must_use]
+    pub fn parse(message: &'a str) -> Option<Self> {
+        let mut fields = Fields::new(message);
+        if fields.text() != WHEN {
+            return None;
+        }
+        Some(Self {
+            question: fields.number("question").ok()?,
+            schedule: Schedule::parse(&mut fields).ok()?,
+            after: fields.number("date").ok()?,
+        })
+    }
+}
+
+impl fmt::Display for When<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            question,
+            schedule,
+            after,
+        } = self;
+        write!(f, "{WHEN}\t{question}\t{schedule}\t{after}")
+    }
+}
