@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs the bank on three real servers, each with a `chatroom run --grid`, under random faults.
 
-The faults are killed and paused servers, supervisors and workers, cut links, deploys of changed code, and splits and
-merges of shards. No call may fail, transfers must complete through every server while a link is cut, and at the end:
+The faults are those of cluster.py. No call may fail, transfers must complete through every server while a link is
+cut, and at the end:
 
 - each balance is the sum of its account's acknowledged calls, so money is conserved and each call took effect once;
 - each account's subscriber has seen every change, once and in order;
@@ -11,34 +11,26 @@ merges of shards. No call may fail, transfers must complete through every server
 
 import argparse
 import json
-import os
 import random
 import signal
-import socket
 import subprocess
 import sys
 import threading
 import time
 import traceback
 from collections import Counter, defaultdict
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, Servers, children, until, workers
+from cluster import Cluster
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, Servers, until
 
 import chatroom
 
 ACCOUNTS = [f"account-{number}" for number in range(12)]
 TYPES = ["Account", "Transfer", "Approval"]
 CLIENTS = 8
-# In seconds. The longer ones exceed the timeouts for a silent worker, supervisor and server.
-PAUSES = [0.3, 1, 4, 6, 11]
-# In seconds. The longest exceeds every timeout of a request.
-CUTS = [0.3, 1.2, 5, 35]
-# Where the servers listen for each other, and where the relays between them do.
-LINK_PORT, RELAY_PORT = 3000, 3900
 
 
 class Approvals(BaseHTTPRequestHandler):
@@ -57,72 +49,14 @@ class Approvals(BaseHTTPRequestHandler):
         pass
 
 
-class Link:
-    """Relays the connections from one server to another. A direction that is cut holds its bytes back."""
+class Bank(Cluster):
+    types, main = TYPES, "bank.py"
 
-    def __init__(self, address, destination):
-        self.listener, self.destination = socket.create_server(address), destination
-        self.directions = [threading.Event(), threading.Event()]
-        self.mend()
-        threading.Thread(target=self.accept, daemon=True).start()
+    def environment(self):
+        return {"APPROVAL_URL": f"http://{self.grid.host}:8000/"}
 
-    def mend(self):
-        for works in self.directions:
-            works.set()
-
-    def accept(self):
-        while True:
-            threading.Thread(target=self.relay, args=[self.listener.accept()[0]], daemon=True).start()
-
-    def relay(self, near):
-        with near, suppress(OSError), socket.create_connection(self.destination) as far:
-            back = threading.Thread(target=self.copy, args=[far, near, self.directions[1]], daemon=True)
-            back.start()
-            self.copy(near, far, self.directions[0])
-            back.join()
-
-    def copy(self, source, sink, works):
-        with suppress(OSError):
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while (data := source.recv(1 << 16)) and works.wait():
-                sink.sendall(data)
-        works.wait()
-        with suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
-
-
-class Cluster:
-    """The processes, and the faults that strike them."""
-
-    def __init__(self, grid, options, log):
-        self.grid, self.options, self.log = grid, options, log
-        self.random = random.Random(options.seed)
-        self.shards = dict.fromkeys(TYPES, 1)
-        self.supervisors, self.change, self.release = {}, None, 0
-        # The server with the higher id dials.
-        self.links = {
-            (high, low): Link((grid.host, RELAY_PORT + high + low), (grid.host, LINK_PORT + low))
-            for high in range(3) for low in range(high)}
-
-    def start(self):
-        self.write_grid("grid.toml")
-        for number in range(3):
-            self.write_code(number)
-            self.start_server(number)
-            self.start_supervisor(number)
-
-    def write_grid(self, name):
-        tables = (f'[agent.{kind}]\ntype = "entity"\nvoters = 3\nshards = {self.shards[kind]}\n' for kind in TYPES)
-        self.grid.write(tail="".join(tables), name=name)
-        text = (self.grid.folder / name).read_text()
-        for (high, low), link in self.links.items():
-            host, port = link.listener.getsockname()
-            text = text.replace(f"\nid = {high}\n", f'\nid = {high}\nroute.{low} = "{host}:{port}"\n')
-        (self.grid.folder / name).write_text(text)
-
-    def write_code(self, number):
+    def code(self):
         """Each release adds a field to the state, which the other releases don't know, and signs its events."""
-        self.release += 1
         code = (ROOT / "examples/bank/bank.py").read_text()
         for old, more in [
             ("    balance: int = 0\n", f"    added_{self.release}: int = 1\n"),
@@ -130,71 +64,7 @@ class Cluster:
         ]:
             assert old in code, f"bank.py has no {old!r}"
             code = code.replace(old, old + more)
-        draft = self.grid.folder / f"code-{number}/draft"
-        draft.parent.mkdir(exist_ok=True)
-        draft.write_text(code)
-        draft.replace(draft.with_name("bank.py"))
-
-    def spawn(self, *words):
-        environment = {**ENVIRONMENT, "APPROVAL_URL": f"http://{self.grid.host}:8000/", "no_proxy": "*"}
-        return subprocess.Popen(
-            [self.grid.program, *words], cwd=self.grid.folder, env=environment, stdout=self.log, stderr=self.log)
-
-    def start_server(self, number):
-        self.grid.start(number, "--state", ".", "--runtime", self.options.runtime, stderr=self.log)
-
-    def start_supervisor(self, number):
-        self.supervisors[number] = self.spawn("run", f"code-{number}/bank.py", "--grid=grid.toml", f"--id={number}")
-
-    def send(self, pids, sent):
-        for pid in pids:
-            with suppress(ProcessLookupError):
-                os.kill(pid, sent)
-
-    def pause(self, *pids):
-        self.send(pids, signal.SIGSTOP)
-        time.sleep(self.random.choice(PAUSES))
-        self.send(pids, signal.SIGCONT)
-
-    def kill_server(self, *numbers):
-        self.grid.kill(*numbers)
-        time.sleep(self.random.uniform(0, 2))
-        for number in numbers:
-            self.start_server(number)
-
-    def kill_all_servers(self, _):
-        self.kill_server(0, 1, 2)
-
-    def pause_server(self, number):
-        self.pause(self.grid.processes[number].pid)
-
-    def kill_supervisor(self, number):
-        self.supervisors[number].kill()
-        self.supervisors[number].wait()
-        time.sleep(self.random.uniform(0, 2))
-        self.start_supervisor(number)
-
-    def pause_supervisor(self, number):
-        self.pause(self.supervisors[number].pid)
-
-    def kill_workers(self, number):
-        self.send(workers(self.supervisors[number].pid), signal.SIGKILL)
-
-    def pause_workers(self, number):
-        self.pause(*workers(self.supervisors[number].pid))
-
-    def cut_link(self, number):
-        """Cuts the link between the other two servers, in one direction or both."""
-        link = next(link for ends, link in self.links.items() if number not in ends)
-        for works in self.random.sample(link.directions, self.random.choice([1, 2])):
-            works.clear()
-        seconds = self.random.choice([seconds for seconds in CUTS if seconds <= max(5, self.options.seconds)])
-        time.sleep(seconds)
-        # Short cuts end while the servers still adapt to them.
-        if seconds > 2:
-            with ThreadPoolExecutor(12) as pool:
-                list(pool.map(self.probe, self.grid.addresses * 4))
-        link.mend()
+        return {self.main: code}
 
     def probe(self, address):
         """Makes a transfer, which takes messages between several shards, with no other server to turn to."""
@@ -203,52 +73,6 @@ class Cluster:
             client.get("Account", name).deposit(amount=1)
             outcome = client.get("Transfer", name).start(source=name, target="probes", amount=1)
         assert outcome in ("done", "timed out"), f"{name} was {outcome}"
-
-    def deploy_by_reload(self, number):
-        self.write_code(number)
-
-    def deploy_by_restart(self, number):
-        supervisor = self.supervisors[number]
-        until(lambda: len(children(supervisor.pid)) > 1, "the supervisor has started")
-        supervisor.terminate()
-        assert supervisor.wait(TIMEOUT) == 0, "a supervisor did not stop cleanly"
-        self.write_code(number)
-        self.start_supervisor(number)
-
-    def reshard(self, _):
-        """Begins a change, which the next faults strike."""
-        self.finish_change()
-        for kind, shards in self.shards.items():
-            self.shards[kind] = self.random.choice([count for count in (1, 2, 3, 4) if count != shards])
-        self.write_grid("next.toml")
-        self.change = self.spawn("grid", "apply", "next.toml")
-
-    def finish_change(self):
-        # A fault may have cut the command off. Repeating it waits for the same change.
-        if self.change and self.change.wait(3 * TIMEOUT) != 0:
-            self.change = self.spawn("grid", "apply", "next.toml")
-            assert self.change.wait(3 * TIMEOUT) == 0, "resharding failed"
-
-    def faults(self):
-        """Injects each kind of fault in turn, and yields its name."""
-        kinds = [
-            self.kill_server, self.kill_all_servers, self.pause_server, self.kill_supervisor, self.pause_supervisor,
-            self.kill_workers, self.pause_workers, self.deploy_by_reload, self.deploy_by_restart, self.reshard,
-            self.cut_link]
-        while True:
-            for fault in self.random.sample(kinds, len(kinds)):
-                number = self.random.randrange(3)
-                print(f"== {fault.__name__} {number}", file=self.log, flush=True)
-                fault(number)
-                time.sleep(self.random.uniform(0.5, 2))
-                for process in [*self.grid.processes.values(), *self.supervisors.values()]:
-                    assert process.poll() is None, f"{process.args} ended with {process.returncode}"
-                yield fault.__name__
-
-    def close(self):
-        for process in filter(None, [*self.supervisors.values(), self.change]):
-            process.kill()
-            process.wait()
 
 
 class Customers:
@@ -375,7 +199,7 @@ def main():
     print(f"seed {options.seed}, log in {options.log}", flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with Servers(3, options.binary) as grid, open(options.log, "w") as log:
-        cluster = Cluster(grid, options, log)
+        cluster = Bank(grid, options, log)
         try:
             soak(cluster, options)
         finally:
