@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
-from . import protocol, shared, wire
+from . import maps, protocol, shared, wire
 from .codec import ANY, INFERRED, NONE, Codec, Fields, Unknown, codec_for, default_of
 from .defaults import closure, is_constant
 from .results import Result
@@ -26,6 +26,7 @@ Upgrade = Callable[[dict[str, Any], int], dict[str, Any]]
 _TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 # The attributes that the decorators set on a class and on a function.
 _TYPE, _INTERNAL = "__chatroom_entity__", "__chatroom_internal__"
+_QUERY = "__chatroom_query__"
 _VERSION = "$version"
 
 
@@ -60,6 +61,12 @@ def internal(handler: F) -> F:
     return handler
 
 
+def query(handler: F) -> F:
+    """Declares that a handler only reads. A client's call then writes no log, and does not wait in the mailbox."""
+    setattr(handler, _QUERY, True)
+    return handler
+
+
 def is_entity(value: object) -> bool:
     """Returns whether a value is a class that has the decorator `entity` itself."""
     return isinstance(value, type) and _TYPE in vars(value)
@@ -73,36 +80,27 @@ def type_of(cls: object) -> EntityType:
     return kind
 
 
-def _hints(annotated: Any, place: str) -> dict[str, Any]:
+def hints_of(annotated: Any, place: str) -> dict[str, Any]:
+    """Returns the evaluated annotations of a class or a function."""
     try:
         return typing.get_type_hints(annotated, include_extras=True)
     except (NameError, TypeError) as error:
         raise type(error)(f"{place}: expected annotations that can be evaluated in their module: {error}") from None
 
 
-class Handler:
-    """The signature of a handler."""
+class Signature:
+    """The arguments and the result of a handler or a task."""
 
-    def __init__(self, owner: type, name: str, function: Callable[..., Any]) -> None:
-        self.name, self.function = name, function
-        self.place = place = f"{owner.__name__}.{name}"
-        hints = _hints(function, place)
-        parameters = self._after_context(hints)
-        # The codec of the value in a callback's `Result`. Other handlers have none.
-        self.result: Codec | None = None
+    def __init__(self, place: str, parameters: Sequence[inspect.Parameter], hints: Mapping[str, Any]) -> None:
+        self.place = place
         try:
             returns = hints.get("return", Any)
             self.returns = INFERRED if returns is Any else codec_for(returns)
-            if parameters:
-                self.result = _result_codec(parameters[0].name, hints)
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
-        self.is_internal = self.result is not None or any(
-            _is_hidden(vars(base).get(name), name) for base in owner.__mro__
-        )
         self.parameters = Fields()
         self._positional = []
-        for parameter in parameters if self.result is None else parameters[1:]:
+        for parameter in parameters:
             if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
                 self._positional.append(parameter.name)
             elif parameter.kind is not parameter.KEYWORD_ONLY:
@@ -110,19 +108,6 @@ class Handler:
             self.parameters.add(parameter.name, hints.get(parameter.name, Any), f"{place}({parameter.name})")
             if parameter.default is not parameter.empty and (default := default_of(parameter.default)):
                 self.parameters.defaults[parameter.name] = default
-
-    def _after_context(self, hints: dict[str, Any]) -> list[inspect.Parameter]:
-        if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
-            raise TypeError(f"{self.place}: expected a handler that returns, not a generator")
-        parameters = list(inspect.signature(self.function).parameters.values())
-        for second in parameters[1:2]:
-            is_annotated = getattr(hints.get(second.name), "__name__", "") == "Context"
-            is_named = second.name.lstrip("_") in ("ctx", "context", "")
-            if (is_annotated or is_named) and second.kind <= second.POSITIONAL_OR_KEYWORD:
-                return parameters[2:]
-        raise TypeError(
-            f"{self.place}: expected the parameters (self, ctx, ...) of a handler, or a name that begins with _"
-        )
 
     def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = protocol.MAX_PAYLOAD) -> str:
         """Checks the arguments of a call, and returns their JSON. The receiver fills in defaults."""
@@ -156,6 +141,41 @@ class Handler:
         """Parses the handler's reply, ignoring fields that newer code has added."""
         # A handler that returns None may have deferred a reply of any type.
         return (ANY if self.returns is NONE else self.returns).decode(wire.loads(text, "result"), {})
+
+
+class Handler(Signature):
+    """A method of an entity class that calls can reach."""
+
+    def __init__(self, owner: type, name: str, function: Callable[..., Any]) -> None:
+        self.name, self.function = name, function
+        self.place = place = f"{owner.__name__}.{name}"
+        hints = hints_of(function, place)
+        parameters = self._after_context(hints)
+        try:
+            # The codec of the value in a callback's `Result`. Other handlers have none.
+            self.result = _result_codec(parameters[0].name, hints) if parameters else None
+        except TypeError as error:
+            raise TypeError(f"{place}: {error}") from None
+        super().__init__(place, parameters if self.result is None else parameters[1:], hints)
+        self.is_internal = self.result is not None or any(
+            _is_hidden(vars(base).get(name), name) for base in owner.__mro__
+        )
+        self.is_query = hasattr(function, _QUERY)
+        if self.is_query and self.result is not None:
+            raise TypeError(f"{place} is a callback: expected no @chatroom.query, which could not keep the result")
+
+    def _after_context(self, hints: dict[str, Any]) -> list[inspect.Parameter]:
+        if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
+            raise TypeError(f"{self.place}: expected a handler that returns, not a generator")
+        parameters = list(inspect.signature(self.function).parameters.values())
+        for second in parameters[1:2]:
+            is_annotated = getattr(hints.get(second.name), "__name__", "") == "Context"
+            is_named = second.name.lstrip("_") in ("ctx", "context", "")
+            if (is_annotated or is_named) and second.kind <= second.POSITIONAL_OR_KEYWORD:
+                return parameters[2:]
+        raise TypeError(
+            f"{self.place}: expected the parameters (self, ctx, ...) of a handler, or a name that begins with _"
+        )
 
 
 def _is_hidden(method: Any, name: str) -> bool:
@@ -226,7 +246,7 @@ class EntityType:
 
     def check(self) -> None:
         """Raises `TypeError` for a mistake in the class, or `NameError` for an undefined annotation."""
-        if clashes := sorted(self.handlers.keys() & self.fields.codecs.keys()):
+        if clashes := sorted(self.handlers.keys() & {*self.fields.codecs, *self.maps}):
             raise TypeError(f"{self.name}.{clashes[0]} is a field and a handler: expected different names")
         try:
             self.dump(self.load(""))
@@ -243,10 +263,10 @@ class EntityType:
     @cached_property
     def fields(self) -> Fields:
         """The fields of the state."""
-        fields, hints = Fields(), _hints(self.cls, self.name)
+        fields, hints = Fields(), hints_of(self.cls, self.name)
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
         for name, hint in hints.items():
-            if (typing.get_origin(hint) or hint) is ClassVar:
+            if (typing.get_origin(hint) or hint) in (ClassVar, maps.Map):
                 continue
             known: dict[type, Codec] = {}
             fields.add(name, hint, f"{self.name}.{name}", known)
@@ -258,13 +278,30 @@ class EntityType:
             fields.defaults[name] = partial(_as_stored, fields.codecs[name], default)
         for name, member in self._members.items():
             is_exempt = name in hints or name.isupper() or name.startswith("__")
-            if not is_exempt and isinstance(member, (list, dict, set, dataclasses.Field)):
+            if not is_exempt and isinstance(member, (list, dict, set, maps.Map, dataclasses.Field)):
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
             if name in fields.codecs or not is_exempt:
                 shared.guard(self.cls, name)
         for record in self.records:
             _guard_record(record)
         return fields
+
+    @cached_property
+    def maps(self) -> dict[str, Codec]:
+        """The codec for the values of each `Map`. They are not among `fields`."""
+        values = Fields()
+        declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
+        for name, hint in hints_of(self.cls, self.name).items():
+            if (typing.get_origin(hint) or hint) is not maps.Map:
+                continue
+            place, arguments = f"{self.name}.{name}", typing.get_args(hint) or (Any,)
+            if len(arguments) > 1:
+                raise TypeError(f"{place}: {hint!r}: expected Map[VALUE], whose keys are always strings")
+            default = default_of(declared.get(name, dataclasses.MISSING))
+            if default is None or default() != {}:
+                raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
+            values.add(name, arguments[0], place)
+        return values.codecs
 
     @cached_property
     def has_generated_default(self) -> bool:
@@ -296,18 +333,19 @@ class EntityType:
         """Returns an instance for a state's JSON, which is empty for a new entity."""
         instance = object.__new__(self.cls)
         data = self._current(wire.loads(state, self.name)) if state else {}
+        items = {name: maps.load(self.name, name, codec, data.pop(name, {})) for name, codec in self.maps.items()}
         try:
             instance.__dict__ = self.fields.decode(data, {} if unknown is None else unknown, instance)
         except Mismatch as error:
             raise error.within(self.name) from None
+        instance.__dict__.update(items)
         return instance
 
     def dump(self, instance: object, unknown: Unknown = None) -> str:
-        """Checks the state of an instance, and returns its JSON."""
+        """Checks the state of an instance, and returns its JSON, without the maps."""
         try:
-            if not vars(instance).keys() <= self.fields.codecs.keys():
-                name = min(vars(instance).keys() - self.fields.codecs.keys())
-                raise Mismatch("expected a field that the class declares with a type annotation", f".{name}")
+            if undeclared := vars(instance).keys() - self.fields.codecs.keys() - self.maps.keys():
+                raise Mismatch("expected a field that the class declares with a type annotation", f".{min(undeclared)}")
             data = self.fields.encode(instance, unknown)
         except Mismatch as error:
             raise error.within(self.name) from None

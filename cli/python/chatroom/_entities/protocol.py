@@ -24,10 +24,14 @@ MAX_DEPTH = 64
 # How many calls a mailbox holds, and how many tasks a supervisor has at a time.
 MAX_MAILBOX = 1024
 MAX_WINDOW = 4096
+# How many keys, items or events one request returns.
+MAX_PAGE = 1000
 # In milliseconds: the longest delay of a timer, which is a century, and the first and longest pause after `again`.
 MAX_DELAY = 100 * 365 * 86_400_000
 MIN_BACKOFF = 100
 MAX_BACKOFF = 10_000
+# The longest pause between two attempts of a job.
+MAX_JOB_BACKOFF = 600_000
 
 # The codes of a result. Those of a server are in `_errors.py`, except for `PENDING`, which no caller sees.
 OK = "ok"
@@ -35,6 +39,8 @@ REFUSED = "refused"
 FAILED = "failed"
 INVALID = "invalid"
 NOT_FOUND = "not-found"
+CANCELLED = "cancelled"
+TIMEOUT = "timeout"
 PENDING = "pending"
 
 # The origins of a call.
@@ -42,6 +48,14 @@ CLIENT = "client"
 ENTITY = "entity"
 TIMER = "timer"
 CALLBACK = "callback"
+QUERY = "query"
+JOB = "task"
+AUTHORIZE = "authorize"
+
+# The handler that only stores a state in the worker's version.
+UPGRADE = "$upgrade"
+# With a function's name, the type that has its jobs.
+JOB_TYPE_PREFIX = "task-"
 
 # The verbs of the messages that have no class or function here.
 CALL = "call"
@@ -51,6 +65,9 @@ PING = "ping"
 PONG = "pong"
 CODE = "code"
 TASK = "task"
+MANIFEST = "manifest"
+DATA = "data"
+CANCEL = "cancel"
 
 
 def hello(types: Iterable[str]) -> str:
@@ -73,6 +90,15 @@ class Task(NamedTuple):
     state: str = ""
     code: str = ""
     result: str = ""
+    caller: str = ""
+    trace: str = ""
+    date: str = ""
+    # Only an attempt of a job has these.
+    epoch: str = ""
+    ticket: str = ""
+    attempt: str = ""
+    timeout: str = ""
+    owner: str = ""
 
 
 def parse_task(line: str) -> Task:
@@ -140,7 +166,70 @@ class Event(NamedTuple):
     event: str
 
 
-Effect = Union[Return, Defer, Reply, State, Delete, Send, Ask, Timer, Cancel, Event]
+class At(NamedTuple):
+    name: str
+    date: str
+    handler: str
+    arguments: str
+
+
+class Every(NamedTuple):
+    name: str
+    rule: str
+    zone: str
+    date: str
+    handler: str
+    arguments: str
+
+
+class Post(NamedTuple):
+    name: str
+    delay: str
+    timeout: str
+    route: str
+    key: str
+    handler: str
+    arguments: str
+    callback: str
+    context: str
+
+
+class Start(NamedTuple):
+    name: str
+    delay: str
+    attempts: str
+    timeout: str
+    backoff: str
+    concurrency: str
+    function: str
+    arguments: str
+    callback: str
+    context: str
+
+
+class Put(NamedTuple):
+    map: str
+    key: str
+    value: str
+
+
+class Remove(NamedTuple):
+    map: str
+    key: str
+
+
+class Clear(NamedTuple):
+    map: str
+
+
+class Trace(NamedTuple):
+    trace: str
+
+
+Effect = Union[
+    Return, Defer, Reply, State, Delete, Send, Ask, Timer, Cancel, Event,
+    At, Every, Post, Start, Put, Remove, Clear, Trace,
+]
 VERBS: dict[type[Effect], str] = {kind: kind.__name__.lower() for kind in get_args(Effect)}
 _EFFECTS = {verb: kind for kind, verb in VERBS.items()}
 
@@ -165,6 +254,16 @@ def done(task: Task, effects: str) -> str:
 def again(task: Task, reason: str) -> str:
     """Returns the answer for a call that can't run now."""
     return f"again\t{task.number}\t{reason}"
+
+
+def read(task: Task, request: Iterable[str]) -> str:
+    """Returns a running handler's request for items or events."""
+    return "\t".join(["read", task.number, *request])
+
+
+def emit(task: Task, event: str) -> str:
+    """Returns the message with an event of a running job."""
+    return f"emit\t{task.number}\t{event}"
 
 
 def declined(task: Task) -> str:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import reprlib
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
-from .protocol import MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON
+from .protocol import MAX_DELAY, MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON
 
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":")).encode
 _decode = json.JSONDecoder().decode
@@ -33,6 +36,39 @@ class Mismatch(ValueError):
 def expected(what: str, found: object, path: str = "") -> Mismatch:
     """Returns the error for a wrong value."""
     return Mismatch(f"expected {what}, got {reprlib.repr(found)}", path)
+
+
+def is_name(text: str) -> bool:
+    """Returns whether `name` accepts a text."""
+    return bool(text) and not _UNPRINTABLE.search(text) and len(text.encode()) <= MAX_NAME
+
+
+def count(number: object, place: str, lowest: int, highest: int = (1 << 63) - 1) -> int:
+    """Checks an integer."""
+    if type(number) is not int or not lowest <= number <= highest:
+        raise expected(f"an integer from {lowest} to {highest}", number, place)
+    return number
+
+
+def milliseconds(time: object, place: str, lowest: float = 0) -> int:
+    """Checks a duration, which is seconds or a `timedelta`."""
+    seconds = time.total_seconds() if isinstance(time, timedelta) else time
+    if not isinstance(seconds, (int, float)) or not lowest <= seconds <= MAX_DELAY // 1000:
+        raise expected(f"{lowest} to {MAX_DELAY // 1000} seconds, or such a timedelta", seconds, place)
+    # Rounding first keeps the error of a float from adding a millisecond.
+    return math.ceil(round(seconds * 1000, 3))
+
+
+def dump_date(date: object, place: str) -> int:
+    """Checks a date, and returns its milliseconds since 1970, rounded up. An earlier one counts as 1970."""
+    if not isinstance(date, datetime) or date.utcoffset() is None:
+        raise Mismatch(f"expected a datetime with a time zone, such as ctx.date, got {date!r}", place)
+    return max(0, -((_EPOCH - date) // timedelta(milliseconds=1)))
+
+
+def load_date(since_1970: int) -> datetime:
+    """Reverses `dump_date`, in UTC."""
+    return _EPOCH + timedelta(milliseconds=since_1970)
 
 
 def name(text: object, place: str) -> str:

@@ -1,0 +1,278 @@
+"""A field whose items are stored one by one, and which a call reads only as far as it needs."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import re
+from collections.abc import Iterator, ItemsView, KeysView, Mapping, MutableMapping, ValuesView
+from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
+
+from . import protocol, wire
+from .codec import ANY, Codec, Unknown
+from .wire import Mismatch
+
+V = TypeVar("V")
+
+# The items in the first page of an iteration. Each further page has twice as many.
+_FIRST_PAGE = 32
+# What follows a control character in a bound can't matter, since no key has one.
+_CONTROL = re.compile("[\x00-\x1f]")
+
+
+class Source(Protocol):
+    """The run of a handler, as its maps see it."""
+
+    def read(self, *request: str) -> list[str]:
+        """Returns the data for the fields of a `read`."""
+
+    def check_change(self, what: str) -> None:
+        """Raises unless the run may have effects now."""
+
+    def give_up(self, error: Mismatch) -> NoReturn:
+        """Leaves the call to code that can read the stored data."""
+
+
+class _Range(NamedTuple):
+    """Two bounds as a `read` has them: `[KEY` with that key, `(KEY` without it, or empty."""
+
+    low: str = ""
+    high: str = ""
+
+    def has(self, key: str) -> bool:
+        low, high = self.low[1:], self.high[1:]
+        is_above = key > low or (key == low and self.low[0] == "[")
+        return is_above and (not self.high or key < high or (key == high and self.high[0] == "["))
+
+    def is_empty(self) -> bool:
+        low, high = self.low[1:], self.high[1:]
+        return bool(self.high) and (low > high or (low == high and not (low and self.has(low))))
+
+
+class Map(MutableMapping[str, V]):
+    """A field of an entity that may have millions of items: `notes: chatroom.Map[str] = chatroom.Map()`.
+
+    Its keys are strings, in ascending order. A call fetches only the items that it reads, and sees its own
+    changes. Those commit with the state, also those that it has made to a value in place.
+    """
+
+    _not_a_value = "chatroom.Map is stored item by item: expected it only as a field of an entity class, or a dict here"
+
+    def __init__(self) -> None:
+        self._name, self._place = "", "Map"
+        self._codec: Codec = ANY
+        # Outside a call there is none, and nothing is stored.
+        self._source: Source | None = None
+        self._unknown: Unknown = {}
+        # What has been fetched: each page with its range's count, and each item's JSON, or None if it is missing.
+        self._pages: dict[tuple[_Range, bool, int], tuple[int, list[str]]] = {}
+        self._stored: dict[str, str | None] = {}
+        # The values that the call has read, and may change in place.
+        self._read: dict[str, V] = {}
+        self._assigned: dict[str, V] = {}
+        self._removed: dict[str, None] = {}
+        self._is_cleared = False
+        # The length at the last count, and whether it included each key that has changed since, if that is known.
+        self._length: int | None = None
+        self._uncounted: dict[str, bool | None] = {}
+
+    def __getitem__(self, key: str) -> V:
+        if key not in self:
+            raise KeyError(key)
+        if key in self._assigned:
+            return self._assigned[key]
+        if key not in self._read:
+            self._read[key] = self._decode(key, self._unknown)
+        return self._read[key]
+
+    def __contains__(self, key: object) -> bool:
+        if not isinstance(key, str):
+            raise wire.expected("a string as the key", key, self._place)
+        return key in self._assigned or (key not in self._removed and self._is_stored(key))
+
+    def __setitem__(self, key: str, value: V) -> None:
+        self._check_change()
+        self._encode(wire.name(key, f"a key of {self._place}"), value, self._unknown)
+        self._before_change(key)
+        self._assigned[key] = value
+
+    def __delitem__(self, key: str) -> None:
+        self._check_change()
+        if key not in self:
+            raise KeyError(key)
+        self._before_change(key)
+        self._assigned.pop(key, None)
+        self._removed[key] = None
+
+    def __len__(self) -> int:
+        if self._length is None:
+            self._length = self._page(_Range(), False, 0)[0]
+        has_stored = self._page(_Range(), False, 0)[0] > 0
+        for key, was_counted in list(self._uncounted.items()):
+            if was_counted is None:
+                was_counted = has_stored and self._is_stored(key)
+            self._length += (key in self._assigned) - was_counted
+            del self._uncounted[key]
+        return self._length
+
+    def __iter__(self) -> Iterator[str]:
+        return self._keys(_Range(), False, None)
+
+    def __reversed__(self) -> Iterator[str]:
+        return self._keys(_Range(), True, None)
+
+    def __repr__(self) -> str:
+        return f"Map({dict(self)!r})" if self._source is None else f"<the Map {self._place}>"
+
+    def clear(self) -> None:
+        """Removes all items, without reading them."""
+        self._check_change()
+        self._is_cleared = True
+        self._length = 0
+        for table in (self._read, self._assigned, self._removed, self._uncounted):
+            table.clear()
+
+    @overload
+    def keys(self) -> KeysView[str]: ...
+    @overload
+    def keys(
+        self, *, start: str | None = None, stop: str | None = None, reverse: bool = False, limit: int | None = None
+    ) -> Iterator[str]: ...
+    def keys(self, **selection: Any) -> KeysView[str] | Iterator[str]:
+        """Iterates over at most `limit` keys with `start <= key < stop`, from the highest if `reverse` is true."""
+        return self._select(**selection) if selection else KeysView(self)
+
+    @overload
+    def values(self) -> ValuesView[V]: ...
+    @overload
+    def values(
+        self, *, start: str | None = None, stop: str | None = None, reverse: bool = False, limit: int | None = None
+    ) -> Iterator[V]: ...
+    def values(self, **selection: Any) -> ValuesView[V] | Iterator[V]:
+        """Iterates over the values of the keys that `keys` selects."""
+        return (self[key] for key in self._select(**selection)) if selection else ValuesView(self)
+
+    @overload
+    def items(self) -> ItemsView[str, V]: ...
+    @overload
+    def items(
+        self, *, start: str | None = None, stop: str | None = None, reverse: bool = False, limit: int | None = None
+    ) -> Iterator[tuple[str, V]]: ...
+    def items(self, **selection: Any) -> ItemsView[str, V] | Iterator[tuple[str, V]]:
+        """Iterates over the keys that `keys` selects, each with its value."""
+        return ((key, self[key]) for key in self._select(**selection)) if selection else ItemsView(self)
+
+    def _select(
+        self, start: str | None = None, stop: str | None = None, reverse: bool = False, limit: int | None = None
+    ) -> Iterator[str]:
+        if limit is not None:
+            wire.count(limit, f"{self._place}: limit", 0)
+        bounds = _Range(self._bound(start, "start", "[", "("), self._bound(stop, "stop", "(", "["))
+        return itertools.islice(self._keys(bounds, reverse, limit), limit)
+
+    def _bound(self, key: str | None, name: str, bracket: str, bracket_if_cut: str) -> str:
+        if key is None:
+            return ""
+        place = f"{self._place}: {name}"
+        if not isinstance(key, str):
+            raise wire.expected("a string", key, place)
+        prefix = wire.bounded(_CONTROL.split(key)[0], 2 * protocol.MAX_NAME, place)
+        return (bracket if prefix == key else bracket_if_cut) + prefix
+
+    def _keys(self, bounds: _Range, reverse: bool, limit: int | None) -> Iterator[str]:
+        """Skips the keys that are removed meanwhile, and those that are added."""
+        assigned = sorted(filter(bounds.has, self._assigned), reverse=reverse)
+        merged = heapq.merge(self._stored_keys(bounds, reverse, limit or _FIRST_PAGE), assigned, reverse=reverse)
+        return (key for key, _ in itertools.groupby(merged) if key in self)
+
+    def _stored_keys(self, bounds: _Range, reverse: bool, size: int) -> Iterator[str]:
+        while not bounds.is_empty():
+            size = min(size, protocol.MAX_PAGE)
+            count, keys = self._page(bounds, reverse, size)
+            yield from keys
+            if len(keys) >= count:
+                return
+            bounds = bounds._replace(high=f"({keys[-1]}") if reverse else bounds._replace(low=f"({keys[-1]}")
+            size *= 2
+
+    def _page(self, bounds: _Range, reverse: bool, size: int) -> tuple[int, list[str]]:
+        """Returns how many stored keys a range has, and the first of them."""
+        if self._source is None or self._is_cleared:
+            return 0, []
+        if (bounds, reverse, size) not in self._pages:
+            count, *page = self._source.read("items", self._name, *bounds, "desc" if reverse else "asc", str(size))
+            self._stored.update(zip(page[::2], page[1::2]))
+            self._pages[bounds, reverse, size] = int(count), page[::2]
+            self._pages[bounds, False, 0] = int(count), []
+        return self._pages[bounds, reverse, size]
+
+    def _is_stored(self, key: str) -> bool:
+        if self._is_cleared:
+            return False
+        if key not in self._stored and wire.is_name(key):
+            self._page(_Range(f"[{key}", f"[{key}"), False, 1)
+        return self._stored.setdefault(key, None) is not None
+
+    def _check_change(self) -> None:
+        if self._source is not None:
+            self._source.check_change(f"a change of {self._place}")
+
+    def _before_change(self, key: str) -> None:
+        was_counted = True if key in self._assigned else False if key in self._removed else None
+        self._uncounted.setdefault(key, was_counted)
+        self._read.pop(key, None)
+        self._removed.pop(key, None)
+
+    def _decode(self, key: str, unknown: Unknown) -> V:
+        assert self._source is not None
+        try:
+            value: V = self._codec.decode(wire.loads(self._stored[key] or "", ""), unknown)
+        except Mismatch as error:
+            self._source.give_up(error.within(f"{self._place}[{key!r}]"))
+        return value
+
+    def _encode(self, key: str, value: V, unknown: Unknown) -> str:
+        try:
+            return wire.dumps(self._codec.encode(value, unknown), "")
+        except Mismatch as error:
+            raise error.within(f"{self._place}[{key!r}]") from None
+
+    def _is_changed(self, key: str, text: str) -> bool:
+        if text == self._stored[key]:
+            return False
+        # Other code may have spelled the same value differently.
+        unknown: Unknown = {}
+        return text != self._encode(key, self._decode(key, unknown), unknown)
+
+
+def load(owner: str, name: str, codec: Codec, data: object) -> Map[Any]:
+    """Returns a field's map, into which the items that a state has under its name are moved."""
+    items: Map[Any] = Map()
+    items._name, items._place, items._codec = name, f"{owner}.{name}", codec
+    if not isinstance(data, Mapping):
+        raise wire.expected("an object", data, items._place)
+    for key, item in data.items():
+        try:
+            value = codec.decode(item, items._unknown)
+        except Mismatch as error:
+            raise error.within(f"{items._place}[{key!r}]") from None
+        items[key] = value
+    return items
+
+
+def connect(items: Map[Any], source: Source) -> None:
+    """Gives a map its stored items."""
+    items._source = source
+
+
+def changes(items: Map[Any]) -> list[protocol.Effect]:
+    """Returns the effects that store what has been done to a map."""
+    effects: list[protocol.Effect] = [protocol.Clear(items._name)] if items._is_cleared else []
+    for key in sorted({*items._read, *items._assigned, *items._removed}):
+        if key in items._removed:
+            effects.append(protocol.Remove(items._name, key))
+            continue
+        text = items._encode(key, items[key], items._unknown)
+        if key in items._assigned or items._is_changed(key, text):
+            effects.append(protocol.Put(items._name, key, text))
+    return effects
