@@ -9,7 +9,9 @@
 //! # Ok::<(), chatroom_client::entities::Error>(())
 //! ```
 
+mod activity;
 mod error;
+mod find;
 mod numbering;
 mod position;
 mod reply;
@@ -17,7 +19,9 @@ mod request;
 mod session;
 mod threads;
 
+pub use activity::{Pending, Run};
 pub use error::{Code, Error};
+pub use find::{Comparison, Find, Page};
 pub use position::Position;
 pub use reply::{DeadLetter, Event, Summary};
 pub use request::Filter;
@@ -25,6 +29,8 @@ pub use request::Filter;
 /// The client without its threads, for the HTTP gateway. This is not a stable interface.
 #[doc(hidden)]
 pub mod sans_io {
+    pub use super::find::parse_found;
+    pub use super::numbering::random_id;
     pub use super::position::advance;
     pub use super::reply::parse_events;
     pub use super::request::{EVENTS_WAIT, MAX_ARGUMENTS, Request};
@@ -50,22 +56,51 @@ use threads::Threads;
 pub struct Entities {
     threads: Arc<Threads>,
     config: Config,
+    caller: String,
+    traceparent: String,
 }
 
 impl Entities {
     /// Creates a client, without connecting.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        let threads = Arc::new(Threads::new(config.clone()));
-        Self { threads, config }
+        Self {
+            threads: Arc::new(Threads::new(config.clone())),
+            config,
+            caller: String::new(),
+            traceparent: String::new(),
+        }
     }
 
     /// Returns a client with another timeout, which shares this client's connection.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
-            threads: Arc::clone(&self.threads),
             config: self.config.clone().timeout(timeout),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client that calls for a user, whom the program has authenticated. It shares this
+    /// client's connection. Handlers get the `caller`, which has the limits of a key or is empty for
+    /// none, and each caller has idempotency keys of its own.
+    ///
+    /// Such a call waits until all servers have version 0.1.1, since older ones ignore a caller.
+    #[must_use]
+    pub fn with_caller(&self, caller: &str) -> Self {
+        Self {
+            caller: caller.into(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client whose calls continue the trace of a W3C `traceparent`. It shares this
+    /// client's connection. An invalid value is ignored.
+    #[must_use]
+    pub fn with_traceparent(&self, traceparent: &str) -> Self {
+        Self {
+            traceparent: traceparent.into(),
+            ..self.clone()
         }
     }
 
@@ -84,7 +119,53 @@ impl Entities {
         idempotency_key: Option<&str>,
     ) -> Result<String, Error> {
         let request = Request::call(entity_type, key, handler, arguments, idempotency_key)?;
-        self.ask(request)
+        self.ask_for_caller(request)
+    }
+
+    /// Like [`Self::call`], but returns as soon as the call is durable. Returns the id for
+    /// [`Self::result`], which is the idempotency key, or else a random one.
+    pub fn submit(
+        &self,
+        entity_type: &str,
+        key: &str,
+        handler: &str,
+        arguments: &str,
+        idempotency_key: Option<&str>,
+    ) -> Result<String, Error> {
+        let id = idempotency_key.map_or_else(numbering::random_id, String::from);
+        self.ask_for_caller(Request::submit(entity_type, key, handler, arguments, &id)?)?;
+        Ok(id)
+    }
+
+    /// Waits for the result of this caller's call with the idempotency key `id`, which any process
+    /// may have made.
+    ///
+    /// # Errors
+    /// The call's own; [`Code::Uncertain`] if it has no result in time; [`Code::Expired`] if there is
+    /// no such call, or the type's retention has passed.
+    pub fn result(&self, entity_type: &str, key: &str, id: &str) -> Result<String, Error> {
+        self.ask_for_caller(Request::result(entity_type, key, id, true)?)
+    }
+
+    /// Like [`Self::result`], but returns `None` instead of waiting for the call to end.
+    pub fn try_result(
+        &self,
+        entity_type: &str,
+        key: &str,
+        id: &str,
+    ) -> Result<Option<String>, Error> {
+        let value = self.ask_for_caller(Request::result(entity_type, key, id, false)?)?;
+        Ok(Some(value).filter(|value| !value.is_empty()))
+    }
+
+    /// Returns a page of the keys whose states meet conditions. Waits for an index that is still
+    /// being built.
+    ///
+    /// # Errors
+    /// [`Code::Invalid`] if a field has no index.
+    pub fn find(&self, entity_type: &str, find: &Find) -> Result<Page, Error> {
+        let reply = self.ask(Request::find(entity_type, find.clone())?)?;
+        Ok(find::parse_found(&reply))
     }
 
     /// Returns an entity's next events above the number `after`, where 0 begins at the oldest
@@ -164,6 +245,24 @@ impl Entities {
     /// Returns an entity's state, and a summary of its pending work.
     pub fn show(&self, entity_type: &str, key: &str) -> Result<Summary, Error> {
         reply::parse_summary(&self.operate(entity_type, key, Operation::Show)?)
+    }
+
+    /// Returns the next page of an entity's timers, sends and tasks after the
+    /// [cursor](Pending::cursor) `after`, which is empty at first. An empty page is the end.
+    pub fn pending(
+        &self,
+        entity_type: &str,
+        key: &str,
+        after: &str,
+    ) -> Result<Vec<Pending>, Error> {
+        let reply = self.ask(Request::pending(entity_type, key, after)?)?;
+        Ok(activity::parse_pending(&reply))
+    }
+
+    /// Returns the latest runs, newest first. An empty argument matches all. A server knows only
+    /// the runs of its own supervisors, so ask each server with a client of its own.
+    pub fn recent(&self, entity_type: &str, key: &str, trace_id: &str) -> Result<Vec<Run>, Error> {
+        activity::parse_recent(&self.ask(Request::recent(entity_type, key, trace_id)?)?)
     }
 
     /// Runs an entity's stuck call again at once. Needs the role `admin`.
@@ -267,6 +366,10 @@ impl Entities {
         operation: Operation<'static>,
     ) -> Result<String, Error> {
         self.ask(Request::operation(entity_type, key, operation)?)
+    }
+
+    fn ask_for_caller(&self, request: Request) -> Result<String, Error> {
+        self.ask(request.with_lineage(&self.caller, &self.traceparent)?)
     }
 
     fn ask(&self, request: Request) -> Result<String, Error> {

@@ -40,14 +40,20 @@ pub(super) struct Slot {
     number: u64,
 }
 
+/// Returns 96 random bits in hexadecimal.
+#[must_use]
+pub fn random_id() -> String {
+    // The hasher's key comes from the system's random source, but survives a fork.
+    let hasher = RandomState::new();
+    let process = std::process::id();
+    let [high, low] = [0, 1].map(|half| hasher.hash_one((process, half)));
+    format!("{high:016x}{:08x}", low >> 32)
+}
+
 impl Numbering {
     pub(super) fn new() -> Self {
-        // The hasher's key comes from the system's random source, but survives a fork.
-        let hasher = RandomState::new();
-        let process = std::process::id();
-        let [high, low] = [0, 1].map(|half| hasher.hash_one((process, half)));
         Self {
-            prefix: format!("{high:016x}{:08x}", low >> 32),
+            prefix: random_id(),
             lanes: Vec::new(),
         }
     }

@@ -1,10 +1,11 @@
 //! Validating and encoding requests.
 
+use super::find::{Find, one_field};
 use super::numbering::{Numbering, Slot};
 use super::{Code, Error, Position};
 use chatroom_entity_protocol::limits::{self, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{
-    self as protocol, After, CallId, ClientCall, Invocation, Numbers, Operation,
+    self as protocol, After, CallId, ClientCall, Invocation, Lineage, Numbers, Operation,
 };
 use std::time::Duration;
 
@@ -36,19 +37,26 @@ pub(super) enum Kind {
     Idempotent,
     /// Not safe to repeat, because it could then apply to the entity's next call.
     Repair,
+    /// It asks for the result of an earlier call.
+    Result {
+        /// Whether it is repeated while that call is pending.
+        waits: bool,
+    },
 }
 
 impl Kind {
     fn of(operation: Operation<'_>) -> Self {
         match operation {
-            Operation::Submit(_)
-            | Operation::Result { .. }
-            | Operation::Pending { .. }
+            Operation::Events(_)
+            | Operation::Show
+            | Operation::Dead { .. }
+            | Operation::Pending { .. } => Self::Read,
+            Operation::Call(_)
+            | Operation::Submit(_)
             | Operation::Hold(_)
             | Operation::Emit(..)
-            | Operation::End(..) => todo!(),
-            Operation::Events(_) | Operation::Show | Operation::Dead { .. } => Self::Read,
-            Operation::Call(_) => Self::Idempotent,
+            | Operation::End(..) => Self::Idempotent,
+            Operation::Result { waits, .. } => Self::Result { waits },
             Operation::Retry | Operation::Skip => Self::Repair,
             Operation::Redrive(range) | Operation::Drop(range) | Operation::Purge(range) => {
                 if range == NO_NUMBERS {
@@ -75,6 +83,8 @@ pub(super) const NO_NUMBERS: Numbers = Numbers {
 pub struct Request {
     pub(super) kind: Kind,
     body: Body,
+    pub(super) caller: String,
+    traceparent: String,
 }
 
 #[derive(Debug)]
@@ -90,6 +100,15 @@ enum Body {
         key: String,
         operation: OwnedOperation,
     },
+    Find {
+        entity_type: String,
+        find: Find,
+    },
+    Recent {
+        entity_type: String,
+        key: String,
+        trace: String,
+    },
 }
 
 #[derive(Debug)]
@@ -98,6 +117,15 @@ enum OwnedOperation {
         handler: String,
         arguments: String,
         idempotency_key: Option<String>,
+        /// Whether the reply is the result. If not, there is an idempotency key.
+        waits: bool,
+    },
+    Result {
+        id: String,
+        waits: bool,
+    },
+    Pending {
+        after: String,
     },
     Events {
         after: After,
@@ -115,24 +143,70 @@ impl Request {
         arguments: &str,
         idempotency_key: Option<&str>,
     ) -> Result<Self, Error> {
-        if arguments.len() > MAX_ARGUMENTS {
-            let size = arguments.len();
-            let message = format!("arguments of {size} bytes: expected at most {MAX_ARGUMENTS}");
-            return Err(Error::new(Code::TooLong, message));
-        }
-        if !arguments.trim_start().starts_with('{') || arguments.contains(['\t', '\n', '\r']) {
-            let begin: String = arguments.chars().take(40).collect();
-            let message =
-                format!("arguments {begin:?}: expected a JSON object without tabs and line breaks");
-            return Err(Error::new(Code::Invalid, message));
-        }
-        let operation = OwnedOperation::Call {
-            handler: name("handler", handler)?,
-            arguments: arguments.into(),
-            idempotency_key: (idempotency_key.map(|key| name("idempotency key", key)))
-                .transpose()?,
-        };
+        let operation = OwnedOperation::call(handler, arguments, idempotency_key, true)?;
         Self::entity(Kind::Idempotent, entity_type, key, operation)
+    }
+
+    /// Creates a call whose reply comes once it is in its mailbox. `id` is its idempotency key.
+    pub fn submit(
+        entity_type: &str,
+        key: &str,
+        handler: &str,
+        arguments: &str,
+        id: &str,
+    ) -> Result<Self, Error> {
+        let operation = OwnedOperation::call(handler, arguments, Some(id), false)?;
+        Self::entity(Kind::Idempotent, entity_type, key, operation)
+    }
+
+    /// Creates a request for the result of the call with the idempotency key `id`. Unless it
+    /// `waits`, its outcome is empty while that call is pending.
+    pub fn result(entity_type: &str, key: &str, id: &str, waits: bool) -> Result<Self, Error> {
+        let id = name("idempotency key", id)?;
+        let operation = OwnedOperation::Result { id, waits };
+        Self::entity(Kind::Result { waits }, entity_type, key, operation)
+    }
+
+    /// Adds a caller and a W3C `traceparent` to a call, or to a request for its result. Either may
+    /// be empty.
+    pub fn with_lineage(mut self, caller: &str, traceparent: &str) -> Result<Self, Error> {
+        if !caller.is_empty() {
+            self.caller = name("caller", caller)?;
+        }
+        if protocol::is_name(traceparent) {
+            self.traceparent = traceparent.into();
+        }
+        Ok(self)
+    }
+
+    /// Creates a request for a page of the keys whose states meet conditions.
+    pub fn find(entity_type: &str, find: Find) -> Result<Self, Error> {
+        find.check()?;
+        let entity_type = name("type", entity_type)?;
+        Ok(Self::new(Kind::Read, Body::Find { entity_type, find }))
+    }
+
+    pub(super) fn pending(entity_type: &str, key: &str, after: &str) -> Result<Self, Error> {
+        one_field("cursor", after)?;
+        let after = after.into();
+        Self::entity(
+            Kind::Read,
+            entity_type,
+            key,
+            OwnedOperation::Pending { after },
+        )
+    }
+
+    pub(super) fn recent(entity_type: &str, key: &str, trace: &str) -> Result<Self, Error> {
+        for (what, text) in [("type", entity_type), ("key", key), ("trace", trace)] {
+            one_field(what, text)?;
+        }
+        let body = Body::Recent {
+            entity_type: entity_type.into(),
+            key: key.into(),
+            trace: trace.into(),
+        };
+        Ok(Self::new(Kind::Read, body))
     }
 
     /// Creates a request for the events above `after` or, without it, for the last event's number.
@@ -161,10 +235,7 @@ impl Request {
     /// Creates a request for the names of the types.
     #[must_use]
     pub fn types() -> Self {
-        Self {
-            kind: Kind::Read,
-            body: Body::Types,
-        }
+        Self::new(Kind::Read, Body::Types)
     }
 
     pub(super) fn keys(entity_type: &str, filter: Filter, after: &str) -> Result<Self, Error> {
@@ -181,10 +252,7 @@ impl Request {
                 key => name("key", key)?,
             },
         };
-        Ok(Self {
-            kind: Kind::Read,
-            body,
-        })
+        Ok(Self::new(Kind::Read, body))
     }
 
     /// Creates a request whose operation has no text to validate.
@@ -213,7 +281,16 @@ impl Request {
             key: name("key", key)?,
             operation,
         };
-        Ok(Self { kind, body })
+        Ok(Self::new(kind, body))
+    }
+
+    const fn new(kind: Kind, body: Body) -> Self {
+        Self {
+            kind,
+            body,
+            caller: String::new(),
+            traceparent: String::new(),
+        }
     }
 
     /// Returns the message. A call without an idempotency key takes a slot of `numbering`.
@@ -237,7 +314,11 @@ impl Request {
                 key,
                 operation,
             } => {
-                let (operation, slot) = operation.borrow(numbering);
+                let lineage = Lineage {
+                    caller: &self.caller,
+                    trace: &self.traceparent,
+                };
+                let (operation, slot) = operation.borrow(lineage, numbering);
                 let request = protocol::Request::Entity {
                     entity_type,
                     key,
@@ -245,32 +326,93 @@ impl Request {
                 };
                 (request, slot)
             }
+            Body::Find { entity_type, find } => {
+                let find = find.borrow();
+                (protocol::Request::Find { entity_type, find }, None)
+            }
+            Body::Recent {
+                entity_type,
+                key,
+                trace,
+            } => (
+                protocol::Request::Recent {
+                    entity_type,
+                    key,
+                    trace,
+                },
+                None,
+            ),
         };
         (request.encode(tag), slot)
     }
 }
 
 impl OwnedOperation {
-    fn borrow<'a>(&'a self, numbering: &'a mut Numbering) -> (Operation<'a>, Option<Slot>) {
+    fn call(
+        handler: &str,
+        arguments: &str,
+        idempotency_key: Option<&str>,
+        waits: bool,
+    ) -> Result<Self, Error> {
+        if arguments.len() > MAX_ARGUMENTS {
+            let size = arguments.len();
+            let message = format!("arguments of {size} bytes: expected at most {MAX_ARGUMENTS}");
+            return Err(Error::new(Code::TooLong, message));
+        }
+        if !arguments.trim_start().starts_with('{') || arguments.contains(['\t', '\n', '\r']) {
+            let begin: String = arguments.chars().take(40).collect();
+            let message =
+                format!("arguments {begin:?}: expected a JSON object without tabs and line breaks");
+            return Err(Error::new(Code::Invalid, message));
+        }
+        Ok(Self::Call {
+            handler: name("handler", handler)?,
+            arguments: arguments.into(),
+            idempotency_key: (idempotency_key.map(|key| name("idempotency key", key)))
+                .transpose()?,
+            waits,
+        })
+    }
+
+    fn borrow<'a>(
+        &'a self,
+        lineage: Lineage<'a>,
+        numbering: &'a mut Numbering,
+    ) -> (Operation<'a>, Option<Slot>) {
         match self {
             Self::Call {
                 handler,
                 arguments,
                 idempotency_key,
+                waits,
             } => {
                 let invocation = Invocation { handler, arguments };
                 let Some(key) = idempotency_key else {
                     let (call, slot) = numbering.assign(invocation);
-                    return (Operation::Call(call), Some(slot));
+                    return (Operation::Call(ClientCall { lineage, ..call }), Some(slot));
                 };
                 let call = ClientCall {
-                    lineage: Default::default(),
+                    lineage,
                     invocation,
                     id: CallId::Idempotent(key),
                     oldest: 0,
                 };
-                (Operation::Call(call), None)
+                let operation = if *waits {
+                    Operation::Call
+                } else {
+                    Operation::Submit
+                };
+                (operation(call), None)
             }
+            Self::Result { id, waits } => {
+                let operation = Operation::Result {
+                    id,
+                    waits: *waits,
+                    caller: lineage.caller,
+                };
+                (operation, None)
+            }
+            Self::Pending { after } => (Operation::Pending { after }, None),
             Self::Events { after, history } => {
                 let position = protocol::Position {
                     after: *after,
@@ -283,7 +425,7 @@ impl OwnedOperation {
     }
 }
 
-fn name(what: &str, name: &str) -> Result<String, Error> {
+pub(super) fn name(what: &str, name: &str) -> Result<String, Error> {
     if !protocol::is_name(name) {
         let begin: String = name.chars().take(40).collect();
         let message = format!(
@@ -304,6 +446,15 @@ fn no_field_can_spill_into_the_next() {
         (Request::call("A", "k", "h\n", "{}", None), "handler"),
         (Request::call("A", "k", "h", "{\t}", None), "arguments"),
         (Request::call("A", "k", "h", "{}", Some("a\t1")), "idem"),
+        (Request::types().with_lineage("a\tb", ""), "caller"),
+        (Request::find("A", Find::new().after("\t")), "cursor"),
+        (
+            Request::find(
+                "A",
+                Find::new().filter("f", super::Comparison::Equal, "1\t"),
+            ),
+            "value",
+        ),
     ] {
         let error = call.unwrap_err();
         assert!(error.message.starts_with(place), "{error}");

@@ -48,6 +48,14 @@ fn unawaited(request: &protocol::Request<'_>) -> Vec<u8> {
     frame
 }
 
+/// Goes ahead of a request with a caller, which a server of version 0.1.0 would run without it. This
+/// succeeds only if all servers have a later version, and matches no run.
+const VERSION_CHECK: protocol::Request<'_> = protocol::Request::Recent {
+    entity_type: "-",
+    key: "-",
+    trace: "-",
+};
+
 /// The fields after `ok` in a reply, or why the request failed.
 pub type Outcome = Result<String, Error>;
 
@@ -98,6 +106,9 @@ struct Open<W> {
     waiter: W,
     /// Whether the current connection owes a reply to it.
     is_sent: bool,
+    has_caller: bool,
+    /// Whether it owes a reply to the `VERSION_CHECK` that was sent in its place.
+    is_checking: bool,
     /// Whether an earlier attempt may have taken effect.
     is_in_doubt: bool,
     /// The reason in the last reply that led to a retry.
@@ -107,7 +118,13 @@ struct Open<W> {
 impl<W> Open<W> {
     /// Returns the error for a failure that says nothing about other attempts.
     fn give_up(&self, mut error: Error) -> Error {
-        if self.kind != Kind::Read && (self.is_sent || self.is_in_doubt) {
+        let is_uncertain = match self.kind {
+            Kind::Read => false,
+            Kind::Idempotent | Kind::Repair => self.is_sent || self.is_in_doubt,
+            // Its call may still take effect.
+            Kind::Result { waits } => waits && error.code == Code::Unavailable,
+        };
+        if is_uncertain {
             error.code = Code::Uncertain;
         }
         error
@@ -124,6 +141,8 @@ pub struct Session<W> {
     /// Whether a connection has failed that may have carried calls, so that a copy of one may still
     /// be on its way.
     has_strays: bool,
+    /// Whether the current connection has passed the `VERSION_CHECK`.
+    takes_callers: bool,
     last_tag: u64,
     open: BTreeMap<u64, Open<W>>,
     /// The tags of the open requests to send now, and of those to send at `retry_at`.
@@ -158,6 +177,7 @@ impl<W> Session<W> {
             deliver,
             numbering: Numbering::new(),
             has_strays: false,
+            takes_callers: false,
             last_tag: 0,
             open: BTreeMap::new(),
             ready: BTreeSet::new(),
@@ -207,6 +227,8 @@ impl<W> Session<W> {
             slot,
             waiter,
             is_sent: false,
+            has_caller: !request.caller.is_empty(),
+            is_checking: false,
             is_in_doubt: false,
             reason: None,
         };
@@ -297,8 +319,13 @@ impl<W> Session<W> {
             && let Some(tag) = self.ready.pop_first()
             && let Some(open) = self.open.get_mut(&tag)
         {
-            push_frame(&mut batch, &open.message);
-            open.is_sent = true;
+            if open.has_caller && !self.takes_callers {
+                push_frame(&mut batch, &VERSION_CHECK.encode(tag));
+                open.is_checking = true;
+            } else {
+                push_frame(&mut batch, &open.message);
+                open.is_sent = true;
+            }
             self.owed += 1;
         }
         batch
@@ -370,7 +397,23 @@ impl<W> Session<W> {
             return Ok(());
         };
         open.is_sent = false;
+        let is_check = mem::take(&mut open.is_checking);
         let (code, reason) = match protocol::Outcome::parse(result) {
+            Ok(protocol::Outcome::Ok(_)) if is_check => {
+                self.takes_callers = true;
+                self.ready.insert(tag);
+                return Ok(());
+            }
+            Ok(protocol::Outcome::Error(protocol::Code::Invalid, _)) if is_check => {
+                let reason = "a call with a caller needs version 0.1.1 or later on all servers";
+                (protocol::Code::Unavailable, reason)
+            }
+            Ok(protocol::Outcome::Error(protocol::Code::Pending, _))
+                if open.kind == (Kind::Result { waits: false }) =>
+            {
+                self.finish(tag, Ok(String::new()));
+                return Ok(());
+            }
             Ok(protocol::Outcome::Error(code, reason)) => (code, reason),
             Ok(protocol::Outcome::Ok(fields)) => {
                 self.finish(tag, Ok(fields.into()));
@@ -422,8 +465,12 @@ impl<W> Session<W> {
         self.has_strays |= self.link == Link::Up;
         (self.owed, self.probed, self.ping_at) = (0, None, None);
         self.input.clear();
+        self.takes_callers = false;
         let mut unrepeatable = Vec::new();
         for (tag, open) in &mut self.open {
+            if mem::take(&mut open.is_checking) {
+                self.ready.insert(*tag);
+            }
             if mem::take(&mut open.is_sent) {
                 open.is_in_doubt = true;
                 self.ready.insert(*tag);

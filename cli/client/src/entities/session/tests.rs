@@ -230,3 +230,57 @@ fn a_session_says_goodbye_unless_a_copy_of_a_call_may_still_arrive() {
     script.reply("2 ok 2");
     assert_eq!(script.session.goodbye(), None);
 }
+
+#[test]
+fn a_caller_is_sent_only_to_a_server_that_would_not_ignore_it() {
+    const CHECK: &str = "14-recent 1 - - -";
+    let request = || Request::submit("A", "k", "h", "{}", "x")?.with_lineage("ann", "t");
+    let (mut script, outcome, frame) = Script::sent(2, request().unwrap());
+    assert_eq!(frame, CHECK);
+    script.reply("1 invalid request");
+    script.accept(2);
+    assert_eq!(script.next(), CHECK);
+    script.reply("1 ok");
+    assert_eq!(script.next(), "29-submit 1 A k h {} x 0 0 ann t");
+    script.hang_up();
+    script.accept(1);
+    assert_eq!(script.next(), CHECK);
+    script.hang_up();
+    script.accept(2);
+    assert_eq!(script.next(), CHECK);
+    assert!(outcome.try_recv().is_err());
+
+    let (mut script, outcome, _) = Script::sent(1, request().unwrap());
+    script.session.abandon(1, BACKOFF);
+    assert_eq!(code(&outcome), Code::Unavailable);
+}
+
+#[test]
+fn a_result_is_pending_expired_or_uncertain() {
+    let sent = |waits| Script::sent(1, Request::result("A", "k", "x", waits).unwrap());
+    let (mut script, outcome, _) = sent(false);
+    script.reply("1 pending busy");
+    assert_eq!(outcome.try_recv(), Ok(Ok(String::new())));
+    for (reply, expected) in [
+        ("1 expired x", Code::Expired),
+        ("1 pending x", Code::Uncertain),
+    ] {
+        let (mut script, outcome, frame) = sent(true);
+        script.reply("1 pending busy");
+        assert_eq!(script.next(), frame);
+        script.reply(reply);
+        script.session.abandon(1, BACKOFF);
+        assert_eq!(code(&outcome), expected);
+    }
+}
+
+#[test]
+fn a_find_waits_for_its_index() {
+    let find = crate::entities::Find::new().order_by("f").descending();
+    let (mut script, outcome, frame) = Script::sent(1, Request::find("A", find).unwrap());
+    assert_eq!(frame, "20-find 1 A f desc 100 ");
+    script.reply("1 unavailable building");
+    assert_eq!(script.next(), frame);
+    script.reply("1 ok  k");
+    assert_eq!(outcome.try_recv(), Ok(Ok("\tk".into())));
+}

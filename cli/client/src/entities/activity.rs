@@ -1,0 +1,89 @@
+//! What an entity waits for, and what it has done lately.
+
+use super::Error;
+use chatroom_entity_protocol::activity as protocol;
+use std::time::{Duration, SystemTime};
+
+/// A timer, send or task of an entity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pending {
+    /// Continues the list after this entry.
+    pub cursor: String,
+    /// `timer`, `date`, `schedule`, `send` or `task`.
+    pub kind: String,
+    /// The name by which its entity can cancel it, or else its id.
+    pub name: String,
+    /// The handler of a timer, `TYPE.HANDLER` of a send, or the function of a task.
+    pub target: String,
+    /// The milliseconds of log time until it is due or, if negative, since it has begun.
+    pub due_in: Option<i64>,
+    /// The date at which it is due.
+    pub date: Option<SystemTime>,
+    /// More for people, such as a schedule's rule or why a task's last attempt has failed.
+    pub detail: String,
+}
+
+/// A run of a handler or task that has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Run {
+    /// When it began, if the server knows.
+    pub date: Option<SystemTime>,
+    /// How long it took.
+    pub duration: Duration,
+    /// The entity's type.
+    pub entity_type: String,
+    /// The entity's key.
+    pub key: String,
+    /// What has caused it, such as `client`, `entity`, `timer`, `callback` or `task`.
+    pub origin: String,
+    /// The handler, or a task's function.
+    pub handler: String,
+    /// `ok`, `defer`, `again`, `crashed`, or an error's code.
+    pub code: String,
+    /// The beginning of an error's reason.
+    pub reason: String,
+    /// The call's caller, or empty.
+    pub caller: String,
+    /// The call's W3C `traceparent`, whose parent is the span of the call that has caused it.
+    pub traceparent: String,
+    /// The id of its own span.
+    pub span: String,
+}
+
+fn date(milliseconds: u64) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(milliseconds))
+}
+
+pub(super) fn parse_pending(reply: &str) -> Vec<Pending> {
+    let page = protocol::Pending::parse_page(reply).into_iter();
+    let page = page.map(|entry| Pending {
+        cursor: entry.cursor.into(),
+        kind: entry.kind.into(),
+        name: entry.name.into(),
+        target: entry.target.into(),
+        due_in: entry.due_in,
+        date: entry.date.and_then(date),
+        detail: entry.detail.into(),
+    });
+    page.collect()
+}
+
+pub(super) fn parse_recent(reply: &str) -> Result<Vec<Run>, Error> {
+    let page = protocol::Recent::parse_page(reply).map_err(|_| Error::unexpected(reply))?;
+    let page = page.into_iter().map(|run| Run {
+        date: date(run.date).filter(|_| run.date != 0),
+        duration: Duration::from_millis(run.duration),
+        entity_type: run.entity_type.into(),
+        key: run.key.into(),
+        origin: run.origin.into(),
+        handler: run.handler.into(),
+        code: run.code.into(),
+        reason: run.reason.into(),
+        caller: run.caller.into(),
+        traceparent: run.trace.into(),
+        span: run.span.into(),
+    });
+    Ok(page.collect())
+}
