@@ -1,8 +1,15 @@
 //! The message `manifest`, which docs/entities/ENTITY-PROTOCOL.md specifies.
 
+use chatroom_entity_protocol::find::{self, Collation, Declaration};
+use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
+use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
+use chatroom_entity_protocol::{Request, is_name, is_type_name};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+
+/// The field of a state that has its version, if that is above 1.
+pub const VERSION_FIELD: &str = "$version";
 
 /// What a worker tells of its code. A worker of version 0.1.0 tells nothing, which is the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +25,31 @@ pub struct Manifest {
     pub schemas: BTreeMap<String, Value>,
 }
 
+impl Manifest {
+    /// Parses the message's JSON, and checks that servers will accept what it declares.
+    pub fn parse(json: &str) -> Result<Self, String> {
+        let manifest: Self = serde_json::from_str(json).map_err(|error| error.to_string())?;
+        if let Some(job_type) = manifest.job_types().find(|name| !is_type_name(name)) {
+            let name = &job_type[JOB_TYPE_PREFIX.len()..];
+            let limit = MAX_TYPE_NAME - JOB_TYPE_PREFIX.len();
+            return Err(format!(
+                "task {name:?}: expected at most {limit} ASCII letters, digits, `_` or `-`"
+            ));
+        }
+        for (name, entity_type) in &manifest.types {
+            entity_type
+                .check()
+                .map_err(|why| format!("{name}: {why}"))?;
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the names of the types that keep the jobs of its functions.
+    pub fn job_types(&self) -> impl Iterator<Item = String> {
+        (self.tasks.iter()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
+    }
+}
+
 /// An entity type.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -30,6 +62,62 @@ pub struct Type {
     pub maps: Vec<String>,
     /// The handlers that clients may call, by name.
     pub handlers: BTreeMap<String, Handler>,
+}
+
+impl Type {
+    /// Returns the version to which a supervisor upgrades all states, so that the indexes have
+    /// their present fields.
+    #[must_use]
+    pub fn indexed_version(&self) -> Option<u64> {
+        self.upgrades_to.filter(|_| !self.indexes.is_empty())
+    }
+
+    /// Returns the indexes that servers keep, which may include one of the [`VERSION_FIELD`].
+    pub fn all_indexes(&self) -> impl Iterator<Item = Index> {
+        let version = self.indexed_version().map(|_| Index {
+            field: VERSION_FIELD.into(),
+            collation: Collation::Plain.name().into(),
+            default: 1.into(),
+            schema: None,
+        });
+        self.indexes.iter().cloned().chain(version)
+    }
+
+    /// Returns the request `declare` for this type.
+    ///
+    /// # Panics
+    /// If [`Manifest::parse`] would refuse the type.
+    #[must_use]
+    pub fn declaration(&self, name: &str, tag: &str) -> String {
+        let indexes = self.index_fields();
+        let declaration = Declaration {
+            entity_type: name,
+            queries: self.queries().collect(),
+            indexes: find::Index::parse_all(&indexes).expect("the manifest was checked"),
+        };
+        Request::Declare(declaration).encode(tag)
+    }
+
+    fn queries(&self) -> impl Iterator<Item = &str> {
+        let handlers = self.handlers.iter();
+        handlers.filter_map(|(name, handler)| handler.query.then_some(name.as_str()))
+    }
+
+    fn index_fields(&self) -> String {
+        let encode = |index: Index| [index.field, index.collation, index.default.to_string()];
+        Vec::from_iter(self.all_indexes().flat_map(encode)).join("\t")
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let fields = self.indexes.iter().map(|index| index.field.as_str());
+        let mut names = self.queries().chain(fields);
+        if let Some(name) = names.find(|name| !is_name(name) || name.contains(' ')) {
+            return Err(format!("{name:?}: expected a name without spaces"));
+        }
+        let indexes = self.index_fields();
+        find::Index::parse_all(&indexes).map_err(|failure| failure.reason)?;
+        Ok(())
+    }
 }
 
 /// An indexed field.
@@ -58,4 +146,42 @@ pub struct Handler {
     pub arguments: Option<Value>,
     /// The JSON schema of its result.
     pub result: Option<Value>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_is_indexed_only_beside_other_fields() {
+        let json = r#"{"types": {
+            "Cart": {"upgrades_to": 2, "handlers": {"get": {"query": true}, "add": {}}},
+            "Order": {"upgrades_to": 2, "indexes": [{"field": "total", "collation": "decimal"}]}}}"#;
+        let types = Manifest::parse(json).unwrap().types;
+        let declared = |name: &str| types[name].declaration(name, "7").replace('\t', "|");
+        assert_eq!(declared("Cart"), "declare|7|Cart|get");
+        assert_eq!(
+            declared("Order"),
+            "declare|7|Order||total|decimal|null|$version|plain|1"
+        );
+    }
+
+    #[test]
+    fn what_a_server_would_refuse_is_named() {
+        let of_type = |members: &str| format!(r#"{{"types": {{"T": {{{members}}}}}}}"#);
+        for (json, start) in [
+            (r#"{"tasks": ["größe"]}"#.into(), "task \"größe\""),
+            (
+                of_type(r#""indexes": [{"field": "a", "collation": "odd"}]"#),
+                "T: collation \"odd\"",
+            ),
+            (
+                of_type(r#""handlers": {"a b": {"query": true}}"#),
+                "T: \"a b\"",
+            ),
+        ] {
+            let error = Manifest::parse(&json).unwrap_err();
+            assert!(error.starts_with(start), "{error}");
+        }
+    }
 }
