@@ -61,11 +61,13 @@ impl Client {
         distrusted: impl Future<Output = ()>,
     ) {
         let service = service_fn(|request| async {
+            let origin = self.site.origins.of(request.headers()).cloned();
             let response = match &role {
                 Ok(role) => self.respond(request, *role).await,
                 Err(refusal) => Err(refusal.clone()),
             };
-            let response = response.unwrap_or_else(Failure::into_response);
+            let mut response = response.unwrap_or_else(Failure::into_response);
+            self.site.origins.share(origin, &mut response);
             Ok::<_, Infallible>(response.map(|body| self.track(body)))
         });
         let mut connection = pin!(
@@ -104,7 +106,7 @@ impl Client {
 
     async fn respond(&self, request: Request<Incoming>, role: Role) -> Result<Response, Failure> {
         if request.method() != Method::POST {
-            return self.site.respond(request, role).await;
+            return self.site.respond(request, role, &self.evicted).await;
         }
         let mut reason = self.give_up.subscribe();
         let given_up = async {
@@ -112,7 +114,7 @@ impl Client {
             let message = format!("{}, and the call has no result yet", *reason.borrow());
             Err(Failure::new(Code::Uncertain, message))
         };
-        or(self.site.respond(request, role), given_up).await
+        or(self.site.respond(request, role, &self.evicted), given_up).await
     }
 
     /// Counts a body as this client's unread output, and lets an event stream carry probes.

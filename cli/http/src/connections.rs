@@ -100,11 +100,7 @@ async fn serve(mut socket: TcpStream, site: &Rc<Site>, slots: &Semaphore) {
                 .await;
         };
         let handshake = timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream)));
-        let stopped = async {
-            site.stopped().await;
-            None
-        };
-        if let Some((stream, peer)) = or(async { handshake.await.ok()?.ok() }, stopped).await {
+        if let Some(Ok(Ok((stream, peer)))) = site.until_stopped(handshake).await {
             client
                 .serve(stream, peer.role.clone(), peer.distrusted())
                 .await;

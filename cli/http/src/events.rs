@@ -5,18 +5,21 @@
 //!
 //! An event's id is its number. A subscriber that writes its position with `@` gets ids that also
 //! name their history.
+//!
+//! A subscriber is admitted again and again, so that it ends with its user's login.
 
+use crate::application::{Action, Question};
 use crate::origin::header;
 use crate::response::{self, Body, Failure, Response};
 use crate::routes::Site;
 use bytes::Bytes;
-use chatroom_client::entities::sans_io::{EVENTS_WAIT, Request, advance};
+use chatroom_client::entities::sans_io::{EVENTS_WAIT, MAX_OPEN, Request, advance};
 use chatroom_client::entities::{Code, Error, Event, Position};
 use futures_lite::future::or;
 use futures_lite::{StreamExt, stream};
-use hyper::StatusCode;
 use hyper::header::{ACCEPT, HeaderName};
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -24,22 +27,46 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// A silent stream gets a comment this often, so that proxies keep it and dead clients are noticed.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// For how long a subscriber is admitted.
+const ADMISSION: Duration = KEEP_ALIVE;
+/// The most subscribers of all streams. Each may have a request open, and calls need the rest.
+const MAX_SUBSCRIBERS: usize = MAX_OPEN / 8 * 7;
 pub(crate) const COMMENT: &[u8] = b":\n\n";
 /// Tells browsers to reconnect after a second.
-const RETRY: &str = "retry: 1000\n";
+pub(crate) const RETRY: &str = "retry: 1000\n";
 /// The id before an entity's first event. It is 0 for a program that reads ids as numbers, but a
 /// browser returns it as it is, and must then not get the oldest retained event as for `0`.
 const BEFORE_FIRST: &str = "00";
 
 /// Where a subscriber asks to begin.
-enum Start {
+pub(crate) struct Start {
+    place: Place,
+    names_history: bool,
+}
+
+enum Place {
     Now,
     BeforeFirst,
     After(Position),
+}
+
+impl Start {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let place = match text {
+            "now" | "now@" => Place::Now,
+            BEFORE_FIRST => Place::BeforeFirst,
+            _ => Place::After(text.parse().ok()?),
+        };
+        let names_history = text.contains('@');
+        Some(Self {
+            place,
+            names_history,
+        })
+    }
 }
 
 /// The events that a subscriber reads next.
@@ -67,12 +94,12 @@ impl Cursor {
         let after = (!is_now).then_some(&self.position);
         let limit = site.timeout + after.map_or(Duration::ZERO, |_| EVENTS_WAIT);
         let request = Request::events_from(&self.entity_type, &self.key, after)?;
-        let reply = match site.upstream.ask(request, limit).await {
+        let reply = match site.ask(request, limit).await {
             // Some server has a release that knows only numbers.
             Err(error) if error.code == Code::Invalid => {
                 let after = after.map(|position| position.number);
                 let request = Request::events(&self.entity_type, &self.key, after)?;
-                site.upstream.ask(request, limit).await
+                site.ask(request, limit).await
             }
             reply => reply,
         };
@@ -82,9 +109,18 @@ impl Cursor {
 
 /// Encoded events, and the position after them.
 #[derive(Clone)]
-struct Batch {
-    text: Bytes,
+pub(crate) struct Batch {
+    pub(crate) text: Bytes,
     end: Position,
+}
+
+impl Batch {
+    /// Returns the id and the JSON of each event.
+    pub(crate) fn events(&self) -> impl Iterator<Item = (&str, &str)> {
+        let text = str::from_utf8(&self.text).expect("made from a string");
+        let events = text.split_terminator("\n\n");
+        events.filter_map(|event| event.strip_prefix("id: ")?.split_once("\ndata: "))
+    }
 }
 
 /// `None` until the server has replied.
@@ -93,15 +129,22 @@ type Fetched = Option<Result<Batch, Error>>;
 /// The open requests for events. There is at most one for each subscriber.
 pub(crate) struct Feeds {
     fetches: RefCell<HashMap<Cursor, watch::Sender<Fetched>>>,
-    slots: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    subscribers: Arc<Semaphore>,
 }
 
 impl Feeds {
-    pub(crate) fn new(max_subscribers: usize) -> Self {
+    pub(crate) fn new(max_streams: usize) -> Self {
         Self {
             fetches: RefCell::default(),
-            slots: Arc::new(Semaphore::new(max_subscribers)),
+            streams: Arc::new(Semaphore::new(max_streams)),
+            subscribers: Arc::new(Semaphore::new(MAX_SUBSCRIBERS)),
         }
+    }
+
+    pub(crate) fn stream_slot(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let slot = Arc::clone(&self.streams).try_acquire_owned();
+        slot.map_err(|_| Failure::busy("event streams"))
     }
 }
 
@@ -143,7 +186,7 @@ async fn fetch(site: &Site, mut cursor: Cursor) -> Result<Batch, Error> {
 }
 
 /// Escapes the line breaks that JSON allows in a string, since some clients split a stream at them.
-fn one_line(mut json: String) -> String {
+pub(crate) fn one_line(mut json: String) -> String {
     for separator in ['\u{85}', '\u{2028}', '\u{2029}'] {
         if json.contains(separator) {
             json = json.replace(separator, &format!("\\u{:04x}", u32::from(separator)));
@@ -152,69 +195,119 @@ fn one_line(mut json: String) -> String {
     json
 }
 
-struct Subscriber {
+/// Reads the events of one entity.
+pub(crate) struct Subscriber {
     site: Rc<Site>,
     cursor: Cursor,
+    /// Those of its request, for the hook.
+    headers: Rc<HeaderMap>,
+    admitted_until: Instant,
     /// Kept while a keep-alive is sent, so that the request stays open.
     fetching: Option<watch::Receiver<Fetched>>,
     _slot: OwnedSemaphorePermit,
 }
 
 impl Subscriber {
-    /// Returns the next events, or a keep-alive.
-    async fn next(&mut self) -> Result<Bytes, Error> {
-        let fetching = (self.fetching).get_or_insert_with(|| join(&self.site, &self.cursor));
-        let _ = timeout(KEEP_ALIVE, fetching.changed()).await;
-        let fetched = fetching.borrow().clone();
-        if let Some(batch) = fetched.transpose()? {
-            self.fetching = None;
-            self.cursor.position = batch.end;
-            if !batch.text.is_empty() {
-                return Ok(batch.text);
-            }
-        }
-        Ok(Bytes::from_static(COMMENT))
+    pub(crate) fn new(
+        site: &Rc<Site>,
+        entity_type: &str,
+        key: &str,
+        headers: &Rc<HeaderMap>,
+    ) -> Result<Self, Failure> {
+        // The hook gets only valid names.
+        Request::events(entity_type, key, None)?;
+        let slot = Arc::clone(&site.feeds.subscribers).try_acquire_owned();
+        Ok(Self {
+            site: Rc::clone(site),
+            cursor: Cursor {
+                entity_type: entity_type.into(),
+                key: key.into(),
+                position: 0.into(),
+                names_history: false,
+            },
+            headers: Rc::clone(headers),
+            admitted_until: Instant::now(),
+            fetching: None,
+            _slot: slot.map_err(|_| Failure::busy("subscriptions"))?,
+        })
     }
 
-    /// Returns the next chunk, and the subscriber unless that chunk is the last. Returns `None`
-    /// when the gateway stops.
-    async fn step(mut self) -> Option<(Bytes, Option<Self>)> {
-        let site = Rc::clone(&self.site);
-        let stopped = async {
-            site.stopped().await;
-            None
+    /// Checks the request, the entity's type and the position while an error can still have its own
+    /// status. Also returns the id of that position, and any events that the check has fetched.
+    pub(crate) async fn open(
+        mut self,
+        start: Start,
+    ) -> Result<(Self, String, Option<Batch>), Failure> {
+        self.admit().await?;
+        let cursor = &mut self.cursor;
+        cursor.names_history = start.names_history;
+        cursor.ask(&self.site, true).await?;
+        let now = cursor.position.clone();
+        match start.place {
+            Place::Now => {}
+            Place::BeforeFirst => cursor.position.number = 0,
+            Place::After(position) if position == now.number.into() => {}
+            Place::After(position) => cursor.position = position,
+        }
+        let position = &cursor.position;
+        let is_oldest = *position == 0.into() && now.number != 0;
+        let id = if position.number == 0 && !is_oldest && !cursor.names_history {
+            BEFORE_FIRST.into()
+        } else {
+            cursor.id(position.number)
         };
-        Some(
-            match or(stopped, async { Some(self.next().await) }).await? {
-                Ok(chunk) => (chunk, Some(self)),
-                Err(error) => (error_event(&error.into()).into(), None),
-            },
-        )
+        if is_oldest || *position == now {
+            return Ok((self, id, None));
+        }
+        // The server answers at once: with events, with the history's present name, or with `expired`.
+        let first = self.next().await?;
+        Ok((self, id, Some(first)))
+    }
+
+    async fn admit(&mut self) -> Result<(), Failure> {
+        let question = Question {
+            action: Action::Events,
+            entity_type: &self.cursor.entity_type,
+            key: &self.cursor.key,
+            headers: &self.headers,
+        };
+        self.site.admit(question).await?;
+        self.admitted_until = Instant::now() + ADMISSION;
+        Ok(())
+    }
+
+    /// Returns the next events. Returns none when its admission is over, or the server has none.
+    pub(crate) async fn next(&mut self) -> Result<Batch, Failure> {
+        if self.admitted_until <= Instant::now() {
+            self.admit().await?;
+        }
+        let fetching = (self.fetching).get_or_insert_with(|| join(&self.site, &self.cursor));
+        let _ = timeout_at(self.admitted_until, fetching.changed()).await;
+        let fetched = fetching.borrow().clone();
+        let Some(batch) = fetched.transpose()? else {
+            return Ok(Batch {
+                text: Bytes::new(),
+                end: self.cursor.position.clone(),
+            });
+        };
+        self.fetching = None;
+        self.cursor.position.clone_from(&batch.end);
+        Ok(batch)
     }
 }
 
-fn error_event(failure: &Failure) -> String {
-    let data = one_line(failure.to_json());
+pub(crate) fn error_event(failure: &Failure) -> String {
+    let data = one_line(failure.to_json().to_string());
     format!("{RETRY}event: error\ndata: {data}\n\n")
 }
 
-/// Answers `GET /TYPE/KEY/events`.
-pub(crate) async fn subscribe(
-    site: &Rc<Site>,
-    entity_type: &str,
-    key: &str,
-    head: &Parts,
+/// Returns the response with a stream, or with the reason why there is none.
+pub(crate) fn respond(
+    headers: &HeaderMap,
+    opened: Result<Body, Failure>,
 ) -> Result<Response, Failure> {
-    let accepted = head.headers.get(ACCEPT);
-    let is_event_source = accepted.is_some_and(|value| value == "text/event-stream");
-    let (start, names_history) = parse_start(head)?;
-    let cursor = Cursor {
-        entity_type: entity_type.into(),
-        key: key.into(),
-        position: 0.into(),
-        names_history,
-    };
-    let body = match open(site, cursor, start).await {
+    let is_event_source = (headers.get(ACCEPT)).is_some_and(|value| value == "text/event-stream");
+    let body = match opened {
         // A browser never reconnects after an error status, but it does after the end of a stream.
         Err(failure) if is_event_source && failure.status == StatusCode::SERVICE_UNAVAILABLE => {
             Body::Whole(Some(error_event(&failure).into()))
@@ -229,59 +322,57 @@ pub(crate) async fn subscribe(
     Ok(response)
 }
 
-/// Checks the entity's type and the position while an error can still have its own status, and
-/// returns the stream.
-async fn open(site: &Rc<Site>, mut cursor: Cursor, start: Start) -> Result<Body, Failure> {
-    let slot = Arc::clone(&site.feeds.slots).try_acquire_owned();
-    let slot = slot.map_err(|_| Failure::busy("event streams"))?;
-    cursor.ask(site, true).await?;
-    let now = cursor.position.clone();
-    match start {
-        Start::Now => {}
-        Start::BeforeFirst => cursor.position.number = 0,
-        Start::After(position) if position == now.number.into() => {}
-        Start::After(position) => cursor.position = position,
-    }
-    let position = &cursor.position;
-    let is_oldest = *position == 0.into() && now.number != 0;
-    let id = if position.number == 0 && !is_oldest && !cursor.names_history {
-        BEFORE_FIRST.into()
-    } else {
-        cursor.id(position.number)
-    };
-    let may_have_expired = !is_oldest && *position != now;
-    let mut subscriber = Subscriber {
-        site: Rc::clone(site),
-        cursor,
-        fetching: None,
-        _slot: slot,
-    };
-    // The id lets a browser resume without a gap even if it has not received an event yet.
-    let mut first = vec![Bytes::from(format!("{RETRY}id: {id}\n\n"))];
-    if may_have_expired {
-        // The server answers at once: with events, with the history's present name, or with `expired`.
-        first.push(subscriber.next().await?);
-    }
-    let rest = stream::unfold(Some(subscriber), |subscriber| async {
-        subscriber?.step().await
-    });
-    Ok(Body::Stream(stream::iter(first).chain(rest).boxed_local()))
+/// Answers `GET /TYPE/KEY/events`.
+pub(crate) async fn subscribe(
+    site: &Rc<Site>,
+    entity_type: &str,
+    key: &str,
+    head: &Parts,
+) -> Result<Response, Failure> {
+    respond(&head.headers, open(site, entity_type, key, head).await)
 }
 
-/// Returns where to begin, and whether the subscriber wants ids that name their history.
-fn parse_start(head: &Parts) -> Result<(Start, bool), Failure> {
-    let parse = |text: &str| {
-        let start = match text {
-            "now" | "now@" => Start::Now,
-            BEFORE_FIRST => Start::BeforeFirst,
-            _ => Start::After(text.parse().ok()?),
-        };
-        Some((start, text.contains('@')))
+async fn open(
+    site: &Rc<Site>,
+    entity_type: &str,
+    key: &str,
+    head: &Parts,
+) -> Result<Body, Failure> {
+    let start = parse_start(head)?;
+    let slot = site.feeds.stream_slot()?;
+    let subscriber = Subscriber::new(site, entity_type, key, &Rc::new(head.headers.clone()))?;
+    let (subscriber, id, batch) = subscriber.open(start).await?;
+    let chunk = |batch: Batch| {
+        if batch.text.is_empty() {
+            Bytes::from_static(COMMENT)
+        } else {
+            batch.text
+        }
     };
+    // The id lets a browser resume without a gap even if it has not received an event yet.
+    let first = stream::once(Bytes::from(format!("{RETRY}id: {id}\n\n")));
+    let rest = stream::unfold(Some((subscriber, slot)), move |state| async move {
+        let (mut subscriber, slot) = state?;
+        let site = Rc::clone(&subscriber.site);
+        Some(match site.until_stopped(subscriber.next()).await? {
+            Ok(batch) => (chunk(batch), Some((subscriber, slot))),
+            Err(failure) => (error_event(&failure).into(), None),
+        })
+    });
+    let chunks = first.chain(stream::iter(batch.map(chunk))).chain(rest);
+    Ok(Body::Stream(chunks.boxed_local()))
+}
+
+/// Returns the header that wins over the query, because a browser reconnects with it to the
+/// original URL.
+pub(crate) fn last_event_id(headers: &HeaderMap) -> Result<Option<&str>, Failure> {
+    header(headers, &HeaderName::from_static("last-event-id"))
+}
+
+fn parse_start(head: &Parts) -> Result<Start, Failure> {
     let invalid = |message| Failure::new(Code::Invalid, message);
-    // The header wins, because a browser reconnects with it to the original URL.
-    if let Some(id) = header(&head.headers, &HeaderName::from_static("last-event-id"))? {
-        let start = parse(id).filter(|(start, _)| !matches!(start, Start::Now));
+    if let Some(id) = last_event_id(&head.headers)? {
+        let start = Start::parse(id).filter(|start| !matches!(start.place, Place::Now));
         return start.ok_or_else(|| {
             invalid(format!(
                 "Last-Event-ID {id:?}: expected an event's number or id"
@@ -292,7 +383,7 @@ fn parse_start(head: &Parts) -> Result<(Start, bool), Failure> {
     let query = query.unwrap_or("after=0");
     let after = query.strip_prefix("after=");
     after
-        .and_then(|after| parse(&after.replace("%40", "@")))
+        .and_then(|after| Start::parse(&after.replace("%40", "@")))
         .ok_or_else(|| {
             invalid(format!(
                 "query {query:?}: expected after=NUMBER or after=now"

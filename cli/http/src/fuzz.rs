@@ -3,8 +3,10 @@
 use crate::client::Client;
 use crate::routes::Site;
 use crate::upstream::Upstream;
-use crate::{Options, block_on};
+use crate::{Application, Options, Reply, block_on};
 use chatroom_client::Config;
+use chatroom_entity_protocol::{Code, Outcome};
+use chatroom_manifest::Manifest;
 use chatroom_tls::Role;
 use clap::{Args, Command, FromArgMatches};
 use futures_lite::future::{or, pending};
@@ -12,23 +14,50 @@ use serde::de::IgnoredAny;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::sync::watch;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/fuzz/site/root");
 /// The content of the files that must not be served. No response can quote a tab from a request.
 const SECRET: &str = "not\tpublic";
+/// The text of an exception. It is in no dictionary, so no request will contain it.
+const SECRET_ERROR: &str = "Traceback 5f0c9a41d27e";
 
 static OPTIONS: LazyLock<Options> = LazyLock::new(|| {
-    let words = ["run", "--http=80", "--http-host=own.test", "--static", ROOT];
+    let words = [
+        "run",
+        "--http=80",
+        "--http-host=own.test",
+        "--http-origin=http://named.test",
+        "--static",
+        ROOT,
+    ];
     let matches = Options::augment_args(Command::new("run")).get_matches_from(words);
     let options = Options::from_arg_matches(&matches).expect("valid options");
     options.with_application(&Path::new(ROOT).join("application"))
 });
 
-/// Serves `input`, and returns the responses. Panics if they reveal a private file, or if the server
-/// gets a malformed request.
+static MANIFEST: LazyLock<Arc<Manifest>> = LazyLock::new(|| {
+    let json = r#"{"authorizes": true, "types": {"A": {"handlers": {"h": {}}, "indexes": [
+        {"field": "s", "default": ""}, {"field": "n", "schema": {"type": "integer"}},
+        {"field": "d", "collation": "decimal"}, {"field": "any"}]}}}"#;
+    Arc::new(serde_json::from_str(json).expect("a manifest"))
+});
+
+/// Plays a hook, which admits all keys but `private`.
+fn hook(question: String, reply: Reply) {
+    assert!(!question.contains(['\t', '\n', '\r']), "{question:?}");
+    serde_json::from_str::<IgnoredAny>(&question).expect("JSON");
+    reply.send(if question.contains(r#""key":"private""#) {
+        Outcome::Error(Code::Failed, SECRET_ERROR)
+    } else {
+        Outcome::Ok(r#""ann""#)
+    });
+}
+
+/// Serves `input`, and returns the responses. Panics if they reveal a private file or an exception,
+/// or if the server gets a request that is malformed, was refused, or lacks the hook's caller.
 #[must_use]
 pub fn http_requests(input: &[u8]) -> String {
     let mut output = Vec::new();
@@ -36,7 +65,9 @@ pub fn http_requests(input: &[u8]) -> String {
         // Nothing dials this address.
         let upstream = Upstream::new(Config::new(["127.0.0.1:1"]).expect("an address"));
         let (_running, stopped) = watch::channel(());
-        let site = Site::new(&OPTIONS, Rc::clone(&upstream), None, stopped)?;
+        let application = Application::new(hook);
+        application.set_manifest(Arc::clone(&MANIFEST));
+        let site = Site::new(&OPTIONS, Rc::clone(&upstream), None, application, stopped)?;
         let (near, far) = tokio::io::duplex(1 << 16);
         let gateway = async {
             upstream.write(tokio::io::sink()).await;
@@ -53,7 +84,10 @@ pub fn http_requests(input: &[u8]) -> String {
     });
     served.expect("the connection ends first");
     let output = String::from_utf8(output).expect("text");
-    assert!(!output.contains(SECRET), "{output}");
+    assert!(
+        !output.contains(SECRET) && !output.contains(SECRET_ERROR),
+        "{output}"
+    );
     output
 }
 
@@ -75,7 +109,28 @@ async fn serve(stream: DuplexStream) -> io::Result<()> {
             ["codes"] => "codes".into(),
             ["@grid entities"] => "entities".into(),
             ["ping" | "types", tag] => format!("{tag}\tok\tA"),
-            ["call", tag, _, _, _, arguments, _, _, _] => {
+            ["recent", tag, _, _, _] => format!("{tag}\tok"),
+            ["call" | "submit" | "result" | "events", _, _, "private", ..] => panic!("{request:?}"),
+            ["result", tag, _, _, _, "0", "ann"] => format!("{tag}\tfailed\t{SECRET_ERROR}"),
+            ["find", tag, "A", _, _, _, _, ref conditions @ ..] => {
+                for condition in conditions.chunks(3) {
+                    serde_json::from_str::<IgnoredAny>(condition[2]).expect("JSON");
+                }
+                format!("{tag}\tok\t\tfound")
+            }
+            [
+                "call" | "submit",
+                tag,
+                _,
+                _,
+                _,
+                arguments,
+                _,
+                _,
+                _,
+                "ann",
+                _,
+            ] => {
                 assert!(arguments.starts_with('{'), "{arguments}");
                 serde_json::from_str::<IgnoredAny>(arguments).expect("JSON");
                 format!("{tag}\tok\t{arguments}")
@@ -100,7 +155,18 @@ fn the_corpus_passes_and_reaches_calls_events_and_files() {
     let read = |entry: io::Result<std::fs::DirEntry>| std::fs::read(entry?.path());
     let inputs = corpus.read_dir().unwrap().map(read);
     let output = String::from_iter(inputs.map(|input| http_requests(&input.unwrap())));
-    for expected in [r#"{"a":[1," \" "]}"#, "data: 2\n", "\"public\"\n"] {
+    for expected in [
+        r#"{"a":[1," \" "]}"#,
+        "data: 2\n",
+        "\"public\"\n",
+        r#"["found"]"#,
+        "id: 2,0\n",
+        "location: /A/k/calls/x",
+        "the call has failed",
+        "has not admitted",
+        "204 No Content",
+        "A_h",
+    ] {
         assert!(output.contains(expected), "{expected} in {output}");
     }
 }

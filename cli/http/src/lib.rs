@@ -7,13 +7,19 @@
 #![cfg(unix)]
 #![allow(unexpected_cfgs, reason = "cargo-fuzz sets `fuzzing`")]
 
+mod application;
 mod arguments;
+mod calls;
 mod client;
 mod connections;
+mod cors;
 mod events;
 mod files;
+mod find;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod merged;
+mod openapi;
 mod options;
 mod origin;
 mod response;
@@ -23,12 +29,16 @@ mod tls;
 mod unsent;
 mod upstream;
 
+#[doc(hidden)]
+pub use application::{Application, Reply};
 pub use options::Options;
+#[doc(hidden)]
+pub use tls::Https;
 
 use chatroom_client::Config;
 use chatroom_tls::Files;
 use std::rc::Rc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::{io, thread};
 use tokio::sync::watch;
 
@@ -64,6 +74,8 @@ impl Drop for Gateway {
 /// With `tls`, the gateway serves HTTPS with that certificate. It then admits only clients with a
 /// certificate of the same grid as the client certificate in `servers`.
 ///
+/// This gateway knows no application, so unlike that of `chatroom run` it asks no hook.
+///
 /// # Errors
 /// The address is in use, or would expose plain HTTP to other hosts; or a file can't be used.
 pub fn start(
@@ -71,18 +83,36 @@ pub fn start(
     servers: Config,
     tls: Option<&Files>,
 ) -> io::Result<Option<Gateway>> {
+    let application = Application::new(|_, _| ());
+    application.set_manifest(Arc::default());
+    start_with(
+        options,
+        servers,
+        tls.cloned().map(Https::Mutual),
+        application,
+    )
+}
+
+/// Like [`start`], for an application that may have a manifest and a hook. This is not a stable
+/// interface.
+#[doc(hidden)]
+pub fn start_with(
+    options: &Options,
+    servers: Config,
+    https: Option<Https>,
+    application: Application,
+) -> io::Result<Option<Gateway>> {
     let Some(address) = options.address() else {
         return Ok(None);
     };
-    options.check_exposure(tls.is_some())?;
-    let (options, tls) = (options.clone(), tls.cloned());
+    let options = options.clone();
     let (running, stopped) = watch::channel(());
     let (report, started) = mpsc::sync_channel(1);
     let run = move || {
         let serve = async {
             let upstream = upstream::Upstream::new(servers);
             tokio::task::spawn_local(Rc::clone(&upstream).run());
-            let site = routes::Site::new(&options, upstream, tls, stopped)?;
+            let site = routes::Site::new(&options, upstream, https, application, stopped)?;
             let listener = connections::listen(address).map_err(|error| {
                 let message = format!("cannot listen on --http {address}: {error}");
                 io::Error::new(error.kind(), message)

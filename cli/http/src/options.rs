@@ -1,5 +1,7 @@
 //! The gateway's command-line options.
 
+use crate::Application;
+use crate::cors::parse_origin;
 use chatroom_replica::units::parse_duration;
 use chatroom_tls::rustls::pki_types::DnsName;
 use std::io;
@@ -24,8 +26,13 @@ pub struct Options {
     /// repeated.
     #[arg(long, value_name = "NAME", requires = "http", value_parser = parse_host)]
     pub(crate) http_host: Vec<String>,
-    /// Allow plain HTTP at an address other than loopback. Whoever reaches it can call every public
-    /// handler, and read all events.
+    /// Let web pages of this origin, such as `https://shop.example.org`, use entities. May be
+    /// repeated.
+    #[arg(long, value_name = "ORIGIN", requires = "http", value_parser = parse_origin)]
+    pub(crate) http_origin: Vec<String>,
+    /// Allow plain HTTP at an address other than loopback, or HTTPS that authenticates nobody.
+    /// Without a hook in the application, whoever reaches it can call every public handler, and read
+    /// all events.
     #[arg(long, requires = "http")]
     http_insecure: bool,
     /// How long to wait for a call's result, for a request's head or body, and for a client that
@@ -61,15 +68,36 @@ impl Options {
 
     /// Refuses to serve other hosts without TLS, unless the user has opted in.
     pub(crate) fn check_exposure(&self, has_tls: bool) -> io::Result<()> {
-        let is_exposed = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
         match self.http.filter(is_exposed) {
             Some(address) if !has_tls && !self.http_insecure => Err(io::Error::other(format!(
-                "--http {address} would let other hosts call handlers without authentication: \
-                 expected a loopback address, a grid with TLS, or --http-insecure"
+                "--http {address} would let other hosts call handlers without TLS: expected a \
+                 loopback address, a grid with TLS, --http-cert and a hook in the application, or \
+                 --http-insecure"
             ))),
             _ => Ok(()),
         }
     }
+
+    /// Makes HTTPS without client certificates depend on the application's hook, unless the user has
+    /// opted out, or its clients could as well reach the servers themselves.
+    pub(crate) fn check_open_https(
+        &self,
+        servers_have_tls: bool,
+        application: &Application,
+    ) -> io::Result<()> {
+        let is_exposed = servers_have_tls || self.http.as_ref().is_some_and(is_exposed);
+        if !is_exposed || self.http_insecure || application.demand_hook() {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "HTTPS without client certificates would let anybody call handlers: expected a hook in \
+             the application, such as @chatroom.authorize, or --http-insecure",
+        ))
+    }
+}
+
+fn is_exposed(address: &SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -91,6 +119,7 @@ fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
 
 #[test]
 fn other_hosts_need_tls_or_an_opt_in() {
+    use chatroom_manifest::Manifest;
     use clap::{Args, Command, FromArgMatches};
     for (line, is_allowed) in [
         ("run --http 80", true),
@@ -104,5 +133,21 @@ fn other_hosts_need_tls_or_an_opt_in() {
         let options = Options::from_arg_matches(&matches).unwrap();
         assert_eq!(options.check_exposure(false).is_ok(), is_allowed, "{line}");
         assert!(options.check_exposure(true).is_ok());
+        let is_open = |servers_have_tls, authorizes| {
+            let application = Application::new(|_, _| ());
+            application.set_manifest(
+                Manifest {
+                    authorizes,
+                    ..Manifest::default()
+                }
+                .into(),
+            );
+            options
+                .check_open_https(servers_have_tls, &application)
+                .is_ok()
+        };
+        assert_eq!(is_open(false, false), is_allowed, "{line}");
+        assert_eq!(is_open(true, false), options.http_insecure, "{line}");
+        assert!(is_open(false, true) && is_open(true, true));
     }
 }

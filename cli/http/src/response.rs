@@ -92,14 +92,14 @@ impl Failure {
         Self::new(Code::Unavailable, message)
     }
 
-    pub(crate) fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> serde_json::Value {
         let code = self.error.code.name();
         let message = &self.error.message;
-        serde_json::json!({ "code": code, "message": message }).to_string()
+        serde_json::json!({ "code": code, "message": message })
     }
 
     pub(crate) fn into_response(self) -> Response {
-        let mut response = json(self.to_json());
+        let mut response = json(self.to_json().to_string());
         *response.status_mut() = self.status;
         if matches!(self.error.code, Code::Full | Code::Unavailable) {
             set(&mut response, header::RETRY_AFTER, "1");

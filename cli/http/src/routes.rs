@@ -1,43 +1,61 @@
-//! Maps each request to a call, an event stream or a file, and checks that its sender may have it.
+//! Maps each request to a call, a search, an event stream or a file, and checks that its sender may
+//! have it.
 
+use crate::application::{Application, Question};
+use crate::cors::Origins;
 use crate::events::Feeds;
 use crate::files::Directory;
-use crate::origin::{check_host, check_origin, header};
+use crate::origin::{check_host, check_origin};
 use crate::response::{self, Body, Failure, Response};
-use crate::tls::Certificates;
+use crate::tls::{Certificates, Https};
 use crate::unsent::Unsent;
 use crate::upstream::Upstream;
-use crate::{Options, arguments, connections, events};
-use chatroom_client::entities::Code;
-use chatroom_client::entities::sans_io::Request;
-use chatroom_tls::{Files, Role};
+use crate::{Options, arguments, calls, connections, events, find, merged, openapi};
+use bytes::Bytes;
+use chatroom_client::entities::sans_io::{Outcome, Request};
+use chatroom_client::entities::{Code, Error};
+use chatroom_tls::Role;
+use futures_lite::future::or;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, HeaderName};
-use hyper::{HeaderMap, Method, StatusCode};
+use hyper::header::ALLOW;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::sync::{Notify, Semaphore, watch};
 
-const EXPECTED: &str = "expected POST /TYPE/KEY/HANDLER or GET /TYPE/KEY/events";
+const EXPECTED: &str = "expected POST /TYPE/KEY/HANDLER, GET /TYPE/KEY/events, or GET /TYPE for a \
+    type with an index";
 /// How long a readiness check waits for a server, which is enough to pass over one that hangs.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
+/// What strangers are told in place of a message that may quote an exception or name a server.
+const PUBLIC_MESSAGES: [(Code, &str); 3] = [
+    (Code::Failed, "the call has failed"),
+    (Code::Unavailable, "no server has taken the request in time"),
+    (Code::Uncertain, "the call has no result yet"),
+];
+/// The module for web pages.
+const MODULE: &[u8] = include_bytes!("chatroom.js");
 
 /// What all connections share.
 pub(crate) struct Site {
-    pub(crate) upstream: Rc<Upstream>,
     pub(crate) feeds: Feeds,
     pub(crate) unsent: Unsent,
     pub(crate) tls: Option<Certificates>,
+    pub(crate) origins: Origins,
     pub(crate) timeout: Duration,
     pub(crate) max_connections: u32,
+    /// Has a permit for each further byte that request bodies may take.
+    pub(crate) body_budget: Semaphore,
+    upstream: Rc<Upstream>,
+    application: Application,
+    title: String,
     hosts: Vec<String>,
     directory: Option<Directory>,
-    /// Has a permit for each further byte that request bodies may take.
-    body_budget: Semaphore,
     stopped: watch::Receiver<()>,
 }
 
@@ -45,11 +63,22 @@ impl Site {
     pub(crate) fn new(
         options: &Options,
         upstream: Rc<Upstream>,
-        tls: Option<Files>,
+        https: Option<Https>,
+        application: Application,
         stopped: watch::Receiver<()>,
     ) -> io::Result<Self> {
-        let tls = match (tls, upstream.tls()) {
-            (Some(files), Some(client)) => Some(Certificates::watch(files, &client)?),
+        if matches!(https, Some(Https::Open { .. })) {
+            options.check_open_https(upstream.tls().is_some(), &application)?;
+        } else {
+            options.check_exposure(https.is_some())?;
+        }
+        let tls = match (https, upstream.tls()) {
+            (Some(Https::Mutual(files)), Some(client)) => {
+                Some(Certificates::mutual(files, &client)?)
+            }
+            (Some(Https::Open { certificate, key }), _) => {
+                Some(Certificates::open(certificate, key)?)
+            }
             (None, None) => None,
             // Plain HTTP would lend the gateway's role at the servers to anybody.
             _ => {
@@ -58,19 +87,24 @@ impl Site {
                 ));
             }
         };
+        let file = options.application.as_deref();
         let directory = options.static_files.as_deref();
-        let directory = directory.map(|root| Directory::new(root, options.application.as_deref()));
+        let directory = directory.map(|root| Directory::new(root, file));
+        let title = file.and_then(|path| path.file_stem()?.to_str());
         let max_connections = connections::fit(options.http_max_connections);
         Ok(Self {
-            upstream,
             feeds: Feeds::new(max_connections as usize * 7 / 8),
             unsent: Unsent::default(),
             tls,
+            origins: Origins(options.http_origin.clone()),
             timeout: options.http_timeout,
             max_connections,
+            body_budget: Semaphore::new(arguments::BUDGET),
+            upstream,
+            application,
+            title: title.unwrap_or("entities").into(),
             hosts: options.http_host.clone(),
             directory: directory.transpose()?,
-            body_budget: Semaphore::new(arguments::BUDGET),
             stopped,
         })
     }
@@ -80,10 +114,38 @@ impl Site {
         let _ = self.stopped.clone().changed().await;
     }
 
+    /// Returns the output of `work`, unless the gateway is told to stop first.
+    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let stopped = async {
+            self.stopped().await;
+            None
+        };
+        or(stopped, async { Some(work.await) }).await
+    }
+
+    /// Returns the caller of a request that the application admits.
+    pub(crate) async fn admit(&self, question: Question<'_>) -> Result<String, Failure> {
+        self.application.admit(question, self.timeout).await
+    }
+
+    /// Sends a request to the servers. With a hook, an error may get a public message.
+    pub(crate) async fn ask(&self, request: Request, limit: Duration) -> Outcome {
+        self.upstream.ask(request, limit).await.map_err(|error| {
+            let public = PUBLIC_MESSAGES.iter().find(|(code, _)| *code == error.code);
+            let Some((_, public)) = public.filter(|_| self.application.needs_hook()) else {
+                return error;
+            };
+            tracing::info!("an HTTP request has ended with {error}");
+            Error::new(error.code, public)
+        })
+    }
+
+    /// Answers a request. Notifies `evicted` if its client must leave to free memory.
     pub(crate) async fn respond(
         self: &Rc<Self>,
         request: hyper::Request<Incoming>,
         role: Role,
+        evicted: &Arc<Notify>,
     ) -> Result<Response, Failure> {
         let (head, body) = request.into_parts();
         let (method, path) = (&head.method, head.uri.path());
@@ -99,46 +161,91 @@ impl Site {
         if self.tls.is_none() {
             check_host(&head.headers, &self.hosts)?;
         }
-        let segments = decode(path)?;
-        match (method, &segments[..], &self.directory) {
-            (&Method::POST, [entity_type, key, handler], _) => {
-                check_origin(&head.headers, &self.hosts, self.tls.is_some())?;
-                if role < Role::Speak {
-                    let message = "calls are not allowed for the role read: expected write";
-                    return Err(Failure::new(Code::Forbidden, message));
-                }
-                if let Some(query) = head.uri.query() {
-                    let message = format!("query {query:?}: expected the arguments in the body");
-                    return Err(Failure::new(Code::Invalid, message));
-                }
-                self.call(entity_type, key, handler, &head.headers, body)
-                    .await
+        if let Some(response) = self.origins.preflight(&head) {
+            return Ok(response);
+        }
+        let decoded = decode(path)?;
+        let segments = Vec::from_iter(decoded.iter().map(|segment| &**segment));
+        match (method, &segments[..]) {
+            (&Method::POST, &[entity_type, key, handler]) => {
+                self.check_call(&head, role)?;
+                return calls::call(self, [entity_type, key, handler], &head.headers, body).await;
             }
-            (&Method::GET, [entity_type, key, last], _) if last == "events" => {
-                check_origin(&head.headers, &self.hosts, self.tls.is_some())?;
-                events::subscribe(self, entity_type, key, &head).await
+            (&Method::GET, [entity_type, key, "events"]) => {
+                self.check_origin(&head.headers)?;
+                return events::subscribe(self, entity_type, key, &head).await;
             }
-            (&Method::GET | &Method::HEAD, _, Some(directory)) => directory.get(&segments).await,
-            (_, [_, _, last], _) => {
-                let message = format!("{method} {path}: {EXPECTED}");
-                let failure = Failure::invalid(StatusCode::METHOD_NOT_ALLOWED, message);
-                let mut response = failure.into_response();
-                let methods = if last == "events" {
-                    "GET, POST"
-                } else {
-                    "POST"
+            _ => {}
+        }
+        // The other routes came after `--static`, so they hide no file.
+        let mut no_file = None;
+        if let (&Method::GET | &Method::HEAD, Some(directory)) = (method, &self.directory) {
+            match directory.get(&decoded).await {
+                Err(failure) if failure.status == StatusCode::NOT_FOUND => no_file = Some(failure),
+                found => return found,
+            }
+        }
+        let unknown = || Failure::new(Code::NotFound, format!("{method} {path}: {EXPECTED}"));
+        match (method, &segments[..]) {
+            (&Method::GET | &Method::HEAD, ["chatroom.js"]) => {
+                let body = Body::File(Some(Bytes::from_static(MODULE)));
+                Ok(response::ok("text/javascript; charset=utf-8", body))
+            }
+            (&Method::GET | &Method::HEAD, ["openapi.json"]) => {
+                let document = openapi::document(&self.title, &*self.application.manifest()?);
+                Ok(response::json(document.to_string()))
+            }
+            (&Method::GET, ["events"]) => {
+                self.check_origin(&head.headers)?;
+                merged::subscribe(self, &head, evicted).await
+            }
+            (&Method::GET, &[entity_type, key, "calls", id]) => {
+                self.check_call(&head, role)?;
+                calls::result(self, [entity_type, key, id], &head.headers).await
+            }
+            (_, &[entity_type]) => {
+                let manifest = self.application.manifest()?;
+                let indexes = manifest.types.get(entity_type).map(|found| &*found.indexes);
+                // Keys may be secrets, so only a type with an index can be listed.
+                let Some(indexes @ [_, ..]) = indexes else {
+                    return Err(no_file.unwrap_or_else(unknown));
                 };
-                response::set(&mut response, ALLOW, methods);
-                Ok(response)
+                if method != Method::GET {
+                    return Ok(wrong_method(&head, "GET"));
+                }
+                self.check_origin(&head.headers)?;
+                find::find(self, entity_type, indexes, &manifest, &head).await
             }
-            _ => {
-                let message = format!("{method} {path}: {EXPECTED}");
-                Err(Failure::new(Code::NotFound, message))
-            }
+            (_, [_, _, "events"]) if no_file.is_none() => Ok(wrong_method(&head, "GET, POST")),
+            (_, [_, _, _]) if no_file.is_none() => Ok(wrong_method(&head, "POST")),
+            (_, [_, _, "calls", _]) if no_file.is_none() => Ok(wrong_method(&head, "GET")),
+            _ => Err(no_file.unwrap_or_else(unknown)),
         }
     }
 
+    fn check_origin(&self, headers: &HeaderMap) -> Result<(), Failure> {
+        if self.origins.of(headers).is_some() {
+            return Ok(());
+        }
+        check_origin(headers, &self.hosts, self.tls.is_some())
+    }
+
+    /// Checks a call, or a request for its result.
+    fn check_call(&self, head: &Parts, role: Role) -> Result<(), Failure> {
+        self.check_origin(&head.headers)?;
+        if role < Role::Speak {
+            let message = "calls are not allowed for the role read: expected write";
+            return Err(Failure::new(Code::Forbidden, message));
+        }
+        if let Some(query) = head.uri.query() {
+            let message = format!("query {query:?}: expected the arguments in the body");
+            return Err(Failure::new(Code::Invalid, message));
+        }
+        Ok(())
+    }
+
     async fn check_readiness(&self) -> Result<Response, Failure> {
+        self.application.manifest()?;
         let types = self.upstream.ask(Request::types(), READY_TIMEOUT).await;
         let reason = match types.as_deref() {
             Ok("") => "the server has no entity type yet",
@@ -147,29 +254,6 @@ impl Site {
         };
         Err(Failure::new(Code::Unavailable, reason))
     }
-
-    async fn call(
-        &self,
-        entity_type: &str,
-        key: &str,
-        handler: &str,
-        headers: &HeaderMap,
-        body: Incoming,
-    ) -> Result<Response, Failure> {
-        static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-        let read = timeout(self.timeout, arguments::read(body, &self.body_budget)).await;
-        let (arguments, _share) = read.map_err(|_| {
-            let message = format!("the body did not arrive within {:?}", self.timeout);
-            Failure::invalid(StatusCode::REQUEST_TIMEOUT, message)
-        })??;
-        let idempotency_key = header(headers, &IDEMPOTENCY_KEY)?;
-        let unquoted = idempotency_key.and_then(unquote);
-        let idempotency_key = unquoted.as_deref().or(idempotency_key);
-        let request = Request::call(entity_type, key, handler, &arguments, idempotency_key)?;
-        drop(arguments);
-        let result = self.upstream.ask(request, self.timeout).await?;
-        Ok(response::json(result))
-    }
 }
 
 fn healthy() -> Response {
@@ -177,36 +261,36 @@ fn healthy() -> Response {
     response::ok("text/plain; charset=utf-8", body)
 }
 
-/// Returns the content of a header's value if that is a string of RFC 8941, as in `"a \"b\""`.
-/// Parameters after it are ignored.
-fn unquote(value: &str) -> Option<String> {
-    let mut rest = value.strip_prefix('"')?.chars();
-    let mut content = String::new();
-    loop {
-        match rest.next()? {
-            '"' => return matches!(rest.next(), None | Some(';')).then_some(content),
-            '\\' => content.push(rest.next().filter(|next| matches!(next, '"' | '\\'))?),
-            other => content.push(other),
-        }
-    }
+fn wrong_method(head: &Parts, allowed: &'static str) -> Response {
+    let message = format!("{} {}: {EXPECTED}", head.method, head.uri.path());
+    let mut response = Failure::invalid(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
+    response::set(&mut response, ALLOW, allowed);
+    response
 }
 
 /// Splits a path before decoding it, so that a key can contain `%2F`.
 fn decode(path: &str) -> Result<Vec<Cow<'_, str>>, Failure> {
-    let segments = path.split('/').skip(1).map(|segment| {
-        percent_decode_str(segment).decode_utf8().map_err(|_| {
-            let message = format!("{segment:?} in the path: expected percent-encoded UTF-8");
-            Failure::new(Code::Invalid, message)
-        })
-    });
-    segments.collect()
+    let segments = path.split('/').skip(1);
+    segments
+        .map(|segment| percent_decoded(segment, "path"))
+        .collect()
 }
 
-#[test]
-fn only_a_whole_quoted_string_is_unquoted() {
-    assert_eq!(unquote(r#""a \"b\" \\""#).unwrap(), r#"a "b" \"#);
-    assert_eq!(unquote(r#""a;b";v=1"#).unwrap(), "a;b");
-    for literal in ["a", r#""a"#, r#"a"b""#, r#""a"b"#, r#""a\""#, r#""a\n""#] {
-        assert_eq!(unquote(literal), None, "{literal}");
-    }
+/// Returns the names and values in a query, which is encoded like a form.
+pub(crate) fn parameters(uri: &Uri) -> Result<Vec<(String, String)>, Failure> {
+    let decode =
+        |text: &str| percent_decoded(&text.replace('+', " "), "query").map(Cow::into_owned);
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let pairs = pairs.filter(|pair| !pair.is_empty()).map(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        Ok((decode(name)?, decode(value)?))
+    });
+    pairs.collect()
+}
+
+fn percent_decoded<'a>(text: &'a str, place: &str) -> Result<Cow<'a, str>, Failure> {
+    percent_decode_str(text).decode_utf8().map_err(|_| {
+        let message = format!("{text:?} in the {place}: expected percent-encoded UTF-8");
+        Failure::new(Code::Invalid, message)
+    })
 }

@@ -48,9 +48,34 @@ pub struct Options {
     #[command(flatten)]
     pub(crate) http: chatroom_http::Options,
     #[command(flatten)]
+    pub(crate) https: HttpsOptions,
+    #[command(flatten)]
     pub(crate) local: LocalOptions,
     #[command(flatten)]
     pub(crate) attach: AttachOptions,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "HTTP")]
+pub(crate) struct HttpsOptions {
+    /// Serve HTTPS with this certificate, in PEM [default: in a grid with TLS, the server's
+    /// `tls-cert`].
+    #[arg(long, value_name = "FILE", requires_all = ["http", "http_key"])]
+    pub(crate) http_cert: Option<PathBuf>,
+    /// The private key of that certificate, in PEM.
+    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    pub(crate) http_key: Option<PathBuf>,
+    /// In a grid with TLS, do not ask HTTPS clients for certificates. The application's hook then
+    /// decides who may do what.
+    #[arg(long, requires = "http")]
+    pub(crate) http_no_client_certs: bool,
+}
+
+impl HttpsOptions {
+    /// Returns the certificate and its key.
+    pub(crate) fn pair(&self) -> Option<(PathBuf, PathBuf)> {
+        self.http_cert.clone().zip(self.http_key.clone())
+    }
 }
 
 #[derive(Debug, Args)]
@@ -90,12 +115,6 @@ pub(crate) struct AttachOptions {
     /// Take the id from the end of the host name, as in `chatroom-2` in a StatefulSet.
     #[arg(long, requires = "grid", conflicts_with = "id")]
     pub(crate) id_from_hostname: bool,
-    /// The certificate for HTTPS, in PEM [default: that server's `tls-cert` in the grid file].
-    #[arg(long, value_name = "FILE", requires_all = ["grid", "http", "http_key", "tls_cert"])]
-    pub(crate) http_cert: Option<PathBuf>,
-    /// The private key of that certificate, in PEM.
-    #[arg(long, value_name = "FILE", requires = "http_cert")]
-    pub(crate) http_key: Option<PathBuf>,
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {

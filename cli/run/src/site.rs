@@ -2,6 +2,7 @@
 
 use crate::options::{AttachOptions, Options};
 use chatroom_client::{Config, Tls};
+use chatroom_http::Https;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::{ClientAddresses, GridFile, Serve, watch_credentials};
 use chatroom_tls::{Credentials, Files, Holder, Identity, Role};
@@ -80,11 +81,7 @@ impl Site {
         watch_credentials(files.clone(), credentials.clone(), identity)?;
         let tls = Tls::new(credentials).map_err(|error| Failure::usage(error.message, TLS_HINT))?;
         let path = |name| option(&file, id, name).map(PathBuf::from);
-        let given = options
-            .attach
-            .http_cert
-            .clone()
-            .zip(options.attach.http_key.clone());
+        let given = options.https.pair();
         if let Some(pair) = given.or_else(|| path("tls-cert").zip(path("tls-key"))) {
             (files.certificate, files.key) = pair;
         } else if options.http.address().is_some() {
@@ -95,6 +92,16 @@ impl Site {
         site.config = site.config.tls(tls.clone());
         (site.tls, site.gateway_files) = (Some(tls), Some(files));
         Ok(site)
+    }
+
+    /// Returns how the gateway serves HTTPS, if it does.
+    pub(crate) fn https(&self, options: &Options) -> Option<Https> {
+        let (certificate, key) = match self.gateway_files.clone() {
+            Some(files) if options.https.http_no_client_certs => (files.certificate, files.key),
+            Some(files) => return Some(Https::Mutual(files)),
+            None => options.https.pair()?,
+        };
+        Some(Https::Open { certificate, key })
     }
 }
 

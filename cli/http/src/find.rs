@@ -1,0 +1,310 @@
+//! `GET /TYPE?FIELD=VALUE`: finds keys by the indexes that a type declares.
+//!
+//! A query has only text, and an index compares JSON. So each value is read as the [`Kind`] of its
+//! field, which the OpenAPI document also states.
+
+use crate::application::{Action, Question};
+use crate::response::{self, Failure, Response};
+use crate::routes::{Site, parameters};
+use chatroom_client::entities::sans_io::{Request, parse_found};
+use chatroom_client::entities::{Code, Comparison, Find};
+use chatroom_entity_protocol::find::Collation;
+use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_PAGE};
+use chatroom_manifest::{Index, Manifest};
+use hyper::http::request::Parts;
+use serde_json::{Number, Value, json};
+use std::collections::BTreeMap;
+
+/// The parameters that are no conditions. A field with such a name needs the suffix `.eq`.
+pub(crate) const OPTIONS: [&str; 3] = ["sort", "limit", "after"];
+
+/// Which values an indexed field has, besides `null`.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Kind {
+    Text,
+    Integer,
+    Number,
+    Boolean,
+    Decimal,
+    Instant,
+    OneOf(Vec<Value>),
+    /// A value is JSON if it can be, and else a string.
+    Unknown,
+}
+
+impl Kind {
+    pub(crate) fn of(index: &Index, manifest: &Manifest) -> Self {
+        match Collation::parse(&index.collation) {
+            Some(Collation::Decimal) => return Self::Decimal,
+            Some(Collation::Instant) => return Self::Instant,
+            Some(Collation::Plain) | None => {}
+        }
+        let mut alternatives = Alternatives::default();
+        if let Some(schema) = &index.schema {
+            alternatives.add(schema, manifest, MAX_DEPTH);
+        }
+        let Alternatives {
+            mut types,
+            mut values,
+        } = alternatives;
+        types.retain(|name| *name != "null");
+        values.retain(|value| !value.is_null());
+        match (&types[..], values.is_empty()) {
+            ([], false) => Self::OneOf(values),
+            (["string"], true) => Self::Text,
+            (["integer"], true) => Self::Integer,
+            (["number"], true) => Self::Number,
+            (["boolean"], true) => Self::Boolean,
+            ([], true) if index.default.is_string() => Self::Text,
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Returns the schema of exactly what [`Self::read`] takes.
+    pub(crate) fn schema(&self) -> Value {
+        match self {
+            Self::Text | Self::Unknown => json!({ "type": "string" }),
+            Self::Integer => json!({ "type": "integer" }),
+            Self::Number | Self::Decimal => json!({ "type": "number" }),
+            Self::Boolean => json!({ "type": "boolean" }),
+            Self::Instant => json!({ "type": "string", "format": "date-time" }),
+            Self::OneOf(values) => json!({ "enum": values }),
+        }
+    }
+
+    /// Returns the JSON for a value in a query, or what was expected. Numbers keep their digits.
+    fn read(&self, text: &str) -> Result<String, String> {
+        let is_number = text.trim() == text && text.parse::<Number>().is_ok();
+        let is_boolean = matches!(text, "true" | "false");
+        let literal = |fits: bool, expected: &str| {
+            if fits {
+                Ok(text.into())
+            } else {
+                Err(expected.into())
+            }
+        };
+        match self {
+            Self::Integer => literal(is_number && !text.contains(['.', 'e', 'E']), "an integer"),
+            Self::Number => literal(is_number, "a number"),
+            Self::Boolean => literal(is_boolean, "true or false"),
+            // As a string, it reaches the hook without rounding.
+            Self::Decimal if is_number => Ok(json!(text).to_string()),
+            Self::Decimal => Err("a number".into()),
+            Self::Unknown if is_number || is_boolean => Ok(text.into()),
+            Self::Unknown => {
+                let quoted = serde_json::from_str::<String>(text);
+                Ok(json!(quoted.as_deref().unwrap_or(text)).to_string())
+            }
+            Self::Text | Self::Instant => Ok(json!(text).to_string()),
+            Self::OneOf(values) => {
+                let spell = |value: &Value| {
+                    value
+                        .as_str()
+                        .map_or_else(|| value.to_string(), String::from)
+                };
+                let found = values.iter().find(|value| spell(value) == text);
+                found.map(Value::to_string).ok_or_else(|| {
+                    format!(
+                        "one of {}",
+                        Vec::from_iter(values.iter().map(spell)).join(", ")
+                    )
+                })
+            }
+        }
+    }
+}
+
+/// What a JSON schema allows: all values of some types, and some further values.
+#[derive(Default)]
+struct Alternatives<'a> {
+    types: Vec<&'a str>,
+    values: Vec<Value>,
+}
+
+impl<'a> Alternatives<'a> {
+    fn add(&mut self, schema: &'a Value, manifest: &'a Manifest, depth: usize) {
+        let list = |name| schema[name].as_array().into_iter().flatten();
+        if let Some(value) = schema.get("const") {
+            self.values.push(value.clone());
+        } else if schema["enum"].is_array() {
+            self.values.extend(list("enum").cloned());
+        } else if let Some(name) = schema.get("type") {
+            self.types
+                .extend(list("type").chain([name]).filter_map(Value::as_str));
+        } else if depth > 0 {
+            let name = schema["$ref"]
+                .as_str()
+                .and_then(|path| path.rsplit('/').next());
+            let named = name.and_then(|name| manifest.schemas.get(name));
+            for part in ["anyOf", "oneOf", "allOf"]
+                .into_iter()
+                .flat_map(list)
+                .chain(named)
+            {
+                self.add(part, manifest, depth - 1);
+            }
+        }
+    }
+}
+
+/// Answers `GET /TYPE`, for a type whose `indexes` are not empty.
+pub(crate) async fn find(
+    site: &Site,
+    entity_type: &str,
+    indexes: &[Index],
+    manifest: &Manifest,
+    head: &Parts,
+) -> Result<Response, Failure> {
+    let (find, equal) = parse(&parameters(&head.uri)?, indexes, manifest)?;
+    let request = Request::find(entity_type, find)?;
+    let question = Question {
+        action: Action::Find(&equal),
+        entity_type,
+        key: "",
+        headers: &head.headers,
+    };
+    site.admit(question).await?;
+    let page = parse_found(&site.ask(request, site.timeout).await?);
+    let page = json!({ "keys": page.keys, "next": page.next });
+    Ok(response::json(page.to_string()))
+}
+
+/// Returns a search, and the JSON object of the fields that must equal one value. All that it finds
+/// has those values, so the hook can rely on them.
+fn parse(
+    parameters: &[(String, String)],
+    indexes: &[Index],
+    manifest: &Manifest,
+) -> Result<(Find, String), Failure> {
+    let index = |field: &str| indexes.iter().find(|index| index.field == field);
+    let fields = || Vec::from_iter(indexes.iter().map(|index| &*index.field)).join(", ");
+    let mut find = Find::new();
+    let mut equal = BTreeMap::<&str, Vec<String>>::new();
+    for (at, (name, text)) in parameters.iter().enumerate() {
+        let wrong = |expected: String| {
+            let message = format!("{name}={text:?} in the query: expected {expected}");
+            Failure::new(Code::Invalid, message)
+        };
+        let (field, suffix) = match name.rsplit_once('.') {
+            Some(parts) if index(name).is_none() => parts,
+            _ => (&**name, "eq"),
+        };
+        let may_repeat = suffix == "eq" && !OPTIONS.contains(&&**name);
+        if !may_repeat && parameters[..at].iter().any(|(earlier, _)| earlier == name) {
+            return Err(wrong(format!("only one {name}")));
+        }
+        find = match &**name {
+            "sort" => {
+                let field = text.strip_prefix('-').unwrap_or(text);
+                if !field.is_empty() && index(field).is_none() {
+                    return Err(wrong(format!("FIELD or -FIELD, with one of {}", fields())));
+                }
+                let find = find.order_by(field);
+                if text.starts_with('-') {
+                    find.descending()
+                } else {
+                    find
+                }
+            }
+            "limit" => match text.parse() {
+                Ok(limit @ 1..=MAX_PAGE) => find.limit(limit as usize),
+                _ => return Err(wrong(format!("a number from 1 to {MAX_PAGE}"))),
+            },
+            "after" => find.after(text),
+            _ => {
+                let unknown = || wrong(format!("sort, limit, after, or one of {}", fields()));
+                let kind = Kind::of(index(field).ok_or_else(unknown)?, manifest);
+                let comparison = match suffix {
+                    "eq" | "is" => Comparison::Equal,
+                    "lt" => Comparison::Below,
+                    "le" => Comparison::AtMost,
+                    "gt" => Comparison::Above,
+                    "ge" => Comparison::AtLeast,
+                    _ => return Err(wrong("the suffix eq, lt, le, gt, ge or is".into())),
+                };
+                let json = match suffix {
+                    "is" if text == "null" => text.clone(),
+                    "is" => return Err(wrong("null".into())),
+                    _ => kind.read(text).map_err(wrong)?,
+                };
+                if comparison == Comparison::Equal {
+                    equal.entry(field).or_default().push(json.clone());
+                }
+                find.filter(field, comparison, &json)
+            }
+        };
+    }
+    equal.retain(|_, values| values.len() == 1);
+    let members = equal
+        .iter()
+        .map(|(field, values)| format!("{}:{}", json!(field), values[0]));
+    Ok((find, format!("{{{}}}", Vec::from_iter(members).join(","))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(query: &str) -> Result<(Find, String), String> {
+        let manifest = json!({
+            "types": { "A": { "indexes": [
+                { "field": "owner", "schema": { "anyOf": [{ "type": "string" }, { "type": "null" }] } },
+                { "field": "limit", "schema": { "type": ["integer", "null"] } },
+                { "field": "level", "schema": { "$ref": "#/components/schemas/Level" } },
+                { "field": "total", "collation": "decimal" },
+                { "field": "name", "default": "" },
+                { "field": "any", "schema": { "$ref": "#/components/schemas/Loop" } },
+            ] } },
+            "schemas": {
+                "Level": { "type": "integer", "enum": [1, 2] },
+                "Loop": { "$ref": "#/components/schemas/Loop" },
+            },
+        });
+        let manifest: Manifest = serde_json::from_value(manifest).unwrap();
+        let parameters = parameters(&format!("/A?{query}").parse().unwrap()).unwrap();
+        parse(&parameters, &manifest.types["A"].indexes, &manifest)
+            .map_err(|why| why.to_json().to_string())
+    }
+
+    #[test]
+    fn values_have_the_type_of_their_field_and_the_hook_gets_the_certain_ones() {
+        for (query, equal) in [
+            ("owner=5&name=true", r#"{"name":"true","owner":"5"}"#),
+            ("owner=null", r#"{"owner":"null"}"#),
+            ("owner.is=null", r#"{"owner":null}"#),
+            ("owner=a+%22b", r#"{"owner":"a \"b"}"#),
+            ("limit.eq=-5&limit=7&level=2", r#"{"level":2,"limit":-5}"#),
+            ("total=0.10", r#"{"total":"0.10"}"#),
+            ("any=5", r#"{"any":5}"#),
+            ("any=%225%22", r#"{"any":"5"}"#),
+            ("owner=ann&owner.eq=bob", "{}"),
+            ("owner=ann&owner.is=null", "{}"),
+            ("owner.ge=ann", "{}"),
+        ] {
+            assert_eq!(parsed(query).unwrap().1, equal, "{query}");
+        }
+        let expected = Find::new().filter("total", Comparison::AtLeast, r#""5""#);
+        let expected = expected.order_by("owner").descending().limit(3).after("c");
+        assert_eq!(
+            parsed("total.ge=5&sort=-owner&limit=3&after=c").unwrap().0,
+            expected
+        );
+    }
+
+    #[test]
+    fn an_error_says_what_is_expected() {
+        for (query, expected) in [
+            ("other=1", "one of owner, limit"),
+            ("sort=other", "one of owner, limit"),
+            ("owner.ne=1", "suffix"),
+            ("limit.eq=1.5", "an integer"),
+            ("limit.eq=1%09", "an integer"),
+            ("level=3", "one of 1, 2"),
+            ("total=x", "a number"),
+            ("limit=0", "1 to 1000"),
+            ("limit=1&limit=2", "only one"),
+        ] {
+            assert!(parsed(query).unwrap_err().contains(expected), "{query}");
+        }
+    }
+}
