@@ -10,13 +10,15 @@ none takes effect twice: after an `Error` it had no effect, unless that is an `U
 The decorator `entity` defines a type of entities: durable objects that `chatroom run` serves.
 """
 
+from . import _startup  # noqa: F401 (it must precede the imports that it protects)
 from ._blocking import Agent, Chat, Entities, Events, Store, Subscription, Watch
 from ._chat import Event
 from ._entities.context import LATER, Context
 from ._entities.definition import entity, internal
 from ._entities.events import EntityEvent
+from ._entities.finding import Found, Page
 from ._entities.harness import DeadLetter, Harness, Sent
-from ._entities.proxy import Ref
+from ._entities.proxy import Ref, Started
 from ._entities.results import FailedError, NotFoundError, Refused, Result, Retry
 from ._errors import (
     Error,
@@ -48,17 +50,20 @@ __all__ = [
     "ExpiredError",
     "FailedError",
     "ForbiddenError",
+    "Found",
     "FullError",
     "Harness",
     "InvalidError",
     "Lock",
     "NotFoundError",
+    "Page",
     "Ref",
     "Refused",
     "RejectedError",
     "Result",
     "Retry",
     "Sent",
+    "Started",
     "Stat",
     "Store",
     "Subscription",

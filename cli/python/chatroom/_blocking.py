@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ._chat import AgentCaller, ChatCore, Event, EventsCore, agent_name
 from ._connection import Service
-from ._entities.calls import Calls, call_steps
+from ._entities.calls import Calls
 from ._entities.events import EntityEvent, SubscriptionCore
 from ._entities.exchange import SERVICE
-from ._entities.proxy import Invocation, Ref
+from ._entities.finding import Found, parse_query
+from ._entities.proxy import Invocation, Ref, Started, Starter
+from ._entities.requests import Options, Requester, earlier_call
 from ._entities.waker import WakeableDriver, Waker
 from ._link import Link, Servers, addresses
 from ._pipeline import Caller, Pipeline
@@ -308,21 +310,115 @@ class Entities(_Client[Calls]):
         self._waker = Waker()
 
     @overload
-    def get(self, entity: type[T], key: str, *, idempotency_key: str | None = None) -> Ref[T]: ...
+    def get(
+        self,
+        entity: type[T],
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[T]: ...
     @overload
-    def get(self, entity: str, key: str, *, idempotency_key: str | None = None) -> Ref[Any]: ...
-    def get(self, entity: type[T] | str, key: str, *, idempotency_key: str | None = None) -> Ref[T]:
+    def get(
+        self,
+        entity: str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[Any]: ...
+    def get(
+        self,
+        entity: type[T] | str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[T]:
         """Returns an entity whose methods call its handlers: `client.get(Account, "ann").deposit(5)`.
 
         A type that is given by name takes only keyword arguments. Calls of one entity with the same
         `idempotency_key` take effect once and get the same result, even from different processes.
+        `caller` becomes `ctx.caller`. `traceparent` is by default that of OpenTelemetry's current span.
         """
+        options = Options(idempotency_key, caller, traceparent)
+        return Ref(entity, key, functools.partial(self._request, Requester.call, options=options))
 
-        def call(invocation: Invocation) -> Any:
-            driver = WakeableDriver(self._waker)
-            return driver.run(call_steps(self._turns, driver, self.timeout, invocation, idempotency_key))
+    @overload
+    def start(
+        self,
+        entity: type[T],
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Starter[T]: ...
+    @overload
+    def start(
+        self,
+        entity: str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Starter[Any]: ...
+    def start(
+        self,
+        entity: type[T] | str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Starter[T]:
+        """As `get`, but a method returns as soon as its call is durable, with a `Started` that has the result later."""
 
-        return Ref(entity, key, call)
+        def submit(invocation: Invocation) -> Started[Any]:
+            options = Options(idempotency_key, caller, traceparent).with_key()
+            self._request(Requester.submit, invocation, options)
+            fetch = functools.partial(self._request, Requester.result, invocation, options)
+            return Started(str(options.idempotency_key), fetch)
+
+        return Starter(entity, key, submit)
+
+    def result(
+        self,
+        entity: type[Any] | str,
+        key: str,
+        id: str,
+        *,
+        handler: str | None = None,
+        caller: str | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        """As `Started.result`, for the call with this `id` and `caller`. Raises `ExpiredError` if there is none.
+
+        The value is plain JSON data, unless `handler` names the handler whose annotation it has.
+        """
+        return self._request(Requester.result, earlier_call(entity, key, handler), Options(id, caller, None), timeout)
+
+    def find(self, entity: type[Any] | str, /, **conditions: object) -> Found:
+        """Returns the keys whose indexed fields meet all conditions: `find(Order, owner="ann", total__gte=5)`.
+
+        A field's name may be followed by `__in`, `__lt`, `__lte`, `__gt` or `__gte`.
+        """
+        return Found(parse_query(entity, conditions), functools.partial(self._request, Requester.find))
+
+    def keys(self, entity: type[Any] | str) -> Iterator[str]:
+        """Yields the keys that have a state, in order. They are read in pages, so others may write in between."""
+        after = ""
+        while keys := self._request(Requester.keys, entity, after):
+            yield from keys
+            after = keys[-1]
+
+    def _request(self, steps: Callable[..., Steps[T]], *args: Any, **kwargs: Any) -> T:
+        driver = WakeableDriver(self._waker)
+        return driver.run(steps(Requester(self._turns, driver, self.timeout), *args, **kwargs))
 
     def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> Subscription:
         """Returns an entity's events after a number or a subscription's `position`, on a connection of their own.

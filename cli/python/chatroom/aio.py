@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ._chat import AgentCaller, ChatCore, Event, EventsCore, agent_name
 from ._connection import Service
-from ._entities.calls import Calls, call_steps
+from ._entities.calls import Calls
 from ._entities.events import EntityEvent, SubscriptionCore
 from ._entities.exchange import SERVICE
-from ._entities.proxy import AsyncRef, Invocation
+from ._entities.finding import AsyncFound, parse_query
+from ._entities.proxy import AsyncRef, AsyncStarted, AsyncStarter, Invocation
+from ._entities.requests import Options, Requester, earlier_call
 from ._link import Link, Servers, addresses
 from ._pipeline import Caller, Pipeline
 from ._steps import Steps, T
@@ -34,7 +36,9 @@ if TYPE_CHECKING:
 
     P = ParamSpec("P")
 
-__all__ = ["Agent", "AsyncRef", "Chat", "Entities", "Events", "Store", "Subscription", "Watch"]
+__all__ = [
+    "Agent", "AsyncFound", "AsyncRef", "AsyncStarted", "Chat", "Entities", "Events", "Store", "Subscription", "Watch",
+]
 
 K = TypeVar("K", bound=Caller)
 S = TypeVar("S", bound=StreamCore[Any])
@@ -279,17 +283,106 @@ class Entities(_Client[Calls]):
         super().__init__(Calls(Link(addresses(servers), tls, SERVICE, follows_leader=False)), timeout)
 
     @overload
-    def get(self, entity: type[T], key: str, *, idempotency_key: str | None = None) -> AsyncRef[T]: ...
+    def get(
+        self,
+        entity: type[T],
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> AsyncRef[T]: ...
     @overload
-    def get(self, entity: str, key: str, *, idempotency_key: str | None = None) -> AsyncRef[Any]: ...
-    def get(self, entity: type[T] | str, key: str, *, idempotency_key: str | None = None) -> AsyncRef[T]:
+    def get(
+        self,
+        entity: str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> AsyncRef[Any]: ...
+    def get(
+        self,
+        entity: type[T] | str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> AsyncRef[T]:
         """Returns an entity whose methods call its handlers: `await client.get(Account, "ann").deposit(5)`."""
+        options = Options(idempotency_key, caller, traceparent)
+        return AsyncRef(entity, key, functools.partial(self._request, Requester.call, options=options))
 
-        async def call(invocation: Invocation) -> Any:
-            driver = TaskDriver()
-            return await driver.run(call_steps(self._turns, driver, self.timeout, invocation, idempotency_key))
+    @overload
+    def start(
+        self,
+        entity: type[T],
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> AsyncStarter[T]: ...
+    @overload
+    def start(
+        self,
+        entity: str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> AsyncStarter[Any]: ...
+    def start(
+        self,
+        entity: type[T] | str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> AsyncStarter[T]:
+        """As `get`, but a method returns an `AsyncStarted` as soon as its call is durable."""
 
-        return AsyncRef(entity, key, call)
+        async def submit(invocation: Invocation) -> AsyncStarted[Any]:
+            options = Options(idempotency_key, caller, traceparent).with_key()
+            await self._request(Requester.submit, invocation, options)
+            fetch = functools.partial(self._request, Requester.result, invocation, options)
+            return AsyncStarted(str(options.idempotency_key), fetch)
+
+        return AsyncStarter(entity, key, submit)
+
+    async def result(
+        self,
+        entity: type[Any] | str,
+        key: str,
+        id: str,
+        *,
+        handler: str | None = None,
+        caller: str | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        """Returns the result of a call that any process has started, as `chatroom.Entities.result` does."""
+        call = earlier_call(entity, key, handler)
+        return await self._request(Requester.result, call, Options(id, caller, None), timeout)
+
+    def find(self, entity: type[Any] | str, /, **conditions: object) -> AsyncFound:
+        """Returns the keys whose indexed fields meet all conditions, as `chatroom.Entities.find` does."""
+        return AsyncFound(parse_query(entity, conditions), functools.partial(self._request, Requester.find))
+
+    async def keys(self, entity: type[Any] | str) -> AsyncIterator[str]:
+        """Yields the keys that have a state, as `chatroom.Entities.keys` does."""
+        after = ""
+        while keys := await self._request(Requester.keys, entity, after):
+            for key in keys:
+                yield key
+            after = keys[-1]
+
+    async def _request(self, steps: Callable[..., Steps[T]], *args: Any, **kwargs: Any) -> T:
+        driver = TaskDriver()
+        return await driver.run(steps(Requester(self._turns, driver, self.timeout), *args, **kwargs))
 
     async def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> Subscription:
         """Returns an entity's events after a number or position, as `chatroom.Entities.events` does."""

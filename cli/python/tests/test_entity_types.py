@@ -186,7 +186,7 @@ class Classes(unittest.TestCase):
         for hints, members, message in [
             ({"n": int}, {}, "Bad.n: expected a default"),
             ({"n": int}, {"n": None}, "the default of Bad.n: expected an integer, got None"),
-            ({"n": bytes}, {"n": b""}, "Bad.n: unsupported type <class 'bytes'>"),
+            ({"n": complex}, {"n": 0j}, "Bad.n: unsupported type <class 'complex'>"),
             ({"n": dict[float, int]}, {"n": {}}, "Bad.n: unsupported type of keys"),
             ({"n": int}, {"n": lambda self, ctx: 0}, "Bad.n is a field and a handler"),
             ({}, {"items": []}, "Bad.items would be shared by all keys"),

@@ -2,32 +2,38 @@
 
 from __future__ import annotations
 
+import ast
 import importlib.machinery
 import importlib.util
 import os
 import sys
 import traceback
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
 
+from .._startup import restore_path
 from .definition import EntityType, is_entity, type_of
 from .wire import Mismatch, describe
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
-def load(path: str) -> dict[str, EntityType]:
-    """Runs a file as a module, and returns the entity types that it defines or imports by name."""
+def load(path: str, exists: Callable[[str], bool] = os.path.exists) -> dict[str, EntityType]:
+    """Runs a file as a module, and returns the entity types that it defines or imports by name.
+
+    A type in a module that it merely imports may belong to another application, which this one sends to.
+    `exists` also knows the files that a worker has got from its predecessor.
+    """
     path = os.path.abspath(path)
-    # Under its own name, the file does not run again if one of its neighbours imports it.
-    name = os.path.splitext(os.path.basename(path))[0]
-    if name in sys.modules:
-        name = f"_application_{name}"
-    module = importlib.util.module_from_spec(importlib.machinery.ModuleSpec(name, None, origin=path))
-    module.__file__ = path
-    sys.modules[name] = module
-    sys.path.insert(0, os.path.dirname(path))
-    source = importlib.machinery.SourceFileLoader(name, path).get_data(path)
-    code = compile(source, path, "exec", dont_inherit=True)
-    exec(code, vars(module))  # noqa: S102 (running this file is the purpose)
+    restore_path()
+    source = importlib.machinery.SourceFileLoader("", path).get_data(path)
+    tree = ast.parse(source, path)
+    level = import_level(tree)
+    root = package_root(path, level, exists)
+    module = _import_from_package(path, root) if level else _run_alone(path, root, tree)
+    if sys.version_info < (3, 10) and "asyncio" in sys.modules:
+        _unbind_from_loop(sys.modules["asyncio"])
     types: dict[str, EntityType] = {}
     for kind in map(type_of, filter(is_entity, list(vars(module).values()))):
         kind.check()
@@ -36,6 +42,74 @@ def load(path: str) -> dict[str, EntityType]:
     if not types:
         raise TypeError(f"{path} has no entity type: expected a class with the decorator @chatroom.entity")
     return types
+
+
+def import_level(tree: ast.AST) -> int:
+    """Returns how many packages the relative imports of a module need around it."""
+    return max((node.level for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)), default=0)
+
+
+def package_root(path: str, level: int = 0, exists: Callable[[str], bool] = os.path.exists) -> str:
+    """Returns the folder from which a file is imported under its full name, within at least `level` packages."""
+    folder = os.path.dirname(path)
+    while (level > 0 or exists(os.path.join(folder, "__init__.py"))) and folder != os.path.dirname(folder):
+        folder = os.path.dirname(folder)
+        level -= 1
+    return folder
+
+
+def _run_alone(path: str, root: str, tree: ast.Module) -> ModuleType:
+    """Runs a file as Python runs a script, which imports its neighbours by their own names."""
+    # Under its own name, the file does not run again if one of its neighbours imports it.
+    name = os.path.splitext(os.path.basename(path))[0]
+    if name in sys.modules:
+        name = f"_application_{name}"
+    module = importlib.util.module_from_spec(importlib.machinery.ModuleSpec(name, None, origin=path))
+    module.__file__ = path
+    sys.modules[name] = module
+    sys.path.insert(0, os.path.dirname(path))
+    if root not in sys.path:
+        sys.path.append(root)
+    code = compile(tree, path, "exec", dont_inherit=True)
+    exec(code, vars(module))  # noqa: S102 (running this file is the purpose)
+    return module
+
+
+def _import_from_package(path: str, root: str) -> ModuleType:
+    """Imports a file under its full name, as `python -m` would."""
+    name = os.path.splitext(os.path.relpath(path, root))[0].replace(os.sep, ".").removesuffix(".__init__")
+    sys.path.insert(0, root)
+    # Behind the libraries, which the modules of a package must not hide.
+    sys.path.append(os.path.dirname(path))
+    spec = None
+    try:
+        spec = importlib.util.find_spec(name)
+    except ModuleNotFoundError as error:
+        if not f"{name}.".startswith(f"{error.name}."):
+            raise
+    if spec is None or not spec.origin or os.path.realpath(spec.origin) != os.path.realpath(path):
+        problem = f"{path} has relative imports, and Python does not find it as {name}"
+        raise ImportError(f"{problem}: rename the folder or the file, if a library has that name or it has a dot")
+    return importlib.import_module(name)
+
+
+def _unbind_from_loop(asyncio: ModuleType) -> None:
+    """Makes the locks and queues of Python 3.9 use the running event loop, not the one that their import found."""
+
+    def loop_of(primitive: Any) -> Any:
+        return asyncio._get_running_loop() or vars(primitive)["_loop"]
+
+    for kind in (asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue):
+        kind._loop = property(loop_of, lambda primitive, loop: vars(primitive).update(_loop=loop))
+
+
+def format_failure(error: BaseException, path: str) -> str:
+    """Explains why an application or its tests could not be loaded."""
+    text = format_exception(error).rstrip()
+    name = os.path.splitext(os.path.basename(path))[0]
+    if f"_application_{name}" in sys.modules and not isinstance(error, SyntaxError):
+        text += f"\n`import {name}` gives Python's own module: rename {os.path.basename(path)}, if anything imports it"
+    return text
 
 
 def format_exception(error: BaseException) -> str:

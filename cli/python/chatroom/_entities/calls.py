@@ -8,17 +8,16 @@ from __future__ import annotations
 import math
 import os
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._connection import Connection
-from .._errors import Error, InvalidError, RejectedError, UnavailableError, UncertainError
+from .._errors import Error, RejectedError, UnavailableError, UncertainError
 from .._link import Call, Core, Link, Repeat
 from .._request import Kind, Request
 from .._steps import Driver, Steps
 from .._turns import Turns
-from . import protocol, wire
+from . import protocol
 from .exchange import Exchange, Reply
-from .proxy import Invocation
 
 # The most calls in flight, which is what one mailbox holds. Further ones wait.
 _MAX_IN_FLIGHT = protocol.MAX_MAILBOX
@@ -27,16 +26,32 @@ _MAX_IN_FLIGHT = protocol.MAX_MAILBOX
 _WINDOW = 1024
 # A write ends with the request that takes it beyond this many bytes.
 _MAX_WRITE = 256 << 10
-_CALL = protocol.CALL.encode()
+# A request that changes nothing, and that a server before version 0.1.1 finds invalid.
+_PROBE_TAG = "probe"
+_PROBE = f"recent\t{_PROBE_TAG}\t-\t-\t-".encode()
 # These codes describe the call. Others describe one attempt, so an earlier attempt may have taken effect.
 _FINAL = (protocol.REFUSED, protocol.FAILED, protocol.INVALID, protocol.NOT_FOUND, RejectedError.code)
 
 
+class Message(NamedTuple):
+    """A request without its tag. One that writes is a call, whose fields are followed by its identity."""
+
+    verb: str
+    fields: list[str]
+    kind: Kind
+    # Whether it must not reach a server before version 0.1.1, which would run a call without its caller.
+    is_new: bool = False
+    # Whether it is repeated after `pending`.
+    waits: bool = True
+    idempotency_key: str | None = None
+    # A call's caller and trace.
+    lineage: tuple[str, ...] = ()
+
+
 class _CallRequest(Request):
-    def __init__(self, invocation: Invocation, idempotency_key: str | None, driver: Driver) -> None:
-        fields = invocation.type, invocation.key, invocation.handler, invocation.arguments
-        super().__init__(Kind.WRITE, "\t".join(fields).encode(), driver)
-        self.idempotency_key = idempotency_key
+    def __init__(self, message: Message, driver: Driver) -> None:
+        super().__init__(message.kind, "\t".join(message.fields).encode(), driver)
+        self.message = message
         # It is assigned at the first attempt, and is the tag too.
         self.number = 0
         self.lane = 0
@@ -58,6 +73,8 @@ class Calls(Core):
         self._sent: dict[str, _CallRequest] = {}
         # When to leave a server that could not serve a call, and why. Other calls may finish until then.
         self._leave_at, self._complaint = math.inf, ""
+        # Whether that exchange's server has been asked if it knows new requests, and has said that it does.
+        self._is_probed = self._knows_new = False
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A copy with the same identity would get the results of the original's calls.
@@ -95,6 +112,7 @@ class Calls(Core):
         def attempt(connection: Connection) -> Steps[None]:
             if self._exchange is None or self._exchange.connection is not connection:
                 self._sent, self._leave_at = {}, math.inf
+                self._is_probed = self._knows_new = False
                 self._connections += 1
                 self._exchange = Exchange(connection)
             try:
@@ -118,14 +136,17 @@ class Calls(Core):
                 yield from exchange.receive(min(call.deadline, self._leave_at), call)
             while exchange.replies:
                 reply = exchange.replies.popleft()
-                if (request := self._sent.pop(reply.tag, None)) is not None:
+                if reply.tag == _PROBE_TAG:
+                    self._handle_probe(reply)
+                elif (request := self._sent.pop(reply.tag, None)) is not None:
                     self._handle(request, reply)
                     if request.outcome is not None and request is not own:
                         request.driver.wake()
 
     def _unsent(self, exchange: Exchange) -> list[bytes]:
         """Returns the next requests to send, and records that they are in flight."""
-        messages, room = [], _MAX_WRITE
+        messages: list[bytes] = []
+        room = _MAX_WRITE
         oldest_by_lane: dict[int, int] = {}
         for driver in self.callers[:_MAX_IN_FLIGHT]:
             request = driver.request
@@ -140,45 +161,68 @@ class Calls(Core):
             oldest = oldest_by_lane.setdefault(request.lane, request.number)
             if request.awaited is exchange:
                 continue
+            if request.message.is_new and not self._knows_new:
+                # An interrupt may have kept the first probe from being sent.
+                if not self._is_probed or not (exchange.unanswered or messages):
+                    self._is_probed = True
+                    messages.append(_PROBE)
+                continue
             # A caller that gives up withdraws first. So either it sees the doubt, or nothing is sent.
             request.doubts += 1
             if not request.is_pending():
                 continue
             request.awaited, self._sent[str(request.number)] = exchange, request
-            key, client = request.idempotency_key, b"%b%d" % (self._client, request.lane)
-            identity = (client, request.number, oldest) if key is None else (key.encode(), 0, 0)
-            messages.append(b"%b\t%d\t%b\t%b\t%d\t%d" % (_CALL, request.number, request.command, *identity))
+            messages.append(self._encode(request, oldest))
             room -= len(request.command)
             if room < 0:
                 break
         return messages
+
+    def _encode(self, request: _CallRequest, oldest: int) -> bytes:
+        message = request.message
+        text = b"%b\t%d\t%b" % (message.verb.encode(), request.number, request.command)
+        if message.kind is Kind.WRITE:
+            key, client = message.idempotency_key, b"%b%d" % (self._client, request.lane)
+            identity = (client, request.number, oldest) if key is None else (key.encode(), 0, 0)
+            text += b"\t%b\t%d\t%d\t%b" % (*identity, "\t".join(message.lineage).encode())
+        return text.rstrip(b"\t")
+
+    def _handle_probe(self, reply: Reply) -> None:
+        # Any other error comes from a server that knows the request.
+        self._knows_new = reply.code != protocol.INVALID
+        if self._knows_new:
+            return
+        self._leave_soon("callers, `start`, `result` and `find` need version 0.1.1 on all servers")
+        for driver in self.callers[:]:
+            if isinstance(driver.request, _CallRequest) and driver.request.message.is_new:
+                driver.request.hindrance = self._complaint
+
+    def _leave_soon(self, complaint: str) -> None:
+        self._leave_at = min(self._leave_at, monotonic() + self.link.call.patience)
+        self._complaint = complaint
 
     def _handle(self, request: _CallRequest, reply: Reply) -> None:
         if reply.code == protocol.OK:
             request.finish(reply.body.encode())
         elif reply.code in _FINAL:
             request.finish(reply.error())
+        elif reply.code == protocol.PENDING and not request.message.waits:
+            request.finish(UncertainError(f"no result yet: {reply.body}".removesuffix(": ")))
         elif reply.code == protocol.PENDING:
             request.awaited, request.hindrance = None, reply.body
         elif reply.code in (UnavailableError.code, UncertainError.code):
             if reply.code == UnavailableError.code:
                 request.doubts -= 1
-            self._leave_at = min(self._leave_at, monotonic() + self.link.call.patience)
-            self._complaint = request.hindrance = reply.body
+            self._leave_soon(reply.body)
+            request.hindrance = reply.body
         else:
             request.doubts -= 1
             request.finish(request.failure(reply.error()))
 
 
-def call_steps(
-    turns: Turns[Calls], driver: Driver, timeout: float, invocation: Invocation, idempotency_key: str | None
-) -> Steps[Any]:
-    """Makes one call, and returns the handler's result."""
-    try:
-        key = None if idempotency_key is None else wire.name(idempotency_key, "idempotency_key")
-    except wire.Mismatch as error:
-        raise InvalidError(str(error)) from None
-    driver.request = request = _CallRequest(invocation, key, driver)
+def request_steps(turns: Turns[Calls], driver: Driver, timeout: float, message: Message) -> Steps[str]:
+    """Makes one request, and returns the fields of its reply after `ok`."""
+    driver.request = request = _CallRequest(message, driver)
     steps = turns.join(driver, Call(timeout), lambda core: core.serve(request))
     failure: Error | None = None
     try:
@@ -195,6 +239,6 @@ def call_steps(
         request.is_withdrawn, driver.request = True, None
         steps.close()
     if isinstance(request.outcome, bytes):
-        return invocation.load_value(request.outcome.decode())
+        return request.outcome.decode()
     late = f"no result within {timeout:g} s: {request.hindrance}".removesuffix(": ")
     raise request.outcome or request.failure(failure or UnavailableError(late))

@@ -15,10 +15,14 @@ import enum
 import functools
 from collections.abc import Iterator
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any
 
 from .shared import unguarded
 
 _PURE_MODULES = ("builtins", "collections", "copy", "dataclasses", "math", "string")
+# Their instances never change. `date` and `datetime` also have methods that read the clock.
+_VALUES = ("datetime.timedelta", "datetime.timezone", "datetime.time", "decimal.Decimal", "uuid.UUID")
+_DATES = ("datetime.date", "datetime.datetime")
 _IMPURE_BUILTINS = (__import__, eval, exec, globals, hash, id, input, next, open)
 _UNKNOWN = object()
 
@@ -61,6 +65,10 @@ def _inputs(source: object) -> Iterator[object]:
         yield from (source.__defaults__, source.__kwdefaults__)
         yield from closure(source)
         yield from _globals(source.__code__, {**vars(builtins), **source.__globals__})
+    elif isinstance(source, type) and hasattr(source, "__pydantic_decorators__") and hasattr(source, "model_fields"):
+        yield from _model_construction(source)
+    elif hasattr(type(source), "model_fields"):
+        yield from (type(source), vars(source))
     elif not dataclasses.is_dataclass(source):
         yield _UNKNOWN
     elif isinstance(source, type):
@@ -73,9 +81,15 @@ def _inputs(source: object) -> Iterator[object]:
 def _is_pure(source: object) -> bool:
     if isinstance(source, ModuleType):
         return source.__name__ in _PURE_MODULES
+    if _full_name(source) in _VALUES or _full_name(type(source)) in (*_VALUES, *_DATES):
+        return True
     if isinstance(source, (type, FunctionType)):
         return source.__module__ in _PURE_MODULES or isinstance(source, enum.EnumMeta)
-    return source is None or source is dataclasses.MISSING or isinstance(source, (int, float, str, enum.Enum))
+    return source is None or source is dataclasses.MISSING or isinstance(source, (int, float, str, bytes, enum.Enum))
+
+
+def _full_name(cls: object) -> str:
+    return f"{cls.__module__}.{cls.__qualname__}" if isinstance(cls, type) else ""
 
 
 def _globals(code: CodeType, scope: dict[str, object]) -> Iterator[object]:
@@ -101,6 +115,14 @@ def _construction(cls: type) -> Iterator[object]:
         # They can reach every other member through `self`.
         yield from hooks
         yield from (unguarded(member) for name, member in members if not name.startswith("__"))
+
+
+def _model_construction(model: Any) -> Iterator[object]:
+    for field in model.model_fields.values():
+        if not field.is_required():
+            yield field.default_factory or field.default
+    if model.__pydantic_decorators__.model_validators or model.__pydantic_post_init__ or model.__pydantic_custom_init__:
+        yield _UNKNOWN
 
 
 def _is_synthetic(method: object) -> bool:

@@ -9,14 +9,16 @@ import os
 import re
 import sys
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
 from . import maps, protocol, shared, wire
-from .codec import ANY, INFERRED, NONE, Codec, Fields, Unknown, codec_for, default_of
+from .codec import ANY, INFERRED, NONE, Builder, Codec, Fields, Unknown, codec_for, default_of
 from .defaults import closure, is_constant
+from .hints import of_class, of_function, unalias
 from .results import Result
+from .signature import Signature
 from .wire import Mismatch
 
 E = TypeVar("E")
@@ -28,13 +30,19 @@ _TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 _TYPE, _INTERNAL = "__chatroom_entity__", "__chatroom_internal__"
 _QUERY = "__chatroom_query__"
 _VERSION = "$version"
+_MAX_INDEXES = 16
+_ORDERED = "str, int, float, bool, an Enum, Literal, UUID, date, datetime or Decimal, which may be Optional"
 
 
 @overload
 def entity(cls: type[E], /) -> type[E]: ...
 @overload
-def entity(*, version: int = 1, upgrade: Upgrade | None = None) -> Callable[[type[E]], type[E]]: ...
-def entity(cls: type[E] | None = None, /, *, version: int = 1, upgrade: Upgrade | None = None) -> Any:
+def entity(
+    *, version: int = 1, upgrade: Upgrade | None = None, index: Sequence[str] = ()
+) -> Callable[[type[E]], type[E]]: ...
+def entity(
+    cls: type[E] | None = None, /, *, version: int = 1, upgrade: Upgrade | None = None, index: Sequence[str] = ()
+) -> Any:
     """Makes a class an entity type, with one durable instance for each key.
 
     The annotated attributes are the state, and each needs a default. Each method whose name does not
@@ -42,10 +50,12 @@ def entity(cls: type[E] | None = None, /, *, version: int = 1, upgrade: Upgrade 
 
     Code with a lower `version` never runs on a state that this code has stored. `upgrade(state, version)`
     gets the JSON object and the version of an older state, and returns the object for this version.
+
+    `index` names the fields by which clients can `find` keys.
     """
 
     def define(cls: type[E]) -> type[E]:
-        kind = EntityType(cls, version, upgrade)
+        kind = EntityType(cls, version, upgrade, index)
         # An annotation may name a class further down in its file. Then the first use checks it.
         with contextlib.suppress(NameError):
             kind.check()
@@ -80,67 +90,14 @@ def type_of(cls: object) -> EntityType:
     return kind
 
 
-def hints_of(annotated: Any, place: str) -> dict[str, Any]:
-    """Returns the evaluated annotations of a class or a function."""
+def hints_of(annotated: Any, place: str, owner: type | None = None) -> dict[str, Any]:
+    """Returns the evaluated annotations of a class, a function, or a method of `owner`."""
     try:
-        return typing.get_type_hints(annotated, include_extras=True)
+        found = of_class(annotated) if isinstance(annotated, type) else of_function(annotated, owner)
+        # An alias may stand for `Context`, `Result` or `Map`.
+        return {name: unalias(hint) for name, hint in found.items()}
     except (NameError, TypeError) as error:
         raise type(error)(f"{place}: expected annotations that can be evaluated in their module: {error}") from None
-
-
-class Signature:
-    """The arguments and the result of a handler or a task."""
-
-    def __init__(self, place: str, parameters: Sequence[inspect.Parameter], hints: Mapping[str, Any]) -> None:
-        self.place = place
-        try:
-            returns = hints.get("return", Any)
-            self.returns = INFERRED if returns is Any else codec_for(returns)
-        except TypeError as error:
-            raise TypeError(f"{place}: {error}") from None
-        self.parameters = Fields()
-        self._positional = []
-        for parameter in parameters:
-            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
-                self._positional.append(parameter.name)
-            elif parameter.kind is not parameter.KEYWORD_ONLY:
-                raise TypeError(f"{place}({parameter}): expected a parameter that takes one argument by name")
-            self.parameters.add(parameter.name, hints.get(parameter.name, Any), f"{place}({parameter.name})")
-            if parameter.default is not parameter.empty and (default := default_of(parameter.default)):
-                self.parameters.defaults[parameter.name] = default
-
-    def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = protocol.MAX_PAYLOAD) -> str:
-        """Checks the arguments of a call, and returns their JSON. The receiver fills in defaults."""
-        if len(args) > len(self._positional):
-            raise wire.expected(f"at most {len(self._positional)} positional arguments", len(args), self.place)
-        given, data = dict(zip(self._positional, args)), {}
-        for name, value in kwargs.items():
-            if name not in self.parameters.codecs:
-                raise self.parameters.unknown_field(name).within(self.place)
-            if name in given:
-                raise Mismatch("expected one value, got two", f"{self.place}.{name}")
-            given[name] = value
-        try:
-            for name, codec in self.parameters.codecs.items():
-                if name in given:
-                    data[name] = codec.encode(given[name], None)
-                elif name not in self.parameters.defaults:
-                    raise Mismatch(f"missing, expected {codec.name}")
-        except Mismatch as error:
-            raise error.within(f"{self.place}.{name}") from None
-        return wire.dumps(data, self.place, limit)
-
-    def check_arguments(self, text: str) -> None:
-        """Raises `Mismatch` unless the handler accepts this JSON as its arguments."""
-        try:
-            self.parameters.decode(wire.loads(text, ""), None)
-        except Mismatch as error:
-            raise error.within(self.place) from None
-
-    def load_value(self, text: str) -> Any:
-        """Parses the handler's reply, ignoring fields that newer code has added."""
-        # A handler that returns None may have deferred a reply of any type.
-        return (ANY if self.returns is NONE else self.returns).decode(wire.loads(text, "result"), {})
 
 
 class Handler(Signature):
@@ -149,14 +106,16 @@ class Handler(Signature):
     def __init__(self, owner: type, name: str, function: Callable[..., Any]) -> None:
         self.name, self.function = name, function
         self.place = place = f"{owner.__name__}.{name}"
-        hints = hints_of(function, place)
+        hints = hints_of(function, place, owner)
         parameters = self._after_context(hints)
         try:
             # The codec of the value in a callback's `Result`. Other handlers have none.
             self.result = _result_codec(parameters[0].name, hints) if parameters else None
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
-        super().__init__(place, parameters if self.result is None else parameters[1:], hints)
+        everything = list(inspect.signature(function).parameters.values())
+        leading = 2 if self.result is None else 3
+        super().__init__(place, everything[leading:], hints, everything[:leading])
         self.is_internal = self.result is not None or any(
             _is_hidden(vars(base).get(name), name) for base in owner.__mro__
         )
@@ -188,8 +147,13 @@ def _is_hidden(method: Any, name: str) -> bool:
         return True
     # An overridden method never had to be a valid handler.
     with contextlib.suppress(AttributeError, IndexError, NameError, TypeError):
-        return _result_codec(list(inspect.signature(method).parameters)[2], typing.get_type_hints(method)) is not None
+        hints = {name: _plain(hint) for name, hint in hints_of(method, name).items()}
+        return _result_codec(list(inspect.signature(method).parameters)[2], hints) is not None
     return False
+
+
+def _plain(hint: Any) -> Any:
+    return typing.get_args(hint)[0] if typing.get_origin(hint) is typing.Annotated else hint
 
 
 def _result_codec(parameter: str, hints: dict[str, Any]) -> Codec | None:
@@ -208,7 +172,7 @@ def _as_stored(codec: Codec, default: Callable[[], Any]) -> Any:
 
 def _guard_record(record: Any) -> None:
     """Guards the attributes of a dataclass that are neither fields nor shared on purpose."""
-    hints = typing.get_type_hints(record)
+    hints = of_class(record)
     for name in dir(record):
         is_class_variable = (typing.get_origin(hints.get(name)) or hints.get(name)) is ClassVar
         if not (name in record.__dataclass_fields__ or is_class_variable or name.isupper() or name.startswith("__")):
@@ -218,7 +182,7 @@ def _guard_record(record: Any) -> None:
 class EntityType:
     """The state and the handlers of an entity class."""
 
-    def __init__(self, cls: type[Any], version: int, upgrade: Upgrade | None) -> None:
+    def __init__(self, cls: type[Any], version: int, upgrade: Upgrade | None, index: Sequence[str] = ()) -> None:
         if not isinstance(cls, type):
             raise TypeError(f"@chatroom.entity on {cls!r}: expected a class")
         self.cls, self.name, self.version, self._upgrade = cls, cls.__name__, version, upgrade
@@ -228,6 +192,11 @@ class EntityType:
         lowest = 1 if upgrade is None else 2
         if type(version) is not int or version < lowest:
             raise TypeError(f"{self.name}: version {version!r}: expected an integer, at least {lowest}")
+        if not isinstance(index, (list, tuple)) or len(index) > _MAX_INDEXES:
+            raise TypeError(f"{self.name}: index={index!r}: expected a list of at most {_MAX_INDEXES} names of fields")
+        self._index = index
+        # The version to which older states are converted, if any are.
+        self.upgrades_to = None if upgrade is None else version
         self._members = {
             name: shared.unguarded(member) for base in reversed(cls.__mro__[:-1]) for name, member in vars(base).items()
         }
@@ -236,9 +205,9 @@ class EntityType:
         # Where the class is written, and the run of that file which defined it.
         self._source = (os.path.realpath(file), cls.__qualname__) if file else object()
         self._import = getattr(module, "__spec__", None) or module
-        self._factories: list[Callable[[], Any]] = []
+        self._factories: dict[str, Callable[[], Any]] = {}
         # The dataclasses within the state. `fields` finds them.
-        self.records: dict[type, Codec] = {}
+        self.records: list[type] = []
         constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
         for name in (constructor, "__slots__"):
             if self._members.get(name):
@@ -250,6 +219,8 @@ class EntityType:
             raise TypeError(f"{self.name}.{clashes[0]} is a field and a handler: expected different names")
         try:
             self.dump(self.load(""))
+            for name, default in self.index_defaults.items():
+                wire.dumps(default, f"{self.name}.{name}, which has an index", protocol.MAX_CONTEXT)
         except Mismatch as error:
             raise TypeError(f"the default of {error}") from None
 
@@ -264,17 +235,16 @@ class EntityType:
     def fields(self) -> Fields:
         """The fields of the state."""
         fields, hints = Fields(), hints_of(self.cls, self.name)
+        builder = Builder()
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
         for name, hint in hints.items():
             if (typing.get_origin(hint) or hint) in (ClassVar, maps.Map):
                 continue
-            known: dict[type, Codec] = {}
-            fields.add(name, hint, f"{self.name}.{name}", known)
-            self.records.update(known)
+            fields.codecs[name] = builder.field(hint, f"{self.name}.{name}")
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
-            self._factories.append(default)
+            self._factories[name] = default
             fields.defaults[name] = partial(_as_stored, fields.codecs[name], default)
         for name, member in self._members.items():
             is_exempt = name in hints or name.isupper() or name.startswith("__")
@@ -282,6 +252,7 @@ class EntityType:
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
             if name in fields.codecs or not is_exempt:
                 shared.guard(self.cls, name)
+        self.records = builder.dataclasses()
         for record in self.records:
             _guard_record(record)
         return fields
@@ -289,7 +260,7 @@ class EntityType:
     @cached_property
     def maps(self) -> dict[str, Codec]:
         """The codec for the values of each `Map`. They are not among `fields`."""
-        values = Fields()
+        codecs = {}
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
         for name, hint in hints_of(self.cls, self.name).items():
             if (typing.get_origin(hint) or hint) is not maps.Map:
@@ -300,13 +271,32 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None or default() != {}:
                 raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
-            values.add(name, arguments[0], place)
-        return values.codecs
+            codecs[name] = Builder().field(arguments[0], place)
+        return codecs
+
+    @cached_property
+    def indexes(self) -> dict[str, Codec]:
+        """The codec of each field that has an index."""
+        codecs = self.fields.codecs
+        for name in self._index:
+            if not isinstance(name, str) or name not in codecs:
+                raise TypeError(f"{self.name}: the index {name!r}: expected {' or '.join(codecs) or 'a field'}")
+            if codecs[name].collation is None:
+                raise TypeError(f"{self.name}.{name} can't have an index: expected {_ORDERED}")
+        return {name: codecs[name] for name in self._index}
+
+    @cached_property
+    def index_defaults(self) -> dict[str, Any]:
+        """The data under which each index lists a state that lacks its field. All workers must agree on it."""
+        return {
+            name: codec.encode(self._factories[name](), None) if is_constant(self._factories[name]) else None
+            for name, codec in self.indexes.items()
+        }
 
     @cached_property
     def has_generated_default(self) -> bool:
         """Whether two new entities may differ, so that even an unchanged one must be stored."""
-        if not all(is_constant(default) for default in self._factories):
+        if not all(is_constant(default) for default in self._factories.values()):
             return True
         # A factory may count in a global variable.
         return self.dump(self.load("")) != self.dump(self.load(""))
@@ -332,7 +322,7 @@ class EntityType:
     def load(self, state: str, unknown: Unknown = None) -> Any:
         """Returns an instance for a state's JSON, which is empty for a new entity."""
         instance = object.__new__(self.cls)
-        data = self._current(wire.loads(state, self.name)) if state else {}
+        data = self.upgraded(wire.loads(state, self.name)) if state else {}
         items = {name: maps.load(self.name, name, codec, data.pop(name, {})) for name, codec in self.maps.items()}
         try:
             instance.__dict__ = self.fields.decode(data, {} if unknown is None else unknown, instance)
@@ -353,7 +343,7 @@ class EntityType:
             data[_VERSION] = self.version
         return wire.dumps(data, f"the state of {self.name}")
 
-    def _current(self, data: Any) -> Any:
+    def upgraded(self, data: Any) -> Any:
         """Upgrades a stored state to this version."""
         if type(data) is not dict:
             raise wire.expected("an object", data, self.name)

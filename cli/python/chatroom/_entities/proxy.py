@@ -1,18 +1,20 @@
 """Objects whose methods stand for the handlers of an entity.
 
-The mypy plugin `chatroom.mypy` knows the three subclasses by name, and gives each method the
+The mypy plugin `chatroom.mypy` knows the subclasses by name, and gives each method the
 signature of its handler.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._errors import InvalidError, UncertainError
 from . import wire
 from .codec import INFERRED
 from .definition import E, Handler, type_of
+
+R_co = TypeVar("R_co", covariant=True)
 
 
 class Invocation(NamedTuple):
@@ -78,6 +80,48 @@ class AsyncRef(_Proxy[E]):
     if TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
+
+
+class Started(Generic[R_co]):
+    """A call that is in its mailbox, or has been."""
+
+    def __init__(self, call_id: str, fetch: Callable[[float | None], R_co]) -> None:
+        self.id = call_id
+        """Its idempotency key, with which `Entities.result` fetches its result in any process."""
+        self._fetch = fetch
+
+    def result(self, timeout: float | None = None) -> R_co:
+        """Returns the result, or raises `UncertainError` if none comes within `timeout`, by default the client's."""
+        return self._fetch(timeout)
+
+
+class AsyncStarted(Generic[R_co]):
+    """As `chatroom.Started`."""
+
+    def __init__(self, call_id: str, fetch: Callable[[float | None], Coroutine[Any, Any, R_co]]) -> None:
+        self.id = call_id
+        """Its idempotency key, with which `Entities.result` fetches its result in any process."""
+        self._fetch = fetch
+
+    async def result(self, timeout: float | None = None) -> R_co:
+        """Returns the result, or raises `UncertainError` if none comes within `timeout`, by default the client's."""
+        return await self._fetch(timeout)
+
+
+class Starter(_Proxy[E]):
+    """One entity. Each method starts a call of the handler of that name, and returns once that is durable."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., Started[Any]]: ...
+
+
+class AsyncStarter(_Proxy[E]):
+    """One entity. Each method is a coroutine that starts a call of the handler of that name."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, AsyncStarted[Any]]]: ...
 
 
 class Sender(_Proxy[E]):

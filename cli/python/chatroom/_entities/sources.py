@@ -44,11 +44,17 @@ class Sources:
             if path != loader.path:
                 return read(loader, path)
             text = self._saved[source] if source in self._saved else read(loader, path).decode("latin-1")
-            self._paths[loader.name], self._texts[source] = source, text
+            self._texts[source] = text
+            if loader.name:
+                self._paths[loader.name] = source
             return text.encode("latin-1")
 
         SourceFileLoader.get_data = get_data  # type: ignore[method-assign,assignment]
         sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
+
+    def exists(self, path: str) -> bool:
+        """Returns whether a file is saved or on disk."""
+        return path in self._saved or os.path.exists(path)
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         """Finds a saved module whose file is gone, or hidden by a new one."""

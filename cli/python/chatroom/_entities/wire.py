@@ -6,6 +6,7 @@ import json
 import math
 import re
 import reprlib
+from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -112,10 +113,10 @@ def dumps(data: object, place: str, limit: int = MAX_PAYLOAD) -> str:
     return text
 
 
-def loads(text: str, place: str) -> Any:
+def loads(text: str, place: str, decode: Callable[[str], Any] = _decode) -> Any:
     """Parses JSON."""
     try:
-        data = _decode(text)
+        data = decode(text)
     except (ValueError, RecursionError) as error:
         raise Mismatch(f"expected JSON: {error}", place) from None
     if len(text) > MAX_DEPTH:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import importlib
 import importlib.abc
 import importlib.machinery
@@ -12,6 +13,8 @@ import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
+
+from .._entities import application
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__))
 # How the names of files that are not the user's begin.
@@ -37,16 +40,16 @@ def loaded_from(path: str | Path) -> list[ModuleType]:
     return [module for module in modules if os.path.realpath(file_of(module)) == path]
 
 
-def package_root(path: Path) -> Path:
+def package_root(path: Path, level: int = 0) -> Path:
     """Returns the folder from which a file is imported under its full name."""
-    return next((folder for folder in path.parents if not (folder / "__init__.py").exists()), path.parent)
+    return Path(application.package_root(str(path), level))
 
 
 def import_file(path: Path) -> None:
     """Imports a file as a test runner would, unless it is loaded."""
     if loaded_from(path):
         return
-    root = package_root(path)
+    root = package_root(path, application.import_level(ast.parse(path.read_bytes(), str(path))))
     sys.path += [folder for folder in dict.fromkeys([str(root), str(path.parent)]) if folder not in sys.path]
     package = ".".join(path.parent.relative_to(root).parts)
     name = f"{package}.{path.stem}" if package else path.stem

@@ -1,0 +1,25 @@
+"""Conversion between Python values and JSON data, directed by type annotations.
+
+Both directions validate, and `decode` accepts whatever `encode` returns. So a wrong value fails the
+call that produced it, and never reaches a later call.
+"""
+
+from .base import Codec, Schemas, Unknown
+from .builder import ANY, INFERRED, Builder, codec_for
+from .records import Fields, default_of
+from .scalars import NONE, STRING, loads_exactly
+
+__all__ = [
+    "ANY",
+    "INFERRED",
+    "NONE",
+    "STRING",
+    "Builder",
+    "Codec",
+    "Fields",
+    "Schemas",
+    "Unknown",
+    "codec_for",
+    "default_of",
+    "loads_exactly",
+]

@@ -1,0 +1,70 @@
+"""What every codec can do."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, Optional
+
+# The fields that `decode` found in no annotation, by the `id` of the object that they belong to, for
+# `encode` to write back. An entry holds the object so that its id is not reused. With `None` in place
+# of this table, an unknown field is an error.
+Unknown = Optional[dict[int, tuple[object, dict[str, Any]]]]
+Convert = Callable[[Any, Unknown], Any]
+Schema = dict[str, Any]
+
+# How a schema's reference to a named one begins.
+REFERENCE = "#/components/schemas/"
+
+
+class Codec(ABC):
+    """Converts the values of one annotation, and raises `Mismatch` for others."""
+
+    # What an error says was expected.
+    name: str
+    # How an index orders the values, if it can.
+    collation: str | None = None
+
+    @abstractmethod
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        """Returns the value for parsed JSON."""
+
+    @abstractmethod
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        """Returns data that `json` can write."""
+
+    @abstractmethod
+    def schema(self, schemas: Schemas) -> Schema:
+        """Returns the JSON schema of the data."""
+
+    def as_key(self) -> Codec | None:
+        """Returns the codec for these values as keys of an object, where JSON allows only strings."""
+        return None
+
+
+class Schemas:
+    """The named schemas to which others refer."""
+
+    def __init__(self) -> None:
+        self.named: dict[str, Schema] = {}
+        # Whether the objects that are being described may have unknown fields.
+        self.is_open = False
+        self._names: dict[tuple[object, bool], str] = {}
+
+    def refer(self, subject: object, title: str, describe: Callable[[], Schema]) -> Schema:
+        """Returns a reference to the schema of a subject, which may contain itself. Different ones get numbers."""
+        key = subject, self.is_open
+        if key not in self._names:
+            title = re.sub("[^A-Za-z0-9]+", "_", title).strip("_") or "Value"
+            names = itertools.chain([title], (f"{title}{number}" for number in itertools.count(2)))
+            earlier = []
+            while (name := next(names)) in self.named:
+                earlier.append(name)
+            self._names[key], self.named[name] = name, {}
+            schema = self.named[name] = describe()
+            if same := next((other for other in earlier if schema and self.named[other] == schema), None):
+                self._names[key] = same
+                del self.named[name]
+        return {"$ref": REFERENCE + self._names[key]}

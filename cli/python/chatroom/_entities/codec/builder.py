@@ -1,0 +1,246 @@
+"""Finds the codec for an annotation, or for a value that has none."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import enum
+import functools
+import types
+import typing
+from collections import abc
+from typing import Annotated, Any, Literal, TypeVar
+
+from .. import hints
+from ..wire import expected
+from .base import Codec, Schema, Schemas, Unknown
+from .containers import Array, Dict, Tuple
+from .models import Constrained, Model, has_constraints, is_pydantic_type
+from .records import Dataclass, NamedTuple, Record, TypedDict
+from .scalars import NONE, SCALARS, STRING, Choice, Flags
+from .texts import text_codec
+from .unions import Union
+
+_UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))
+# The class that each kind of collection is read as.
+_ARRAYS: dict[Any, type] = {
+    **{kind: kind for kind in (list, tuple, set, frozenset, collections.deque)},
+    **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
+    **dict.fromkeys((abc.Set, abc.MutableSet), set),
+}
+_DICTS: dict[Any, type] = {
+    **{kind: kind for kind in (dict, collections.OrderedDict, collections.Counter)},
+    **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
+}
+_SUPPORTED = (
+    "None, bool, int, float, str, bytes, Decimal, UUID, a date, time or duration, Literal, an Enum, a dataclass, "
+    "TypedDict, NamedTuple, a pydantic model, list, tuple, set, dict, a union or Any"
+)
+
+
+class _Any(Codec):
+    """Plain JSON data, which is read back as it was written."""
+
+    name = "None, a bool, a number, a string, a list or a dict"
+
+    def __init__(self) -> None:
+        self._codecs = {**SCALARS, list: Array(list, self), dict: Dict(STRING, self)}
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self._codec(data).decode(data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self._codec(value).encode(value, unknown)
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return {}
+
+    def as_key(self) -> Codec:
+        return STRING
+
+    def _codec(self, value: Any) -> Codec:
+        for kind in type(value).__mro__:
+            if kind in self._codecs:
+                return self._codecs[kind]
+        raise expected(self.name, value)
+
+
+class _Inferred(_Any):
+    """Writes any supported value by its own type. It is for output without an annotation, such as events."""
+
+    name = "JSON data, or a value of a type that an annotation could name"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._codecs.update({kind: Array(kind, self) for kind in (tuple, set, frozenset)})
+        self._codecs[collections.deque] = Array(list, self, collections.deque)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        if isinstance(value, dict):
+            keys = [self.encode(key, unknown) for key in value]
+            value = dict(zip([str(key) if type(key) is int else key for key in keys], value.values()))
+        return super().encode(value, unknown)
+
+    def _codec(self, value: Any) -> Codec:
+        kind: type = type(value)
+        return self._codecs.get(kind) or _codec_for_class(kind) or super()._codec(value)
+
+
+ANY, INFERRED = _Any(), _Inferred()
+
+
+@functools.lru_cache(maxsize=1024)
+def _codec_for_class(kind: type) -> Codec | None:
+    is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict))
+    if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or (is_pydantic_type(kind) and not is_plain):
+        return Builder(unbound=INFERRED).codec(kind)
+    return next(filter(None, map(text_codec, kind.__mro__)), None)
+
+
+class _Recursion(Codec):
+    """Stands for an alias within its own value."""
+
+    target: Codec
+
+    def __init__(self, title: str, identity: object) -> None:
+        self.name = title
+        self._identity = identity
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self.target.decode(data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self.target.encode(value, unknown)
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return schemas.refer(self._identity, self.name, lambda: self.target.schema(schemas))
+
+
+class Builder:
+    """Makes codecs. It makes only one for each class and alias, which lets those contain each other.
+
+    Constraints in `Annotated` are only for arguments: version 0.1.0 has stored states without checking them.
+    `unbound` is the codec for a type variable that has no value.
+    """
+
+    def __init__(self, *, checks_constraints: bool = False, unbound: Codec = ANY) -> None:
+        self._checks_constraints = checks_constraints
+        self._unbound = unbound
+        self._known: dict[object, Codec] = {}
+
+    def dataclasses(self) -> list[type]:
+        """Returns those that were met so far."""
+        return [codec.kind for codec in self._known.values() if isinstance(codec, Dataclass)]
+
+    def field(self, hint: Any, place: str, default: object = None) -> Codec:
+        """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
+        try:
+            return self.codec(Annotated[hint, default] if hints.is_pydantic_field(default) else hint)
+        except TypeError as error:
+            raise TypeError(f"{place}: {error}") from None
+
+    def codec(self, hint: Any) -> Codec:
+        """Returns the codec of an annotation, or raises `TypeError`."""
+        kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if hint is Any or hint is object:
+            return ANY
+        if hint is None:
+            return NONE
+        if kind is Annotated:
+            return self._annotated(hint, arguments[0], arguments[1:])
+        if hints.qualifiers(hint):
+            return self.codec(arguments[0])
+        if hasattr(hint, "__supertype__"):
+            return self.codec(hint.__supertype__)
+        if isinstance(hint, TypeVar):
+            return self._unbound
+        if kind is Literal:
+            return Choice(arguments)
+        if kind in _UNIONS:
+            return Union([self.codec(member) for member in arguments])
+        if hints.is_alias(kind):
+            return self._alias(hint)
+        if isinstance(kind, type) and (codec := self._container(kind, arguments) or self._class(hint, kind)):
+            return codec
+        if isinstance(hint, str):
+            problem = f"Python before 3.11 can't resolve {hint!r} here"
+            raise TypeError(f"{problem}: expected quotes around the whole annotation")
+        raise TypeError(getattr(kind, "_not_a_value", f"unsupported type {hint!r}: expected {_SUPPORTED}"))
+
+    def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
+        known = dict(self._known)
+        try:
+            codec = self.codec(plain)
+        except TypeError:
+            if not has_constraints(metadata):
+                raise
+            self._known = known
+            return Model(hint)
+        return Constrained(codec, hint) if self._checks_constraints and has_constraints(metadata) else codec
+
+    def _alias(self, hint: Any) -> Codec:
+        key = self._identity(hint)
+        if key not in self._known:
+            recursion = self._known[key] = _Recursion(hints.title_of(hint), key)
+            recursion.target = self._known[key] = self.codec(hints.unalias(hint))
+        return self._known[key]
+
+    def _container(self, kind: type, arguments: tuple[Any, ...]) -> Codec | None:
+        if kind is tuple and arguments and arguments[-1] is not ...:
+            return Tuple([self.codec(item) for item in arguments])
+        if kind in _ARRAYS:
+            # An iterator would be used up by its first check.
+            accepted = abc.Collection if kind is abc.Iterable else kind
+            return Array(_ARRAYS[kind], self.codec(arguments[0]) if arguments else ANY, accepted)
+        if kind is collections.Counter:
+            arguments = (*(arguments or [str]), int)
+        if kind not in _DICTS or len(arguments) not in (0, 2):
+            return None
+        key_hint, item = arguments or (str, Any)
+        if (key := self.codec(key_hint).as_key()) is None:
+            raise TypeError(f"unsupported type of keys {key_hint!r}: expected one whose JSON is a string or an integer")
+        return Dict(key, self.codec(item), _DICTS[kind], abc.Mapping if _DICTS[kind] is not kind else dict)
+
+    def _class(self, hint: Any, kind: type[Any]) -> Codec | None:
+        if kind in SCALARS:
+            return SCALARS[kind]
+        if issubclass(kind, enum.Enum):
+            return Flags(kind) if issubclass(kind, enum.Flag) else Choice(kind)
+        if dataclasses.is_dataclass(kind):
+            return self._record(Dataclass, hint, kind)
+        if is_pydantic_type(kind):
+            return Model(hint)
+        if issubclass(kind, dict) and hasattr(kind, "__total__"):
+            return self._record(TypedDict, hint, kind)
+        if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+            return self._record(NamedTuple, hint, kind)
+        return text_codec(kind)
+
+    def _record(self, form: type[Record], hint: Any, kind: type[Any]) -> Codec:
+        key = self._identity(hint)
+        if key in self._known:
+            return self._known[key]
+        annotations = hints.of_class(kind, typing.get_args(hint))
+        record = self._known[key] = form(kind, hints.title_of(hint), key)
+        if form is Dataclass:
+            defaults = {field.name: field.default for field in dataclasses.fields(kind)}
+        else:
+            defaults = dict.fromkeys(getattr(kind, "_fields", annotations))
+        for name, default in defaults.items():
+            annotation = annotations.get(name, Any)
+            record.fields.codecs[name] = self.field(annotation, f"{kind.__name__}.{name}", default)
+            # A `TypedDict` does not see the marks within postponed annotations.
+            marks = hints.qualifiers(annotation)
+            if "NotRequired" in marks or ("Required" not in marks and name in getattr(kind, "__optional_keys__", ())):
+                record.fields.optional.add(name)
+        return record
+
+    def _identity(self, hint: Any) -> object:
+        # The arguments need not be hashable, and unions are equal even if their order differs.
+        kind = typing.get_origin(hint) or hint
+        return kind, repr(typing.get_args(hint)), self._checks_constraints
+
+
+def codec_for(hint: Any) -> Codec:
+    """Returns the codec of an annotation, or raises `TypeError`."""
+    return Builder().codec(hint)

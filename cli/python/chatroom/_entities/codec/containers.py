@@ -1,0 +1,123 @@
+"""Arrays, and objects with any keys."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from ..wire import Mismatch, expected
+from .base import Codec, Convert, Schema, Schemas, Unknown
+from .scalars import STRING
+
+
+def each(converters: Iterable[Convert], items: Iterable[Any], unknown: Unknown) -> list[Any]:
+    """Converts each item with its own function."""
+    converted: list[Any] = []
+    try:
+        for convert, item in zip(converters, items):
+            converted.append(convert(item, unknown))
+    except Mismatch as error:
+        raise error.within(f"[{len(converted)}]") from None
+    return converted
+
+
+class Array(Codec):
+    """A collection of any length. It is read as a `kind`, and may be written from any instance of `accepted`."""
+
+    name = "an array"
+
+    def __init__(self, kind: type[Any], item: Codec, accepted: type[Any] | None = None) -> None:
+        self._kind, self._item = kind, item
+        self._accepted = accepted or kind
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        if type(data) is not list:
+            raise expected(self.name, data)
+        items = each(itertools.repeat(self._item.decode), data, unknown)
+        try:
+            return self._kind(items)
+        except TypeError:
+            raise expected("hashable items", data) from None
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        if type(value) is not self._kind and (
+            not isinstance(value, self._accepted) or isinstance(value, (str, bytes, Mapping))
+        ):
+            raise expected(f"a {self._accepted.__name__}", value)
+        if self._kind is collections.deque and value.maxlen is not None:
+            raise expected("a deque without `maxlen`, which would not be stored", value)
+        items = each(itertools.repeat(self._item.encode), value, unknown)
+        return in_order(items) if self._kind in (set, frozenset) or isinstance(value, (set, frozenset)) else items
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return {"type": "array", "items": self._item.schema(schemas)}
+
+
+def in_order(items: list[Any]) -> list[Any]:
+    """Sorts the data of a set's items, since equal sets must have equal JSON in every process."""
+    return sorted(items, key=_order)
+
+
+def _order(data: Any) -> tuple[str, Any]:
+    return type(data).__name__, data if isinstance(data, (int, float, str)) else repr(data)
+
+
+class Tuple(Codec):
+    """A tuple with a type for each item."""
+
+    def __init__(self, items: list[Codec]) -> None:
+        self._items = items
+        self.name = f"an array of {len(items)} items"
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        if type(data) is not list or len(data) != len(self._items):
+            raise expected(self.name, data)
+        return tuple(each([item.decode for item in self._items], data, unknown))
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        if not isinstance(value, tuple) or len(value) != len(self._items):
+            raise expected(f"a tuple of {len(self._items)} items", value)
+        return each([item.encode for item in self._items], value, unknown)
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return tuple_schema([item.schema(schemas) for item in self._items], len(self._items), is_open=False)
+
+
+def tuple_schema(items: list[Schema], required: int, *, is_open: bool) -> Schema:
+    """Returns the schema of an array that begins with these items."""
+    schema = {"type": "array", "minItems": required, **({"prefixItems": items} if items else {})}
+    return schema if is_open else {**schema, "maxItems": len(items)}
+
+
+class Dict(Codec):
+    """A mapping. It is read as a `kind`, and may be written from any instance of `accepted`."""
+
+    name = "an object"
+
+    def __init__(self, key: Codec, item: Codec, kind: type[Any] = dict, accepted: type[Any] = dict) -> None:
+        self._key, self._item = key, item
+        self._kind, self._accepted = kind, accepted
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        pairs = self._convert(data, self._key.decode, self._item.decode, unknown)
+        return pairs if self._kind is dict else self._kind(pairs)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self._convert(value, self._key.encode, self._item.encode, unknown)
+
+    def _convert(self, pairs: Any, convert_key: Convert, convert_item: Convert, unknown: Unknown) -> Any:
+        if not isinstance(pairs, self._accepted):
+            raise expected(self.name, pairs)
+        converted = {}
+        try:
+            for key, item in pairs.items():
+                converted[convert_key(key, unknown)] = convert_item(item, unknown)
+        except Mismatch as error:
+            raise error.within(f"[{key!r}]") from None
+        return converted
+
+    def schema(self, schemas: Schemas) -> Schema:
+        schema = {"type": "object", "additionalProperties": self._item.schema(schemas)}
+        return schema if self._key is STRING else {**schema, "propertyNames": self._key.schema(schemas)}

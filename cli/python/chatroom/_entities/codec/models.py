@@ -1,0 +1,240 @@
+"""Types and constraints that pydantic checks. It is imported only once an annotation needs it."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import dataclasses
+import importlib
+import json
+from collections.abc import Callable, Iterator, Sequence
+from typing import Annotated, Any
+
+from ..hints import title_of
+from ..wire import Mismatch, expected, message
+from .base import REFERENCE, Codec, Schema, Schemas, Unknown
+from .containers import in_order
+from .scalars import Number
+
+# What pydantic writes in place of a secret.
+_MASK = "**********"
+# Those of a schema that `Annotated` can add.
+_KEYWORDS = (
+    "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength", "pattern",
+    "minItems", "maxItems", "minProperties", "maxProperties", "description", "examples",
+)
+
+
+def _pydantic() -> Any:
+    return importlib.import_module("pydantic")
+
+
+def is_pydantic_type(hint: object) -> bool:
+    """Returns whether a class tells pydantic how to read it, as models do."""
+    return hasattr(hint, "__get_pydantic_core_schema__")
+
+
+def has_constraints(metadata: Sequence[object]) -> bool:
+    """Returns whether the rest of an `Annotated` has something for pydantic, and version 2 is there to check it."""
+    packages = {base.__module__.partition(".")[0] for item in metadata for base in type(item).__mro__}
+    if packages.isdisjoint(["pydantic", "annotated_types"]) and not any(map(is_pydantic_type, metadata)):
+        return False
+    try:
+        return hasattr(_pydantic(), "TypeAdapter")
+    except ImportError:
+        return False
+
+
+def _adapter(hint: Any) -> Any:
+    if not getattr(hint, "__pydantic_complete__", True):
+        # This raises `NameError` as long as the model names a class that is not defined.
+        hint.model_rebuild()
+    try:
+        return _pydantic().TypeAdapter(hint)
+    except _pydantic().PydanticUserError as error:
+        raise TypeError(f"unsupported type {hint!r}: {error.message}") from None
+
+
+@contextlib.contextmanager
+def _checking(name: str) -> Iterator[None]:
+    """Turns an error of pydantic, or of the application's validators, into one that names the field."""
+    try:
+        yield
+    except Mismatch:
+        raise
+    except _pydantic().ValidationError as error:
+        first = error.errors()[0]
+        path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in first["loc"])
+        raise Mismatch(first["msg"], path) from None
+    except Exception as error:
+        raise Mismatch(f"expected {name}: {message(error)}") from error
+
+
+def _schema(adapter: Any) -> Schema:
+    try:
+        schema: Schema = adapter.json_schema(ref_template=REFERENCE + "{model}")
+    except Exception:  # noqa: BLE001 (a type that has no schema can still be served)
+        return {}
+    return schema
+
+
+class Constrained(Codec):
+    """A type that has a codec of its own, with constraints such as `Field(gt=0)`."""
+
+    def __init__(self, plain: Codec, hint: Any) -> None:
+        self._plain = plain
+        self.name, self.collation = plain.name, plain.collation
+        try:
+            self._adapter = _adapter(hint)
+        except TypeError:
+            # Such as `typing.TypedDict`, before Python 3.12.
+            self._adapter = _adapter(Annotated[(Any, *hint.__metadata__)])
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        value = self._plain.decode(data, unknown)
+        with _checking(self.name):
+            return self._adapter.validate_python(value)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        data = self._plain.encode(value, unknown)
+        self.decode(data, {})
+        return data
+
+    def schema(self, schemas: Schemas) -> Schema:
+        # Each keyword applies only to its own type, so those of all alternatives can stand side by side.
+        theirs = _schema(self._adapter)
+        parts = [*theirs.get("anyOf", ()), theirs]
+        keywords = {word: part[word] for part in parts for word in _KEYWORDS if word in part}
+        return {**keywords, **self._plain.schema(schemas)}
+
+    def as_key(self) -> Codec | None:
+        return self if self._plain.as_key() is self._plain else self._plain.as_key()
+
+
+class Model(Codec):
+    """A type that pydantic reads and writes by its own rules."""
+
+    def __init__(self, hint: Any) -> None:
+        self._hint = hint
+        self._adapter = _adapter(hint)
+        self.name = f"a valid {title_of(hint)}"
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        def keep_digits(part: Any, data: Any) -> Any:
+            return data.text if type(data) is Number and type(part).__name__ == "Decimal" else data
+
+        def keep_unknown(part: Any, data: Any) -> Any:
+            if unknown is not None and type(data) is dict and (known := _parts(part, data)) is not None:
+                extra = {key: item for key, item in data.items() if key not in known}
+                if extra:
+                    unknown[id(part)] = part, extra
+            return data
+
+        with _checking(self.name):
+            value = self._read(data, is_open=unknown is not None)
+            if (exact := _rewrite(value, data, keep_digits)) != data:
+                value = self._read(exact, is_open=unknown is not None)
+        if unknown is not None:
+            _rewrite(value, data, keep_unknown)
+        return value
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        def add_unknown(part: Any, data: Any) -> Any:
+            if unknown and id(part) in unknown and type(data) is dict:
+                return {**unknown[id(part)][1], **data}
+            return data
+
+        # A subclass would lose its type and its own fields.
+        if hasattr(self._hint, "model_fields") and type(value) is not self._hint:
+            raise expected(f"an instance of {title_of(self._hint)}", value)
+        with _checking(self.name):
+            data = self._write(value)
+            # By default, pydantic does not check an assignment. The next reader would.
+            reread = self._read(data, is_open=False)
+            if unknown and (whole := _rewrite(value, data, add_unknown)) != data:
+                # A validator may take a former field for its successor, whose changes it would then undo.
+                is_inert = self._write(self._read(whole, is_open=True)) == self._write(reread)
+                return whole if is_inert else data
+        return data
+
+    def schema(self, schemas: Schemas) -> Schema:
+        def renamed(part: Any) -> Any:
+            if isinstance(part, list):
+                return [renamed(item) for item in part]
+            if isinstance(part, dict):
+                return {key: renamed(item) for key, item in part.items()}
+            if isinstance(part, str) and (title := part.removeprefix(REFERENCE)) != part and title in definitions:
+                return schemas.refer((self._hint, title), title, lambda: renamed(definitions[title]))["$ref"]
+            return part
+
+        schema = _schema(self._adapter)
+        definitions = schema.pop("$defs", {})
+        if "properties" in schema:
+            return schemas.refer(self._hint, title_of(self._hint), lambda: renamed(schema))
+        return dict(renamed(schema))
+
+    def _read(self, data: Any, *, is_open: bool) -> Any:
+        text = json.dumps(data, allow_nan=False)
+        try:
+            return self._adapter.validate_json(text)
+        except _pydantic().ValidationError as error:
+            if not is_open or all(each["type"] != "extra_forbidden" for each in error.errors()):
+                raise
+        # Newer code has added a field to a model that forbids further ones. This needs pydantic 2.12.
+        return self._adapter.validate_json(text, extra="ignore")
+
+    def _write(self, value: Any) -> Any:
+        text = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
+        return _rewrite(value, json.loads(text), _readable, is_written=True)
+
+
+def _readable(part: Any, data: Any) -> Any:
+    """Mends what pydantic writes differently each time, or can't read."""
+    if data == _MASK and hasattr(part, "get_secret_value"):
+        raise Mismatch("expected no secret, which pydantic would replace with asterisks")
+    if isinstance(part, (set, frozenset)) and type(data) is list:
+        return in_order(data)
+    if type(data) is dict and (fields := _fields(part)):
+        keys = {field.serialization_alias or name: _keys(name, field)[0] for name, field in fields.items()}
+        return {keys.get(key, key): item for key, item in data.items()}
+    return data
+
+
+def _fields(part: object) -> dict[str, Any]:
+    return getattr(type(part), "model_fields", None) or getattr(type(part), "__pydantic_fields__", {})
+
+
+def _keys(name: str, field: Any) -> list[str]:
+    """Returns the keys that may hold a field, beginning with one that is read."""
+    choices = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return [key for key in (*choices, name, field.serialization_alias) if isinstance(key, str)]
+
+
+def _parts(value: Any, data: dict[str, Any]) -> dict[str, Any] | None:
+    """Returns the parts of a value by their keys in its data, if it can tell them."""
+    if fields := _fields(value):
+        parts = {key: getattr(value, name, None) for name, field in fields.items() for key in _keys(name, field)}
+        return {**(getattr(value, "__pydantic_extra__", None) or {}), **parts}
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
+    if not isinstance(value, dict):
+        return None
+    if value.keys() <= data.keys():
+        return value
+    return dict(zip(data, value.values())) if len(value) == len(data) else None
+
+
+def _rewrite(value: Any, data: Any, visit: Callable[[Any, Any], Any], *, is_written: bool = False) -> Any:
+    """Walks a value and its data side by side, and returns what `visit` makes of the data, from the leaves up."""
+    if getattr(value, "__pydantic_root_model__", False):
+        return _rewrite(value.root, data, visit, is_written=is_written)
+    # Only data that was just written has the order of its set.
+    sequences = (list, tuple, collections.deque, *((set, frozenset) if is_written else ()))
+    if type(data) is list and isinstance(value, sequences) and len(value) == len(data):
+        data = [_rewrite(part, item, visit, is_written=is_written) for part, item in zip(value, data)]
+    elif type(data) is dict and (parts := _parts(value, data)):
+        data = {
+            key: _rewrite(parts[key], item, visit, is_written=is_written) if key in parts else item
+            for key, item in data.items()
+        }
+    return visit(value, data)

@@ -1,0 +1,160 @@
+"""Chooses the alternative of a union that some data belongs to."""
+
+from __future__ import annotations
+
+import functools
+import typing
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, NamedTuple, TypeVar
+
+from ..wire import Mismatch, expected
+from .base import Codec, Schema, Schemas, Unknown
+from .scalars import FLOAT, NONE, SCALARS
+
+T = TypeVar("T")
+
+
+class _Search:
+    """What the unions within one value have found out.
+
+    Each alternative of a union visits the same nested values. Without this memory, the time would grow
+    exponentially with their depth.
+    """
+
+    def __init__(self) -> None:
+        # By question and the `id` of its subject, which an entry holds so that the id is not reused.
+        self._answers: dict[tuple[object, int], tuple[object, Any]] = {}
+        self.has_shared_answers = False
+        # Whether every choice is made, and values are being built from them.
+        self.is_complete = False
+
+    def answer(self, question: Callable[[Any], T], subject: object, key: object) -> T:
+        """Returns or raises what `question(subject)` does, and asks only once for each `key`."""
+        entry = self._answers.get((key, id(subject)))
+        if entry is None:
+            try:
+                entry = subject, question(subject)
+            except Mismatch as error:
+                entry = subject, error
+            self._answers[key, id(subject)] = entry
+        else:
+            self.has_shared_answers = True
+        if isinstance(entry[1], Mismatch):
+            # Whoever catches an error extends its path.
+            raise Mismatch(entry[1].args[0], entry[1].path)
+        return typing.cast(T, entry[1])
+
+
+_SEARCH: ContextVar[_Search | None] = ContextVar("chatroom.search", default=None)
+
+
+class _Fit(NamedTuple):
+    """How an alternative of a union reads some data."""
+
+    member: Codec
+    value: Any
+    unknown: Unknown
+
+
+class Union(Codec):
+    """JSON has no tag for the alternative, so data belongs to the first one that knows most of its fields."""
+
+    def __init__(self, members: list[Codec]) -> None:
+        self._declared = members
+        # A float accepts integers, and a Decimal all numbers. They must remain what they are if the union allows it.
+        self._members = sorted(members, key=lambda member: (member.collation == "decimal", member is FLOAT))
+        collations = {member.collation for member in members if member is not NONE}
+        self.collation = collations.pop() if len(collations) == 1 else None
+        self._is_optional = len(members) == 2 and NONE in members
+        self.name = " or ".join(member.name for member in members)
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        if data is None and self._is_optional:
+            return None
+        search = _SEARCH.get()
+        if search is None and self._branches(data):
+            return self._decode_outermost(data, unknown)
+        fit = self._choose(data, unknown is None)
+        if search is not None and search.is_complete:
+            return fit.member.decode(data, unknown)
+        if unknown is not None and fit.unknown:
+            unknown.update(fit.unknown)
+        return fit.value
+
+    def _decode_outermost(self, data: Any, unknown: Unknown) -> Any:
+        search = _Search()
+        token = _SEARCH.set(search)
+        try:
+            found: Unknown = None if unknown is None else {}
+            value = self.decode(data, found)
+            if search.has_shared_answers:
+                # The `__post_init__` of a rejected alternative may have changed a part that it shared.
+                search.is_complete = True
+                return self.decode(data, unknown)
+            if unknown is not None and found:
+                unknown.update(found)
+            return value
+        finally:
+            _SEARCH.reset(token)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        if value is None and self._is_optional:
+            return None
+        if not self._branches(value):
+            return self._encode(value, unknown)
+        search = _SEARCH.get() or _Search()
+        token = _SEARCH.set(search)
+        try:
+            return search.answer(functools.partial(self._encode, unknown=unknown), value, self)
+        finally:
+            _SEARCH.reset(token)
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return {"anyOf": [member.schema(schemas) for member in self._declared]}
+
+    def _branches(self, subject: object) -> bool:
+        """Returns whether several alternatives may look inside a value."""
+        return not self._is_optional and type(subject) not in SCALARS
+
+    def _encode(self, value: Any, unknown: Unknown) -> Any:
+        errors = []
+        for member in self._members:
+            try:
+                data = member.encode(value, unknown)
+            except Mismatch as error:
+                errors.append(error)
+                continue
+            if not self._is_optional and (reader := self._choose(data, is_strict=False).member) is not member:
+                raise expected(f"a value that the union can tell from {reader.name}, as by a Literal field", value)
+            return data
+        raise self._mismatch(errors, value)
+
+    def _choose(self, data: Any, is_strict: bool) -> _Fit:
+        search = _SEARCH.get()
+        if search is None or type(data) in SCALARS:
+            return self._best_fit(data, is_strict)
+        return search.answer(functools.partial(self._best_fit, is_strict=is_strict), data, (self, is_strict))
+
+    def _best_fit(self, data: Any, is_strict: bool) -> _Fit:
+        errors, fits = [], []
+        for member in self._members:
+            found: Unknown = None if is_strict else {}
+            try:
+                value = member.decode(data, found)
+            except Mismatch as error:
+                errors.append(error)
+                continue
+            fit = _Fit(member, value, found)
+            if not found:
+                return fit
+            # The members are ranked by their own fields first: nested objects may have grown too.
+            own = len(found[id(value)][1]) if id(value) in found else 0
+            fits.append(((own, sum(len(fields) for _, fields in found.values())), fit))
+        if not fits:
+            raise self._mismatch(errors, data)
+        return min(fits, key=lambda ranked: ranked[0])[1]
+
+    def _mismatch(self, errors: list[Mismatch], found: object) -> Mismatch:
+        nested = [error for error in errors if error.path]
+        return nested[0] if len(nested) == 1 else expected(self.name, found)

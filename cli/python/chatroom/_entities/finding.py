@@ -1,0 +1,237 @@
+"""Finds keys by indexed fields: the conditions, their request, and the pages of the result."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+from .._errors import InvalidError
+from . import protocol, wire
+from .codec import INFERRED, Codec
+from .definition import EntityType, type_of
+from .proxy import type_name
+from .wire import Mismatch
+
+_MAX_CONDITIONS = 64
+_EQUAL = "eq"
+# The protocol's comparison for each suffix of a keyword.
+_COMPARISONS = {"in": _EQUAL, "lt": "lt", "lte": "le", "gt": "gt", "gte": "ge"}
+
+
+@dataclass(frozen=True)
+class Page:
+    """Some of the keys that `find` has found."""
+
+    keys: list[str]
+    next: str | None
+    """What to pass as `after` for the next page, or None if there is none."""
+
+
+class Condition(NamedTuple):
+    field: str
+    comparison: str
+    json: str
+
+
+@dataclass(frozen=True)
+class Query:
+    """What to find, checked and encoded. It has no `kind` if its type was given by name."""
+
+    type: str
+    kind: EntityType | None
+    conditions: tuple[Condition, ...] = ()
+    # Whether a field must be in an empty list. The protocol can't say that.
+    is_impossible: bool = False
+    order: str = ""
+    is_descending: bool = False
+
+    def codec(self, field: str) -> Codec:
+        """Returns the codec of a field, which must have an index."""
+        if self.kind is None:
+            wire.name(field, "field")
+            return INFERRED
+        if field not in self.kind.indexes:
+            known = " or ".join(self.kind.indexes) or "a field in @chatroom.entity(index=[...])"
+            raise Mismatch(f"{self.type}.{field} has no index: expected {known}")
+        return self.kind.indexes[field]
+
+    def ordered(self, field: str) -> Query:
+        """Returns the query in the order of a field, which may follow a minus sign. Without one, keys order it."""
+        with checking():
+            if not isinstance(field, str):
+                raise wire.expected("the name of a field", field, "order_by")
+            if name := field.removeprefix("-"):
+                self.codec(name)
+        return replace(self, order=name, is_descending=field.startswith("-"))
+
+    def request(self, limit: int, after: str) -> list[str]:
+        """Returns the fields after the tag of a `find`."""
+        direction = "desc" if self.is_descending else "asc"
+        conditions = [field for condition in self.conditions for field in condition]
+        return [self.type, self.order, direction, str(limit), after, *conditions]
+
+
+@contextlib.contextmanager
+def checking() -> Iterator[None]:
+    """Turns a wrong argument of a client into the error that a server would send."""
+    try:
+        yield
+    except Mismatch as error:
+        raise InvalidError(str(error)) from None
+
+
+def parse_query(entity: type[Any] | str, keywords: Mapping[str, object]) -> Query:
+    """Reads the arguments of `find`, or raises `InvalidError`."""
+    with checking():
+        query = Query(type_name(entity), None if isinstance(entity, str) else type_of(entity))
+        for keyword, given in keywords.items():
+            field, _, suffix = keyword.rpartition("__")
+            if not field or suffix not in _COMPARISONS or (query.kind and keyword in query.kind.indexes):
+                field, suffix = keyword, ""
+            elif suffix == "in" and field in keywords:
+                raise Mismatch(f"expected either this or {field}", keyword)
+            codec = query.codec(field)
+            comparison = _COMPARISONS.get(suffix, _EQUAL)
+            try:
+                texts = [_dump(codec, comparison, value) for value in (_listed(given) if suffix == "in" else [given])]
+            except Mismatch as error:
+                raise error.within(keyword) from None
+            conditions = (*query.conditions, *(Condition(field, comparison, text) for text in texts))
+            query = replace(query, conditions=conditions, is_impossible=query.is_impossible or not texts)
+        if len(query.conditions) > _MAX_CONDITIONS:
+            raise wire.expected(f"at most {_MAX_CONDITIONS} values in all", len(query.conditions), "find")
+    return query
+
+
+def _listed(values: object) -> Iterable[object]:
+    if isinstance(values, (str, bytes)) or not isinstance(values, Iterable):
+        raise wire.expected("a list of values", values)
+    return values
+
+
+def _dump(codec: Codec, comparison: str, value: object) -> str:
+    if value is None and comparison != _EQUAL:
+        raise Mismatch("expected a bound, got None")
+    return wire.dumps(codec.encode(value, None), "", protocol.MAX_CONTEXT)
+
+
+def _check_page(limit: int, after: str | None) -> None:
+    with checking():
+        wire.count(limit, "limit", 1, protocol.MAX_PAGE)
+        if after is not None and not (isinstance(after, str) and after.isprintable()):
+            raise wire.expected("the `next` of a page, or None", after, "after")
+
+
+class Found:
+    """The keys that meet some conditions. Each iteration reads them anew, in pages, so it sees no single instant."""
+
+    def __init__(self, query: Query, fetch: Callable[[Query, int, str], Page]) -> None:
+        self._query, self._fetch = query, fetch
+
+    def order_by(self, field: str) -> Found:
+        """Returns the keys in the order of an indexed field, or in the reverse order for `"-field"`."""
+        return Found(self._query.ordered(field), self._fetch)
+
+    def page(self, limit: int = 50, after: str | None = None) -> Page:
+        """Returns the first `limit` keys, or those after the `next` of a page. Only the last page has fewer."""
+        _check_page(limit, after)
+        keys: list[str] = []
+        if self._query.is_impossible:
+            return Page(keys, None)
+        while True:
+            part = self._fetch(self._query, limit - len(keys), after or "")
+            keys += part.keys
+            after = part.next
+            if after is None or len(keys) >= limit:
+                return Page(keys, after)
+
+    def __iter__(self) -> Iterator[str]:
+        page = self.page(protocol.MAX_PAGE)
+        yield from page.keys
+        while page.next is not None:
+            page = self.page(protocol.MAX_PAGE, page.next)
+            yield from page.keys
+
+
+class AsyncFound:
+    """As `chatroom.Found`, for `async for`."""
+
+    def __init__(self, query: Query, fetch: Callable[[Query, int, str], Awaitable[Page]]) -> None:
+        self._query, self._fetch = query, fetch
+
+    def order_by(self, field: str) -> AsyncFound:
+        """Returns the keys in the order of an indexed field, or in the reverse order for `"-field"`."""
+        return AsyncFound(self._query.ordered(field), self._fetch)
+
+    async def page(self, limit: int = 50, after: str | None = None) -> Page:
+        """Returns the first `limit` keys, or those after the `next` of a page. Only the last page has fewer."""
+        _check_page(limit, after)
+        keys: list[str] = []
+        if self._query.is_impossible:
+            return Page(keys, None)
+        while True:
+            part = await self._fetch(self._query, limit - len(keys), after or "")
+            keys += part.keys
+            after = part.next
+            if after is None or len(keys) >= limit:
+                return Page(keys, after)
+
+    async def __aiter__(self) -> AsyncIterator[str]:
+        after = None
+        while True:
+            page = await self.page(protocol.MAX_PAGE, after)
+            for key in page.keys:
+                yield key
+            if (after := page.next) is None:
+                return
+
+
+def search(states: Mapping[str, str], query: Query, limit: int, after: str) -> Page:
+    """Does what servers do for a `find`, with the JSON of each key's state. A cursor holds a value and its key."""
+    assert query.kind is not None
+    kind = query.kind
+
+    def rank(field: str, data: Any) -> tuple[int, Any]:
+        return _rank(kind.indexes[field], data) if field else (0, 0)
+
+    def meets(fields: dict[str, Any], condition: Condition) -> bool:
+        value, bound = (rank(condition.field, data) for data in (fields[condition.field], json.loads(condition.json)))
+        if condition.comparison == _EQUAL:
+            return value == bound
+        holds = {"lt": value < bound, "le": value <= bound, "gt": value > bound, "ge": value >= bound}
+        return fields[condition.field] is not None and holds[condition.comparison]
+
+    # One of the equalities of a field is enough.
+    groups: dict[tuple[str, str], list[Condition]] = {}
+    for condition in query.conditions:
+        groups.setdefault(condition[:2], []).append(condition)
+    found = []
+    for key, state in states.items():
+        fields = {**kind.index_defaults, **kind.upgraded(json.loads(state))}
+        if all(any(meets(fields, condition) for condition in group) for group in groups.values()):
+            found.append((rank(query.order, fields.get(query.order)), key, fields.get(query.order)))
+    found.sort(reverse=query.is_descending)
+    if after:
+        try:
+            data, last = json.loads(bytes.fromhex(after))
+        except (ValueError, TypeError):
+            raise InvalidError(f"after: expected the `next` of a page, got {after!r}") from None
+        start = rank(query.order, data), last
+        found = [entry for entry in found if (entry[:2] < start if query.is_descending else entry[:2] > start)]
+    keys = [key for _, key, _ in found[:limit]]
+    return Page(keys, json.dumps([found[limit - 1][2], keys[-1]]).encode().hex() if len(found) > limit else None)
+
+
+def _rank(codec: Codec, data: Any) -> tuple[int, Any]:
+    """Returns the place of a value in its index: null, then booleans, numbers, dates and strings."""
+    if data is not None and codec.collation != "plain":
+        with contextlib.suppress(Mismatch):
+            value = codec.decode(data, None)
+            if codec.collation == "decimal":
+                return 2, value
+            return 3, value if value.tzinfo else value.replace(tzinfo=wire.load_date(0).tzinfo)
+    kinds = {bool: 1, int: 2, float: 2, str: 4}
+    return (kinds[type(data)], data) if type(data) in kinds else (0, 0)
