@@ -7,7 +7,7 @@ use crate::application::{Action, Question};
 use crate::response::{self, Failure, Response};
 use crate::routes::{Site, parameters};
 use chatroom_client::entities::sans_io::{Request, parse_found};
-use chatroom_client::entities::{Code, Comparison, Find};
+use chatroom_client::entities::{Code, Comparison, Error, Find};
 use chatroom_entity_protocol::find::Collation;
 use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_PAGE};
 use chatroom_manifest::{Index, Manifest};
@@ -155,8 +155,17 @@ pub(crate) async fn find(
     manifest: &Manifest,
     head: &Parts,
 ) -> Result<Response, Failure> {
-    let (find, equal) = parse(&parameters(&head.uri)?, indexes, manifest)?;
-    let request = Request::find(entity_type, find)?;
+    let parameters = parameters(&head.uri)?;
+    let (find, equal) = parse(&parameters, indexes, manifest)?;
+    // The conditions have served for an earlier page, so what is wrong now is the cursor.
+    let continues = (parameters.iter()).any(|(name, cursor)| name == "after" && !cursor.is_empty());
+    let no_page = |mut error: Error| {
+        if continues && error.code == Code::Invalid {
+            error.code = Code::NotFound;
+        }
+        error
+    };
+    let request = Request::find(entity_type, find).map_err(no_page)?;
     let question = Question {
         action: Action::Find(&equal),
         entity_type,
@@ -164,7 +173,7 @@ pub(crate) async fn find(
         headers: &head.headers,
     };
     site.admit(question).await?;
-    let page = parse_found(&site.ask(request, site.timeout).await?);
+    let page = parse_found(&site.ask(request, site.timeout).await.map_err(no_page)?);
     let page = json!({ "keys": page.keys, "next": page.next });
     Ok(response::json(page.to_string()))
 }

@@ -108,7 +108,10 @@ fn own(name: &str) -> Value {
 }
 
 fn schemas(manifest: &Manifest) -> Value {
-    let object = |properties: Map<String, Value>| json!({ "type": "object", "required": Vec::from_iter(properties.keys()), "properties": properties });
+    let object = |properties: Map<String, Value>| {
+        let required = Vec::from_iter(properties.keys());
+        json!({ "type": "object", "required": required, "properties": properties })
+    };
     let text = json!({ "type": "string" });
     let keys = json!({ "type": "array", "items": text });
     let next = json!({ "type": ["string", "null"] });

@@ -1,0 +1,281 @@
+"""The HTTP gateway for an application with users: its hook, HTTPS, CORS, searches and shared streams."""
+
+import json
+import ssl
+import unittest
+from urllib.parse import urlencode
+
+from support import HTTP_PORT, PROGRAM, TIMEOUT, App, until
+from test_http import Case
+
+# isort: split
+from kit import Servers
+
+ENTITIES = """
+    import os
+    from datetime import datetime, timezone
+    from decimal import Decimal
+
+    import chatroom
+
+    @chatroom.entity(index=["owner", "rank", "total", "placed"])
+    class Order:
+        owner: str = ""
+        rank: int = 0
+        total: Decimal = Decimal(0)
+        placed: datetime = datetime(2030, 1, 1, tzinfo=timezone.utc)
+        waiter: str = ""
+
+        def place(self, ctx, rank: int = 0) -> str:
+            self.owner, self.rank, self.total = ctx.caller, rank, Decimal(rank) / 2
+            self.placed = self.placed.replace(hour=rank)
+            ctx.publish(rank)
+            return ctx.caller
+
+        @chatroom.query
+        def trace(self, ctx) -> str:
+            return ctx.traceparent
+
+        def fail(self, ctx) -> None:
+            raise ValueError("a secret")
+
+        def wait(self, ctx) -> int:
+            self.waiter = ctx.defer()
+            return chatroom.LATER
+
+        def release(self, ctx) -> None:
+            ctx.reply(self.waiter, 7)
+
+    @chatroom.entity
+    class Plain:
+        def whose(self, ctx) -> str:
+            return ctx.caller
+"""
+HOOK = """
+    @chatroom.authorize
+    def authorize(request: chatroom.Request) -> str:
+        user = request.cookies["user"]
+        if user == "crash":
+            os._exit(1)
+        owner = request.where.get("owner", "") if request.action == "find" else request.key.partition(".")[0]
+        if owner not in (user, "all") or os.path.exists(f"revoked-{request.key}"):
+            raise chatroom.Refused(f"no {request.action} {request.handler} {request.arguments}")
+        return user
+"""
+ANN = {"Cookie": "user=ann"}
+BOB = {"Cookie": "user=bob"}
+NAMED = "https://shop.test"
+
+
+def next_block(stream):
+    """Returns the fields of the stream's next event or position, or None at its end."""
+    fields = {}
+    while line := stream.readline().decode():
+        name, _, value = line.rstrip("\n").partition(": ")
+        if name in ("id", "event", "data"):
+            fields[name] = json.loads(value) if name == "data" else value
+        elif line == "\n" and fields:
+            return fields
+    return None
+
+
+class Users(Case):
+    @classmethod
+    def setUpClass(cls):
+        options = ["--static", "web", "--http-origin", NAMED, "--http-timeout", f"{TIMEOUT}s"]
+        cls.app = App(cls, ENTITIES + HOOK, *options, http=True, start=False)
+        (cls.app.folder / "web/a/b/calls").mkdir(parents=True)
+        (cls.app.folder / "web/a/b/calls/c.txt").write_text("a file")
+        cls.app.start()
+
+    def get(self, path, headers):
+        response = self.request("GET", path, headers=headers)
+        return response.status, json.load(response)
+
+    def merged(self, keys, query="", headers=ANN):
+        entities = urlencode([("entity", f"Order/{key}") for key in keys])
+        return self.request("GET", f"/events?{entities}{query}", headers=headers)
+
+    def test_the_hook_decides_about_every_request_for_an_entity(self):
+        for method, path, body, reason in [
+            ("POST", "/Order/ann.no/place", '{"rank": 3}', "no call place {'rank': 3}"),
+            ("POST", "/Unknown/ann.no/place", None, "no call"),
+            ("GET", "/Order/ann.no/calls/1", None, "no result"),
+            ("GET", "/Order/ann.no/events", None, "no events"),
+            ("GET", "/events?entity=Order/ann.no", None, "no events"),
+            ("GET", "/Order", None, "no find"),
+            ("GET", "/Order?owner=ann", None, "no find"),
+            ("GET", "/Order?owner=bob&owner.eq=ann", None, "no find"),
+            ("GET", "/Order?owner.le=bob", None, "no find"),
+        ]:
+            with self.subTest(path=path):
+                self.assert_error(self.request(method, path, body, BOB), 403, "forbidden", reason)
+                # The hook raises KeyError.
+                self.assert_error(self.request(method, path, body), 403, "forbidden", "has not admitted")
+        self.assertEqual(self.app.chatroom("entity", "keys", "Order").stdout.count("ann.no"), 0)
+        for path in "/healthz", "/readyz", "/openapi.json", "/chatroom.js", "/a/b/calls/c.txt":
+            self.assertEqual(self.request("GET", path).status, 200, path)
+
+    def test_each_caller_has_its_own_idempotency_keys(self):
+        for user in "ann", "bob":
+            headers = {"Cookie": f"user={user}", "Idempotency-Key": "same", "Caller": "eve"}
+            self.assertEqual(self.app.post("/Plain/all/whose", headers=headers), (200, user))
+        self.assertEqual(self.get("/Plain/all/calls/same", BOB), (200, "bob"))
+        self.assertEqual(self.get("/Plain/all/calls/same", {"Cookie": "user=eve"})[0], 404)
+
+    def test_an_exception_is_logged_and_not_told(self):
+        error = {"code": "failed", "message": "the call has failed"}
+        self.assertEqual(self.app.post("/Order/ann.fail/fail", headers=ANN), (500, error))
+        self.app.wait_for("a secret")
+
+    def test_a_result_is_fetched_later(self):
+        headers = {**ANN, "Prefer": "wait=5, respond-async"}
+        accepted = self.request("POST", "/Order/ann.a%2Fb/wait", headers=headers)
+        location = f"/Order/ann.a%2Fb/calls/{json.load(accepted)['id']}"
+        self.assertEqual((accepted.status, accepted.getheader("Location")), (202, location))
+        self.assertEqual(self.get(location, ANN)[0], 202)
+        self.app.post("/Order/ann.a%2Fb/release", headers=ANN)
+        self.assertEqual(self.get(location, ANN), (200, 7))
+
+    def test_a_trace_is_continued(self):
+        trace = "0af7651916cd43dd8448eb211c80319c"
+        headers = {**ANN, "traceparent": f"00-{trace}-b7ad6b7169203331-01"}
+        self.assertIn(trace, self.app.post("/Order/ann.t/trace", headers=headers)[1])
+        self.assertEqual(self.app.post("/Order/ann.t/trace", headers={**ANN, "traceparent": "a\tb"})[0], 200)
+
+    def test_find_reads_values_as_their_fields_types(self):
+        # A name that looks like a number stays a string.
+        user = {"Cookie": "user=17"}
+        for rank in 2, 9, 10, 21:
+            self.app.post(f"/Order/17.{rank}/place", {"rank": rank}, user)
+        for query, ranks in [
+            ("sort=-rank", [21, 10, 9, 2]),
+            ("rank=9&rank=21&sort=rank", [9, 21]),
+            ("total.ge=4.50&total.lt=10.5&sort=total", [9, 10]),
+            ("placed.gt=2030-01-01T11:30:00%2B02:00&sort=placed", [10, 21]),
+        ]:
+            page = {"keys": [f"17.{rank}" for rank in ranks], "next": None}
+            self.assertEqual(self.get(f"/Order?owner=17&{query}", user), (200, page), query)
+        _, first = self.get("/Order?owner=17&sort=rank&limit=3", user)
+        _, second = self.get(f"/Order?owner=17&sort=rank&limit=3&after={first['next']}", user)
+        self.assertEqual(first["keys"] + second["keys"], ["17.2", "17.9", "17.10", "17.21"])
+        for path, *expected in [
+            ("/Order?owner=17&rank=high", 400, "invalid", "an integer"),
+            ("/Order?owner=17&placed.ge=today", 400, "invalid", "RFC 3339"),
+            ("/Order?owner=17&after=x", 404, "not-found", "cursor"),
+            ("/Plain", 404, "not-found"),
+        ]:
+            self.assert_error(self.request("GET", path, headers=user), *expected)
+
+    def test_only_named_origins_may_use_a_cookie(self):
+        asks = {"Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": "idempotency-key"}
+        preflight = self.request("OPTIONS", "/Plain/ann/whose", headers={"Origin": NAMED, **asks})
+        self.assertEqual((preflight.status, preflight.getheader("Access-Control-Allow-Headers")), (204, "idempotency-key"))
+        named = {"Origin": NAMED, "Sec-Fetch-Site": "cross-site"}
+        for user, status in (ANN, 200), (BOB, 403):
+            response = self.request("POST", "/Plain/ann/whose", headers={**named, **user})
+            allowed = [response.getheader(f"Access-Control-Allow-{name}") for name in ("Origin", "Credentials")]
+            self.assertEqual((response.status, allowed), (status, [NAMED, "true"]))
+            self.assertIn("Location", response.getheader("Access-Control-Expose-Headers"))
+        foreign = {**named, **ANN, "Origin": f"{NAMED}.test"}
+        for request in "POST /Plain/ann/whose", "GET /Order?owner=ann", "GET /events?entity=Plain/ann", "GET /Plain/ann/calls/1":
+            response = self.request(*request.split(), headers=foreign)
+            self.assert_error(response, 403, "forbidden", "own origin")
+            self.assertIsNone(response.getheader("Access-Control-Allow-Origin"))
+        preflight = self.request("OPTIONS", "/Plain/ann/whose", headers={**foreign, **asks})
+        self.assertIsNone(preflight.getheader("Access-Control-Allow-Origin"))
+
+    def test_a_stream_of_many_entities_resumes_at_any_event(self):
+        keys = [f"ann.many {number}" for number in range(128)]
+        stream = self.merged(keys, "&after=now@")
+        next_block(stream)
+        for key in keys[::16]:
+            for rank in 1, 2:
+                self.app.post(f"/Order/{key.replace(' ', '%20')}/place", {"rank": rank}, ANN)
+        blocks = [next_block(stream) for _ in range(16)]
+        events = [block["data"] for block in blocks]
+        for index in range(0, 128, 16):
+            own = [(event["entity"], event["event"]) for event in events if event["index"] == index]
+            self.assertEqual(own, [(f"Order/{keys[index]}", rank) for rank in (1, 2)])
+        resumed = self.merged(keys, "&after=now@", {**ANN, "Last-Event-ID": blocks[4]["id"]})
+        self.assertEqual(next_block(resumed), {"id": blocks[4]["id"]})
+        self.assertCountEqual([next_block(resumed)["data"] for _ in range(11)], events[5:])
+        self.assert_error(self.merged([*keys, "ann"]), 400, "invalid", "1 to 128")
+        self.assert_error(self.merged(keys, "&after=1,2"), 400, "invalid", "2 positions")
+
+    def test_a_refusal_or_a_gap_ends_only_its_entity(self):
+        single = self.request("GET", "/Order/ann.revoked/events", headers=ANN)
+        stream = self.merged(["bob.s", "ann.gap", "ann.revoked", "ann.kept"], "&after=0,99,0,0")
+
+        def ended():
+            block = next_block(stream)
+            return block["event"], block["data"]["entity"], block["data"]["code"]
+
+        self.assertEqual([ended(), ended()], [("ended", "Order/bob.s", "forbidden"), ("ended", "Order/ann.gap", "expired")])
+        next_block(stream)
+        (self.app.folder / "revoked-ann.revoked").touch()
+        self.assertEqual(ended(), ("ended", "Order/ann.revoked", "forbidden"))
+        self.app.post("/Order/ann.kept/place", {"rank": 5}, ANN)
+        self.assertEqual(next_block(stream)["data"], {"entity": "Order/ann.kept", "index": 3, "id": "1", "event": 5})
+        next_block(single)
+        self.assertEqual((next_block(single)["data"]["code"], next_block(single)), ("forbidden", None))
+
+
+class Deploys(Case):
+    def test_a_new_hook_ends_open_streams_and_a_broken_or_lost_one_admits_nothing(self):
+        self.app = App(self, ENTITIES, http=True)
+
+        def status(headers):
+            return self.app.post("/Plain/ann/whose", headers=headers)[0]
+
+        self.assertEqual(self.app.post("/Plain/ann/whose", headers=ANN), (200, ""))
+        stream = self.request("GET", "/Order/ann/events")
+        next_block(stream)
+        self.app.write(ENTITIES + HOOK)
+        self.assertEqual(next_block(stream)["data"]["code"], "forbidden")
+        self.assertEqual(status({"Cookie": "user=crash"}), 503)
+        until(lambda: status(ANN) == 200, "another worker has started")
+        self.app.write(ENTITIES)
+        self.app.wait_for("has no hook")
+        self.assertEqual([status(ANN), self.request("GET", "/readyz").status], [503, 503])
+
+
+class Https(Case):
+    def certify(self, source):
+        self.app, self.grid = App(self, source, start=False), Servers(1, PROGRAM)
+        self.addCleanup(self.grid.close)
+        self.grid.write("", "".join(f'[agent.{name}]\ntype = "entity"\nvoters = 1\n' for name in ("Order", "Plain")), tls=True)
+        self.grid.cert("node", "test", "0", "--renew", "--host", self.app.host)
+        self.tls = ssl.create_default_context(cafile=self.grid.folder / "test-ca.pem")
+        self.app.options += ["--http", f"{self.app.host}:{HTTP_PORT}"]
+
+    def test_local_servers_need_no_tls_of_their_own(self):
+        self.certify(ENTITIES + HOOK)
+        pair = self.grid.folder / "test-node-0"
+        self.app.options += ["--http-cert", f"{pair}.pem", "--http-key", f"{pair}.key"]
+        self.app.start()
+        self.assertEqual(json.load(self.request("POST", "/Plain/ann/whose", headers=ANN, tls=self.tls)), "ann")
+        self.assertEqual(self.request("POST", "/Plain/ann/whose", tls=self.tls).status, 403)
+
+    def test_a_grid_with_tls_demands_certificates_unless_told_otherwise_and_there_is_a_hook(self):
+        self.certify(ENTITIES)
+        folder = self.grid.folder
+        self.grid.cert("client", "test", "admin")
+        self.grid.start(0, "--state", "state", "--log", "error")
+        self.app.options = [
+            "--grid", self.grid.file, "--id", "0", *self.app.options[-2:], "--tls-ca", folder / "test-ca.pem",
+            "--tls-cert", folder / "test-client-admin.pem", "--tls-key", folder / "test-client-admin.key"]
+        ended = self.app.chatroom("run", "app.py", *self.app.options, "--http-no-client-certs")
+        self.assertEqual(ended.returncode, 1)
+        self.assertIn("expected a hook", ended.stderr)
+        self.app.write(ENTITIES + HOOK)
+        self.app.start()
+        self.assertRaises(OSError, self.request, "POST", "/Plain/ann/whose", headers=ANN, tls=self.tls)
+        self.app.stop()
+        self.app.options.append("--http-no-client-certs")
+        self.app.start()
+        self.assertEqual(json.load(self.request("POST", "/Plain/ann/whose", headers=ANN, tls=self.tls)), "ann")
+
+
+if __name__ == "__main__":
+    unittest.main()

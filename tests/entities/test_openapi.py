@@ -1,0 +1,64 @@
+"""Checks the examples' gateways against their own `/openapi.json`, with requests that schemathesis generates."""
+
+import importlib.util
+import subprocess
+import sys
+import unittest
+
+from support import ROOT, TIMEOUT, App
+
+SECRET = "for this test"
+# What the examples lack: an index of each kind.
+INDEXED = """
+    import enum
+    from datetime import datetime
+    from decimal import Decimal
+    from typing import Optional
+
+    import chatroom
+
+    class Size(enum.Enum):
+        SMALL = "s"
+        LARGE = "l"
+
+    @chatroom.entity(index=["size", "limit", "weight", "price", "sold", "is_new"])
+    class Item:
+        size: Size = Size.SMALL
+        limit: int = 0
+        weight: float = 0.0
+        price: Decimal = Decimal(0)
+        sold: Optional[datetime] = None
+        is_new: bool = True
+
+        def resize(self, ctx, size: Size) -> Size:
+            self.size = size
+            return size
+"""
+
+
+@unittest.skipUnless(importlib.util.find_spec("schemathesis"), "needs schemathesis")
+class Examples(unittest.TestCase):
+    def check(self, app, *options):
+        """Fails if any of schemathesis's checks finds a fault."""
+        ended = subprocess.run(
+            [sys.executable, "-m", "schemathesis.cli", "--no-color", "run", f"{app.url}/openapi.json", "--checks=all",
+             "--seed=1", "--max-examples=10", "--generation-database=none", "--suppress-health-check=all",
+             f"--request-timeout={TIMEOUT}", *options],
+            cwd=app.folder, env={**app.environment, "NO_PROXY": "*"}, capture_output=True, text=True, check=False)
+        self.assertEqual(ended.returncode, 0, ended.stdout + ended.stderr)
+
+    def start(self, example, **environment):
+        return App(self, ROOT / "examples" / example, http=True, env=environment)
+
+    def test_rooms(self):
+        self.check(self.start("rooms/rooms.py"))
+
+    def test_bank(self):
+        self.check(self.start("bank/bank.py"))
+
+    def test_indexes(self):
+        self.check(App(self, INDEXED, http=True))
+
+
+if __name__ == "__main__":
+    unittest.main()
