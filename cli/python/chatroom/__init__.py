@@ -14,10 +14,13 @@ from . import _startup  # noqa: F401 (it must precede the imports that it protec
 from ._blocking import Agent, Chat, Entities, Events, Store, Subscription, Watch
 from ._chat import Event
 from ._entities.context import LATER, Context
-from ._entities.definition import entity, internal
+from ._entities.definition import entity, internal, query
 from ._entities.events import EntityEvent
 from ._entities.finding import Found, Page
-from ._entities.harness import DeadLetter, Harness, Sent
+from ._entities.harness import Attempt, DeadLetter, Harness, Sent
+from ._entities.hook import Request, authorize
+from ._entities.jobs import Task, task
+from ._entities.maps import Map
 from ._entities.proxy import Ref, Started
 from ._entities.results import FailedError, NotFoundError, Refused, Result, Retry
 from ._errors import (
@@ -38,6 +41,7 @@ from ._watch import Change
 __all__ = [
     "LATER",
     "Agent",
+    "Attempt",
     "Change",
     "Chat",
     "Context",
@@ -55,11 +59,13 @@ __all__ = [
     "Harness",
     "InvalidError",
     "Lock",
+    "Map",
     "NotFoundError",
     "Page",
     "Ref",
     "Refused",
     "RejectedError",
+    "Request",
     "Result",
     "Retry",
     "Sent",
@@ -67,12 +73,16 @@ __all__ = [
     "Stat",
     "Store",
     "Subscription",
+    "Task",
     "Tls",
     "TooLongError",
     "Txn",
     "UnavailableError",
     "UncertainError",
     "Watch",
+    "authorize",
     "entity",
     "internal",
+    "query",
+    "task",
 ]

@@ -14,8 +14,10 @@ import stat
 import sys
 import threading
 
-from ._entities import protocol
-from ._entities.application import format_exception, load
+from ._entities import hook, jobs, protocol
+from ._entities.application import format_exception, format_failure, load
+from ._entities.host import Code
+from ._entities.manifest import manifest
 from ._entities.pool import Pool
 from ._entities.process import exit_if_forked
 from ._entities.sources import Sources
@@ -37,13 +39,18 @@ class _Log:
     def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
         call = task.type, task.key, task.id, type(error)
+        heading = f"error in {task.type}.{task.handler}, key {task.key!r}, call {task.id}:\n"
+        if task.origin == protocol.JOB:
+            heading = f"error in the task {task.handler}, key {task.owner!r}, id {task.id}, attempt {task.attempt}:\n"
+        elif task.origin == protocol.AUTHORIZE:
+            # Strangers must not be able to fill the log.
+            call, heading = ("", "", "", type(error)), "error in the function with @chatroom.authorize:\n"
         with self._lock:
             if call in self._logged:
                 return
             self._logged[call] = None
             if len(self._logged) > _MAX_LOGGED:
                 del self._logged[next(iter(self._logged))]
-        heading = f"error in {task.type}.{task.handler}, key {task.key!r}, call {task.id}:\n"
         with contextlib.suppress(OSError, ValueError):
             sys.stderr.write(heading + format_exception(error))
 
@@ -63,8 +70,24 @@ def _receive_sources(supervisor: socket.socket) -> Sources:
         return Sources(lines.readline().removeprefix(f"{protocol.CODE}\t"))
 
 
+def _greeting(code: Code, version: str) -> str:
+    """Returns the messages up to `hello`, or exits if a supervisor of this protocol `version` can't serve the code."""
+    hello = protocol.hello(code.types)
+    if version.isdecimal() and int(version) >= 2:
+        return f"{protocol.MANIFEST}\t{manifest(code.types, code.tasks, code.hook is not None)}\n{hello}"
+    needs = [f"the task {name}" for name in code.tasks]
+    needs += [f"the map {name}.{field}" for name, kind in code.types.items() for field in kind.maps]
+    needs += [f"an index of {name}" for name, kind in code.types.items() if kind.indexes]
+    if code.hook is not None:
+        needs.append("a function with @chatroom.authorize")
+    if needs:
+        sys.exit(f"{sys.argv[0]} has {needs[0]}: expected the program `chatroom` in version 0.1.1 or later")
+    return hello
+
+
 def main() -> None:
     mode = os.environ.pop("CHATROOM_WORKER", None)
+    version = os.environ.pop("CHATROOM_WORKER_PROTOCOL", "")
     if len(sys.argv) != 2 or mode not in ("serve", "test") or not stat.S_ISSOCK(os.fstat(0).st_mode):
         sys.exit("this is a worker: expected to be started by `chatroom run FILE.py` or `chatroom test FILE.py`")
     supervisor = _take_socket()
@@ -82,17 +105,18 @@ def main() -> None:
 
         simulated.prepare()
     try:
-        types = load(sys.argv[0])
+        code = Code(load(sys.argv[0], sources.exists), jobs.defined(), hook.defined())
+        greeting = _greeting(code, version)
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
-        sys.exit(format_exception(error).rstrip())
+        sys.exit(format_failure(error, sys.argv[0]))
     if mode == "test":
-        simulated.serve(supervisor, types)
+        simulated.serve(supervisor, code, greeting)
         return
-    if exchange == "send" and (code := sources.dump()):
-        supervisor.sendall(f"{protocol.CODE}\t{code}\n".encode())
-    supervisor.sendall(protocol.hello(types).encode() + b"\n")
+    if exchange == "send" and (texts := sources.dump()):
+        supervisor.sendall(f"{protocol.CODE}\t{texts}\n".encode())
+    supervisor.sendall(greeting.encode() + b"\n")
     sys.setswitchinterval(_SWITCH_INTERVAL)
-    Pool(supervisor, types, _Log().report).serve()
+    Pool(supervisor, code, _Log().report).serve()
 
 
 if __name__ == "__main__":

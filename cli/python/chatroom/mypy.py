@@ -20,6 +20,7 @@ from mypy.types import AnyType, CallableType, Instance, NoneType, Type, TypeOfAn
 __all__ = ["plugin"]
 
 _REF, _ASYNC_REF, _SENDER = (f"chatroom._entities.proxy.{name}" for name in ("Ref", "AsyncRef", "Sender"))
+_TIMERS = [f"chatroom._entities.context.Context.{name}" for name in ("after", "at", "every")]
 _COROUTINE = "typing.Coroutine"
 
 
@@ -29,7 +30,7 @@ class _EntityPlugin(Plugin):
         return functools.partial(_method, proxy, name) if proxy in (_REF, _ASYNC_REF, _SENDER) else None
 
     def get_method_hook(self, fullname: str) -> Callable[[MethodContext], Type] | None:
-        return _timer if fullname == "chatroom._entities.context.Context.after" else None
+        return _timer if fullname in _TIMERS else None
 
 
 def _method(proxy: str, name: str, context: AttributeContext) -> Type:
@@ -63,7 +64,7 @@ def _method(proxy: str, name: str, context: AttributeContext) -> Type:
 
 
 def _timer(context: MethodContext) -> Type:
-    """Gives `ctx.after(...)` the handlers of the entity class around it."""
+    """Gives `ctx.after(...)` and its like the handlers of the entity class around it."""
     sender = get_proper_type(context.default_return_type)
     owner = context.api.scope.enclosing_class() if isinstance(context.api, TypeChecker) else None
     if owner is None or not isinstance(sender, Instance):

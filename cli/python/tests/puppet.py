@@ -2,9 +2,13 @@
 
 import json
 import re
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import chatroom
+
+EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+MILLISECOND = timedelta(milliseconds=1)
 
 
 def expand(text):
@@ -16,21 +20,81 @@ def words(text, count):
     return [expand(word) for word in text.split(" ", count - 1)]
 
 
+def given(word, convert=str):
+    return None if word == "-" else convert(word)
+
+
+def duration(word):
+    return int(word) * MILLISECOND
+
+
+def compact(value):
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+
+
+def stop(verb, rest):
+    if verb == "refuse":
+        raise chatroom.Refused(expand(rest))
+    if verb == "retry":
+        raise chatroom.Retry(expand(rest))
+    if verb == "fail":
+        raise OSError("out of paper")
+    # No case expects this refusal, whereas many expect a failure.
+    raise chatroom.Refused(f"the puppet has no step {verb}")
+
+
+@chatroom.task(attempts=2, timeout=60, backoff=1, concurrency=3)
+def work(task, steps: str):
+    for step in steps.split("; "):
+        verb, _, rest = step.partition(" ")
+        if verb == "return":
+            return json.loads(expand(rest))
+        if verb == "identify":
+            return f"{task.key} {task.id} {task.attempt} {task.caller}"
+        if verb == "emit":
+            task.emit(json.loads(expand(rest)))
+        elif verb != "flaky":
+            stop(verb, rest)
+        elif task.attempt == 1:
+            stop("fail", "")
+    return None
+
+
+@chatroom.authorize
+def authorize(request):
+    verb, _, rest = request.headers["Step"].partition(" ")
+    if verb == "return":
+        return json.loads(rest)
+    if verb == "cookie":
+        return request.cookies[rest]
+    if verb == "identify":
+        names = [request.action, request.type, request.key, request.handler]
+        return " ".join([*names, compact(request.arguments), compact(request.where)])
+    return stop(verb, rest)
+
+
 @chatroom.entity
 class Puppet:
     value: Any = None
+    notes: chatroom.Map[Any] = chatroom.Map()
 
     def run(self, ctx, steps: str):
         for step in steps.split("; "):
             verb, _, rest = step.partition(" ")
             if verb == "return":
                 return json.loads(expand(rest))
-            if verb == "get":
-                return self.value
-            if verb == "identify":
-                return [ctx.key, ctx.id]
+            if verb in ("item", "count", "items", "events", "last"):
+                return self._read(ctx, verb, rest)
+            facts = {"get": self.value, "identify": [ctx.key, ctx.id], "date": (ctx.date - EPOCH) // MILLISECOND}
+            facts.update(caller=ctx.caller, traceparent=ctx.traceparent)
+            if verb in facts:
+                return facts[verb]
             self._act(ctx, verb, rest)
         return None
+
+    @chatroom.query
+    def look(self, ctx, steps: str):
+        return self.run(ctx, steps)
 
     @chatroom.internal
     def hidden(self, ctx, steps: str):
@@ -40,15 +104,46 @@ class Puppet:
         ctx.publish(f"{result.code}: {result.value if result.ok else result.error}")
         return self.run(ctx, steps)
 
+    def _read(self, ctx, verb, rest):
+        if verb == "item":
+            return self.notes.get(expand(rest))
+        if verb == "count":
+            return len(self.notes)
+        if verb == "items":
+            start, end, order, limit = words(rest, 4)
+            bounds = {"start": given(start), "stop": given(end)}
+            return list(self.notes.items(**bounds, reverse=order == "desc", limit=given(limit, int)))
+        if verb == "last":
+            return [event.value for event in ctx.events(last=int(rest))]
+        after, limit = words(rest, 2)
+        return [event.value for event in ctx.events(int(after), given(limit, int))]
+
+    def _message(self, ctx, verb, rest):
+        message, _, then = rest.partition(" then ")
+        callback = {"then": self.resume, "context": {"steps": expand(then)}} if then else {}
+        if verb == "send":
+            key, steps = words(message, 2)
+            ctx.send("Other", key, **callback).run(steps=steps)
+        elif verb == "ask":
+            ctx.ask(*words(message, 2), **callback)
+        elif verb == "post":
+            name, delay, timeout, key, steps = words(message, 5)
+            options = {"name": given(name), "delay": given(delay, duration) or 0, "timeout": given(timeout, duration)}
+            ctx.send("Other", key, **options, **callback).run(steps=steps)
+        else:
+            name, delay, steps = words(message, 3)
+            ctx.publish(ctx.start(work, name=given(name), delay=given(delay, duration) or 0, **callback)(steps))
+
     def _act(self, ctx, verb, rest):
         if verb == "set":
             self.value = json.loads(expand(rest))
-        elif verb == "refuse":
-            raise chatroom.Refused(expand(rest))
-        elif verb == "retry":
-            raise chatroom.Retry(expand(rest))
-        elif verb == "fail":
-            raise OSError("out of paper")
+        elif verb == "put":
+            key, value = words(rest, 2)
+            self.notes[key] = json.loads(value)
+        elif verb == "remove":
+            self.notes.pop(expand(rest), None)
+        elif verb == "clear":
+            self.notes.clear()
         elif verb == "publish":
             ctx.publish(json.loads(expand(rest)))
         elif verb == "tick":
@@ -62,14 +157,14 @@ class Puppet:
             ctx.reply(token, json.loads(value))
         elif verb == "reject":
             ctx.refuse(*words(rest, 2))
-        elif verb in ("send", "ask"):
-            message, _, then = rest.partition(" then ")
-            receiver, text = words(message, 2)
-            callback = {"then": self.resume, "context": {"steps": expand(then)}} if then else {}
-            if verb == "send":
-                ctx.send("Other", receiver, **callback).run(steps=text)
-            else:
-                ctx.ask(receiver, text, **callback)
+        elif verb in ("send", "ask", "post", "start"):
+            self._message(ctx, verb, rest)
+        elif verb == "at":
+            name, date, steps = words(rest, 3)
+            ctx.at(EPOCH + duration(date), given(name)).run(steps)
+        elif verb == "every":
+            name, rule, zone, steps = words(rest, 4)
+            ctx.every(duration(rule) if rule.isdigit() else rule.replace("_", " "), zone, given(name)).run(steps)
         elif verb == "timer":
             name, milliseconds, steps = words(rest, 3)
             ctx.after(float(milliseconds) / 1000, name).run(steps)
@@ -79,5 +174,4 @@ class Puppet:
         elif verb == "cancel":
             ctx.cancel(expand(rest))
         else:
-            # No case expects this refusal, whereas many expect a failure.
-            raise chatroom.Refused(f"the puppet has no step {verb}")
+            stop(verb, rest)

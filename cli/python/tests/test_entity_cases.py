@@ -14,13 +14,14 @@ from pathlib import Path
 from unittest import mock
 
 import puppet
-from puppet import Puppet, expand
+from puppet import EPOCH, MILLISECOND, Puppet, compact, expand
 
 import chatroom
 from chatroom._entities import protocol
 
 HERE = Path(__file__).resolve().parent
 TIMEOUT = 120
+FIRST_DATE = 10**12
 RUNNERS = {"python", "rust", "workers", "harnesses", "tests", "python-run", "rust-run"}
 
 
@@ -61,10 +62,6 @@ def effects(answer):
     return [fields(effect) for effect in answer.split(", ")]
 
 
-def compact(value):
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-
-
 def check(found, expected):
     """Compares two lists of fields."""
 
@@ -75,32 +72,90 @@ def check(found, expected):
         raise AssertionError(f"expected {[text[:100] for text in expected]}, got {[text[:200] for text in found]}")
 
 
-def play_on_worker(ask, lines):
-    state, time, number, answer = "", "0", 0, None
-    for word, rest in lines:
-        if word == "stored":
-            state = rest
-        elif word == "at":
-            time = rest
-        elif word == "=>":
-            expected = effects(rest)
-            flat = [field for effect in expected for field in effect]
-            check(answer, ["again", str(number), *flat[1:]] if flat[0] == "again" else ["done", str(number), *flat])
-            state = {"state": expected[-1][-1], "delete": ""}.get(expected[-1][0], state)
-        elif word != "answered":
-            number += 1
-            kind, origin, handler, arguments, *result = task_of(word, rest)
-            task = ["task", str(number), kind, "ann", f"call-{number}", time, "0", origin, handler, arguments, state]
-            answer = ask("\t".join(task + result)).split("\t")
+class WorkerRun:
+    """Plays one case, and stores what the worker's answers say."""
+
+    def __init__(self, ask):
+        self.ask = ask
+        self.state, self.items, self.events = "", {}, []
+        self.time, self.number = 0, 0
+        self.lineage, self.unreadable = ["", ""], None
+        # The last task's events and answer.
+        self.messages = []
+
+    def play(self, lines):
+        for word, rest in lines:
+            if word == "stored":
+                self.state = rest
+            elif word == "at":
+                self.time = int(rest)
+            elif word == "from":
+                self.lineage = [*fields(rest), ""][:2]
+            elif word == "unreadable":
+                self.unreadable = fields(rest)
+            elif word == "=>":
+                self.expect(effects(rest))
+            elif word not in ("answered", "sent"):
+                self.run(word, rest)
+
+    def run(self, word, rest):
+        self.number += 1
+        key, call, state, further = "ann", f"call-{self.number}", self.state, []
+        if word == "attempt":
+            call, attempt, steps = rest.split("|")
+            key, state, further = "work", "", ["1", "1", attempt, "60000", "ann"]
+            kind, origin, handler, arguments, *given = "task-work", "task", "work", compact({"steps": steps})
+        else:
+            kind, origin, handler, arguments, *given = task_of(word, rest)
+        defaults = ["", "", *self.lineage, str(FIRST_DATE + self.time), *further]
+        task = [str(self.number), kind, key, call, str(self.time), "0", origin, handler, arguments, state]
+        self.messages = []
+        message = self.ask("task", *task, *given, *defaults[len(given) :])
+        while message[0] in ("read", "emit"):
+            if message[0] == "emit":
+                self.messages += message
+                message = self.ask()
+            else:
+                message = self.ask("data", message[1], *(self.unreadable or ["ok", *self.read(*message[2:])]))
+        self.messages += message
+
+    def read(self, kind, *request):
+        if kind == "events":
+            after, limit = map(int, request)
+            return [str(len(self.events)), str(after + 1), *self.events[after : after + min(limit, 2)]]
+        name, low, high, order, limit = request
+        assert name == "notes"
+        keys = [key for key in sorted(self.items, reverse=order == "desc") if key >= low[1:] and low != f"({key}"]
+        keys = [key for key in keys if not high or key < high[1:] or high == f"[{key}"]
+        return [str(len(keys)), *(text for key in keys[: min(int(limit), 2)] for text in (key, self.items[key]))]
+
+    def expect(self, expected):
+        number, messages = str(self.number), []
+        while expected[0][0] == "emit":
+            messages += ["emit", number, expected.pop(0)[1]]
+        flat = [field for effect in expected for field in effect]
+        answer = ["again", number, *flat[1:]] if flat[0] == "again" else ["done", number, *flat]
+        check(self.messages, messages + answer)
+        for verb, *values in expected:
+            if verb in ("state", "delete"):
+                self.state = "".join(values)
+            if verb in ("clear", "delete"):
+                self.items.clear()
+            elif verb == "put":
+                self.items[values[1]] = values[2]
+            elif verb == "remove":
+                self.items.pop(values[1], None)
+            elif verb == "event":
+                self.events += values
 
 
 def task_of(word, rest):
     """Returns the fields of the line `task` that a line stands for."""
-    if word in ("client", "timer"):
-        return ["Puppet", word, "run", compact({"steps": rest})]
-    if word == "callback":
+    if word in ("client", "timer", "query"):
+        return ["Puppet", word, "look" if word == "query" else "run", compact({"steps": rest})]
+    if word in ("callback", "result"):
         code, result, steps = rest.split("|")
-        return ["Puppet", word, "resume", compact({"steps": steps}), code, result]
+        return ["Puppet", "callback", "resume", compact({"steps": steps}), code, result]
     assert word == "task", f"a worker can't play the line `{word}`"
     return fields(rest)
 
@@ -109,11 +164,11 @@ class HarnessRun:
     """Plays one case, and collects by subject the fields that the case expects and those that the harness shows."""
 
     def __init__(self):
-        self.harness = chatroom.Harness(Puppet)
+        self.harness = chatroom.Harness(Puppet, date=EPOCH + FIRST_DATE * MILLISECOND)
         # No public method shows a state's unknown fields, or tells a retry from a deferred call.
-        self.entity = self.harness._entities["Puppet", "ann"]
+        self.entity = self.harness._servers.entities["Puppet", "ann"]
         self.expected, self.found = defaultdict(list), defaultdict(list)
-        self.state, self.time = "", 0
+        self.state, self.items, self.time, self.caller = "", {}, 0, ""
         # Of the last task, and of the last client's call.
         self.origin, self.reply = "", None
 
@@ -129,9 +184,15 @@ class HarnessRun:
                     self.expect(verb, values)
             elif word == "answered":
                 self.expected["answered"] += fields(rest)
+            elif word == "from":
+                self.caller = fields(rest)[0]
+            elif word == "sent":
+                key, steps = fields(rest)
+                self.expected["messages"] += ["Other", key, "run", compact({"steps": steps})]
             else:
                 self.origin = word
-                {"client": self.call, "callback": self.call_back, "timer": lambda steps: None}[word](rest)
+                if word not in ("timer", "result", "attempt"):
+                    {"client": self.call, "query": self.call, "callback": self.call_back}[word](rest)
         if not self.entity.mailbox:
             self.harness.advance(2 * protocol.MAX_DELAY / 1000)
         self.compare()
@@ -139,7 +200,8 @@ class HarnessRun:
     def call(self, steps):
         self.compare()
         try:
-            self.reply = self.harness.start(Puppet, "ann").run(steps)
+            entity = self.harness.start(Puppet, "ann", caller=self.caller)
+            self.reply = entity.look(steps) if self.origin == "query" else entity.run(steps)
         except Exception as error:  # noqa: BLE001 (a harness raises what a worker would log)
             self.reply = Future()
             self.reply.set_exception(chatroom.FailedError(str(error)))
@@ -151,8 +213,11 @@ class HarnessRun:
         {"ok": lambda: sent.reply(json.loads(result)), "refused": lambda: sent.refuse(result)}[code]()
 
     def expect(self, verb, values):
-        if verb == "return" and self.origin == "client":
+        if verb == "return" and self.origin in ("client", "query"):
             check(["again"] if self.entity.mailbox else outcome(self.reply), values)
+        elif verb in ("return", "again") and self.origin == "attempt":
+            # The lines after it show what comes of that.
+            pass
         elif verb == "return":
             self.expected["dead letters"] += [] if values[0] == "ok" else values
         elif verb == "again":
@@ -161,13 +226,21 @@ class HarnessRun:
             self.reply.add_done_callback(lambda reply: self.found["answered"].extend(outcome(reply)))
         elif verb in ("state", "delete"):
             self.state = "".join(values)
+            self.items = self.items if verb == "state" else {}
+        elif verb == "clear":
+            self.items = {}
+        elif verb == "put":
+            self.items[values[1]] = values[2]
+        elif verb == "remove":
+            self.items.pop(values[1], None)
         elif verb in ("send", "ask"):
             self.expected["messages"] += values[:-2]
-        elif verb == "event":
+        elif verb in ("event", "emit"):
             self.expected["events"] += values
         else:
             # What these bring about has lines of its own.
-            assert verb in ("timer", "cancel", "reply"), f"a harness can't show the effect `{verb}`"
+            known = ("timer", "at", "every", "post", "start", "cancel", "reply")
+            assert verb in known, f"a harness can't show the effect `{verb}`"
 
     def compare(self):
         harness, found = self.harness, self.found
@@ -178,6 +251,7 @@ class HarnessRun:
             body = [sent.key, sent.handler, compact(sent.arguments)] if sent.key else [sent.text]
             found["messages"] += [sent.route, *body]
         check([self.entity.state], [self.state])
+        assert self.entity.maps["notes"].values == self.items
         for subject in {*found, *self.expected}:
             check([subject, *found[subject]], [subject, *self.expected[subject]])
 
@@ -200,18 +274,23 @@ class Cases(unittest.TestCase):
                 stdin=theirs,
                 stderr=subprocess.DEVNULL,
                 cwd=HERE.parent,
-                env={**os.environ, "CHATROOM_WORKER": mode},
+                env={**os.environ, "CHATROOM_WORKER": mode, "CHATROOM_WORKER_PROTOCOL": "2"},
             )
         with worker, ours, ours.makefile("rb") as answers:
+            manifest = json.loads(answers.readline().removeprefix(b"manifest\t"))
+            self.assertEqual((manifest["tasks"], manifest["authorizes"]), (["work"], True))
+            self.assertEqual(manifest["types"]["Puppet"]["maps"], ["notes"])
+            self.assertTrue(manifest["types"]["Puppet"]["handlers"]["look"]["query"])
             self.assertEqual(answers.readline(), b"hello\t1\tPuppet\n")
 
-            def ask(line):
-                ours.sendall(f"{line}\n".encode())
-                return answers.readline().decode().removesuffix("\n")
+            def ask(*message):
+                if message:
+                    ours.sendall("\t".join(message).encode() + b"\n")
+                return answers.readline().decode().removesuffix("\n").split("\t")
 
             for name, lines in cases_for("python", "workers", *names):
                 with self.subTest(name):
-                    play_on_worker(ask, lines)
+                    WorkerRun(ask).play(lines)
 
     def test_a_worker_of_chatroom_run(self):
         self.run_worker("serve", "python-run")
@@ -231,4 +310,4 @@ class Cases(unittest.TestCase):
     def test_the_effects_are_those_of_the_cases(self):
         answers = [rest for _, lines in CASES for word, rest in lines if word == "=>"]
         verbs = {effect[0] for answer in answers for effect in effects(answer)}
-        self.assertEqual(verbs - {"again"}, set(protocol.VERBS.values()))
+        self.assertEqual(verbs - {"again", "emit"}, set(protocol.VERBS.values()))

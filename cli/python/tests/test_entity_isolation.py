@@ -31,6 +31,7 @@ import chatroom
 from chatroom._entities import task
 from chatroom._entities.definition import type_of
 from chatroom._entities.executor import Executor
+from chatroom._entities.host import Code
 
 TENANT = contextvars.ContextVar("tenant", default="none")
 LIMITS = {"free": 1}
@@ -57,7 +58,9 @@ def define(hints=None, base=object, **members):
 def answer(cls, handler, report=lambda task, error: None):
     """Runs a client's call as a worker does, on the current thread."""
     call = task.Task("1", cls.__name__, "a", "id", "0", "0", "client", handler)
-    return task.start({cls.__name__: type_of(cls)}, call, report)
+    host = types.SimpleNamespace(code=Code({cls.__name__: type_of(cls)}, {}, None), report=report)
+    host.is_test = host.has_spans = False
+    return task.start(host, call)
 
 
 class Variables(unittest.TestCase):

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-import math
-import threading
+import time
 from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from . import protocol, wire
+from . import maps, protocol, schedule, wire
 from .codec import INFERRED, STRING
 from .definition import E, EntityType, type_of
+from .events import EntityEvent
+from .jobs import Task, function_of
 from .proxy import Invocation, Sender
-
-# The longest delay of a timer, in seconds.
-_MAX_DELAY = protocol.MAX_DELAY // 1000
+from .scope import Scope
 
 if TYPE_CHECKING:
+    # Type checkers have this module even if it is not installed.
+    from typing_extensions import Concatenate, ParamSpec
+
+    P = ParamSpec("P")
+
     # Type checkers accept an instance of a subclass of Any for every return type.
     class _Later(Any): ...  # type: ignore[misc]
 else:
@@ -36,64 +41,114 @@ class Context:
     """
 
     __slots__ = (
+        "_date",
         "_effects",
         "_final_state",
-        "_has_ended",
         "_instance",
         "_is_deferred",
         "_kind",
-        "_lock",
-        "_report_late",
-        "_types",
+        "_maps",
+        "_scope",
+        "_starts",
+        "caller",
         "id",
         "key",
         "now",
+        "traceparent",
     )
 
-    def __init__(
-        self, types: Mapping[str, EntityType], kind: EntityType, instance: object, key: str, call_id: str, now: float
-    ) -> None:
-        self.key = key
+    def __init__(self, scope: Scope, kind: EntityType, instance: object, traceparent: str) -> None:
+        task = scope.task
+        self.key = task.key
         """The key of this entity."""
-        self.id = call_id
+        self.id = task.id
         """Identifies the call, and is the same if the handler runs again: an idempotency key for outside services."""
-        self.now = now
+        self.now = int(task.time) / 1000
         """The log time in seconds at which the call arrived. It stands still in an outage, so it is no date."""
-        self._types, self._kind, self._instance = types, kind, instance
+        self.caller = task.caller
+        """The user for whom the call is made, or empty. Its sends, timers, tasks and callbacks have the same."""
+        self.traceparent = traceparent
+        """The W3C `traceparent` of the chain of calls that this one belongs to, or empty."""
+        self._scope, self._kind, self._instance = scope, kind, instance
+        self._maps = {name: vars(instance)[name] for name in kind.maps}
+        self._date = int(task.date) if task.date else time.time_ns() // 1_000_000
         self._effects: list[protocol.Effect] = []
+        self._starts = 0
         self._is_deferred = False
-        # The state at the call of `delete`, if there was one.
+        # The fields at the call of `delete`, if there was one.
         self._final_state: dict[str, Any] | None = None
-        # With the lock, an effect from another thread either precedes the end or raises. It also names timers.
-        self._lock = threading.RLock()
-        self._has_ended = False
-        self._report_late: Callable[[BaseException], None] | None = None
+
+    @property
+    def date(self) -> datetime:
+        """The date in UTC at which this run began or, for `at` and `every`, at which its timer was due."""
+        return wire.load_date(self._date)
 
     def send(
         self,
         entity: type[E] | str,
         key: str,
         *,
+        name: str | None = None,
+        delay: float | timedelta = 0,
+        timeout: float | timedelta | None = None,
         then: Callable[..., object] | None = None,
         context: Mapping[str, object] | None = None,
     ) -> Sender[E]:
-        """Calls an entity exactly once, after this handler: `ctx.send(Account, "ann").deposit(5)`.
+        """Calls an entity exactly once, after this handler and `delay`: `ctx.send(Account, "ann").deposit(5)`.
 
-        `then` is a callback of this entity. It gets the `Result`, and `context` as further arguments.
+        `then` is a callback of this entity. It gets one `Result`, and `context` as further arguments. That has the
+        code `timeout` if there is no other within `timeout`, or `cancelled` after a `cancel` of the send's `name`.
         """
         callback = self._callback(then, context)
+        if timeout is not None and then is None:
+            raise TypeError(f"ctx.send: timeout={timeout!r} without `then`: expected a callback that is told of it")
+        options = (
+            "" if name is None else wire.name(name, "ctx.send: name"),
+            str(wire.milliseconds(delay, "ctx.send: delay")),
+            "" if timeout is None else str(wire.milliseconds(timeout, "ctx.send: timeout", 0.001)),
+        )
+        types = self._scope.host.code.types
         if not isinstance(entity, str):
             # A message names its receiver only by the name of the class.
             meant = type_of(entity)
-            self._types.get(meant.name, meant).check_stands_for(meant)
+            types.get(meant.name, meant).check_stands_for(meant)
 
         def send(call: Invocation) -> None:
-            if call.signature is None and call.type in self._types:
+            if call.signature is None and call.type in types:
                 # A call that the receiver does not understand would block its mailbox.
-                self._types[call.type].callable_handler(call.handler).check_arguments(call.arguments)
-            self._add(protocol.Send(call.type, call.key, call.handler, call.arguments, *callback))
+                types[call.type].callable_handler(call.handler).check_arguments(call.arguments)
+            plain = protocol.Send(call.type, call.key, call.handler, call.arguments, *callback)
+            self._add(plain if options == ("", "0", "") else protocol.Post(*options, *plain))
 
         return Sender(entity, key, send)
+
+    def start(
+        self,
+        task: Callable[Concatenate[Task, P], object],
+        *,
+        name: str | None = None,
+        delay: float | timedelta = 0,
+        then: Callable[..., object] | None = None,
+        context: Mapping[str, object] | None = None,
+    ) -> Callable[P, str]:
+        """Starts a task after this handler and `delay`, and returns its id: `ctx.start(charge)(customer, 5)`.
+
+        `name`, `then` and `context` are as for `send`. The callback comes once no attempt runs any more.
+        """
+        function = function_of(task)
+        self._scope.host.check_serves(function)
+        callback = self._callback(then, context)
+        holder = "" if name is None else wire.name(name, "ctx.start: name")
+        numbers = [str(number) for number in (wire.milliseconds(delay, "ctx.start: delay"), *function.policy)]
+
+        def start(*args: P.args, **kwargs: P.kwargs) -> str:
+            arguments = function.signature.dump_arguments(args, kwargs)
+            with self._scope.lock:
+                self._add(protocol.Start._make([holder, *numbers, function.name, arguments, *callback]))
+                self._starts += 1
+                return f"{self.id}.{self._starts}"
+
+        return start
 
     def ask(
         self,
@@ -110,47 +165,88 @@ class Context:
         message = wire.bounded(text, protocol.MAX_PAYLOAD, "ctx.ask")
         self._add(protocol.Ask(wire.name(route, "route"), message, *self._callback(then, context)))
 
-    def after(self, seconds: float, name: str | None = None) -> Sender[Any]:
+    def after(self, seconds: float | timedelta, name: str | None = None) -> Sender[Any]:
         """Sets a durable timer that calls a handler of this entity: `ctx.after(60).expire()`.
 
         A timer with a `name` replaces an earlier one of that name, and can be cancelled. Timers that a
         call sets with the same delay fire in the order in which it set them.
         """
-        if not isinstance(seconds, (int, float)) or not 0 <= seconds <= _MAX_DELAY:
-            raise wire.expected(f"0 to {_MAX_DELAY} seconds", seconds, "ctx.after")
-        # Rounding first keeps the error of a float from adding a millisecond.
-        milliseconds = math.ceil(round(seconds * 1000, 3))
+        delay = str(wire.milliseconds(seconds, "ctx.after"))
+        return self._timer("ctx.after", lambda call: protocol.Timer(self._name(name), delay, *call))
 
-        def set_timer(call: Invocation) -> None:
-            if self._final_state is not None:
-                raise wire.Mismatch("expected no timer after ctx.delete(), which would discard it", "ctx.after")
-            with self._lock:
-                timer = f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
-                self._add(protocol.Timer(timer, str(milliseconds), call.handler, call.arguments))
+    def at(self, date: datetime, name: str | None = None) -> Sender[Any]:
+        """Sets a timer for a date with a time zone: `ctx.at(deadline).expire()`. One for a past date fires at once."""
+        due = str(wire.dump_date(date, "ctx.at"))
+        return self._timer("ctx.at", lambda call: protocol.At(self._name(name), due, *call))
 
-        return Sender(self._kind.cls, self.key, set_timer)
+    def every(self, rule: str | float | timedelta, zone: str = "UTC", name: str | None = None) -> Sender[Any]:
+        """Calls a handler at each date of a cron expression, or at an interval: `ctx.every("0 9 * * *").report()`.
+
+        Its `name` is the handler's unless another is given. Setting the same schedule again changes nothing.
+        """
+        wire.name(zone, "ctx.every: zone")
+        try:
+            if isinstance(rule, str):
+                text = wire.name(rule, "")
+                schedule.check(text, zone)
+            elif (interval := wire.milliseconds(rule, "")) < schedule.SHORTEST_INTERVAL:
+                raise wire.expected("an interval of at least 1 second", rule)
+            else:
+                schedule.check("@daily", zone)
+                text = str(interval)
+        except wire.Mismatch as error:
+            raise error.within("ctx.every") from None
+
+        def every(call: tuple[str, str]) -> protocol.Effect:
+            return protocol.Every(call[0] if name is None else self._name(name), text, zone, str(self._date), *call)
+
+        return self._timer("ctx.every", every)
 
     def cancel(self, name: str) -> None:
-        """Cancels a timer, even one that is already due. Does nothing if there is none of that name."""
+        """Cancels a timer, even one that is already due, or a send or task, whose callback then gets `cancelled`.
+
+        Does nothing if there is none of that name.
+        """
         self._add(protocol.Cancel(wire.name(name, "timer")))
+
+    def events(self, after: int = 0, limit: int | None = None, *, last: int | None = None) -> list[EntityEvent]:
+        """Returns this entity's retained events above the number `after`: at most `limit`, or the `last` few.
+
+        The events of this call are not among them, since they have yet to commit.
+        """
+        wire.count(after, "ctx.events: after", 0)
+        if last is not None:
+            if limit is not None:
+                raise TypeError(f"ctx.events: limit={limit!r} and last={last!r}: expected only one of them")
+            limit = wire.count(last, "ctx.events: last", 0)
+            after = max(after, int(self._scope.read("events", "0", "0")[0]) - limit)
+        elif limit is not None:
+            wire.count(limit, "ctx.events: limit", 0)
+        events: list[EntityEvent] = []
+        while size := protocol.MAX_PAGE if limit is None else min(protocol.MAX_PAGE, limit - len(events)):
+            newest, first, *page = self._scope.read("events", str(after), str(size))
+            events += [EntityEvent(number, wire.loads(text, "event")) for number, text in enumerate(page, int(first))]
+            if not page or (after := events[-1].number) >= int(newest):
+                break
+        return events
 
     def publish(self, event: object) -> None:
         """Appends an event, such as a dict or a dataclass, to this entity's stream."""
         self._add(protocol.Event(wire.dumps(INFERRED.encode(event, None), "event")))
 
     def delete(self) -> None:
-        """Removes the state and the timers when the handler ends, and fails the calls that still await a reply.
+        """Removes the state, maps and timers when the handler ends, and fails the calls that still await a reply.
 
-        Changing the state or setting a timer afterwards fails the call.
+        Sends and tasks go on. Changing the state or setting a timer afterwards fails the call.
         """
-        with self._lock:
-            self._check_running(protocol.Delete)
-            self._final_state = self._kind.fields.encode(self._instance, None)
+        with self._scope.lock:
+            self._check_allowed(protocol.Delete)
+            self._final_state = self._fields()
 
     def defer(self) -> str:
         """Leaves the caller waiting, and returns a token for `reply` or `refuse` in a later call of this entity."""
-        with self._lock:
-            self._check_running(protocol.Defer)
+        with self._scope.lock:
+            self._check_allowed(protocol.Defer)
             self._is_deferred = True
         return self.id
 
@@ -164,27 +260,31 @@ class Context:
         self._add(protocol.Reply(wire.name(token, "token"), protocol.REFUSED, wire.reason(reason)))
 
     def _add(self, effect: protocol.Effect) -> None:
-        with self._lock:
-            self._check_running(type(effect))
+        with self._scope.lock:
+            self._check_allowed(type(effect))
             self._effects.append(effect)
 
-    def _end(self, report_late: Callable[[BaseException], None] | None) -> None:
-        with self._lock:
-            self._has_ended = True
-            self._report_late = report_late
+    def _check_allowed(self, effect: type[protocol.Effect]) -> None:
+        self._scope.check_change(f"the effect `{protocol.VERBS[effect]}`")
 
-    def _check_running(self, effect: type[protocol.Effect]) -> None:
-        if not self._has_ended:
-            return
-        verb = protocol.VERBS[effect]
-        error = RuntimeError(
-            f"{self._kind.name}({self.key!r}): the effect `{verb}` came after its handler had ended, and is lost: "
-            "expected the handler to wait for the task or thread that uses its `ctx`"
-        )
-        # Nobody may ever look at the exception of a task in the background.
-        if self._report_late is not None:
-            self._report_late(error)
-        raise error
+    def _fields(self) -> dict[str, Any]:
+        """Returns the data of each field as it is now, and the changes of each map."""
+        changes = {name: maps.changes(items) for name, items in self._maps.items()}
+        return {**self._kind.fields.encode(self._instance, None), **changes}
+
+    def _name(self, name: str | None) -> str:
+        return f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
+
+    def _timer(self, place: str, effect: Callable[[tuple[str, str]], protocol.Effect]) -> Sender[Any]:
+        """Returns this entity, whose methods add the `effect` for a handler and its arguments."""
+
+        def set_timer(call: Invocation) -> None:
+            if self._final_state is not None:
+                raise wire.Mismatch("expected no timer after ctx.delete(), which would discard it", place)
+            with self._scope.lock:
+                self._add(effect((call.handler, call.arguments)))
+
+        return Sender(self._kind.cls, self.key, set_timer)
 
     def _callback(self, then: Callable[..., object] | None, context: Mapping[str, object] | None) -> tuple[str, str]:
         if then is None:

@@ -28,6 +28,8 @@ class Coroutines:
         # Waking the event loop is a system call, so one wake-up starts all of these.
         self._unstarted: deque[Coroutine[Any, Any, str]] = deque()
         self._is_spawn_scheduled = False
+        self._held: deque[str] = deque()
+        self._thread: int | None = None
         # The event loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -42,7 +44,17 @@ class Coroutines:
         if self._loop is None:
             self._supervisor.queue(line)
         else:
-            self._loop.call_soon_threadsafe(self._answer, line)
+            self._held.append(line)
+            self._loop.call_soon_threadsafe(self.release_held)
+
+    def release_held(self) -> None:
+        """Queues the lines that wait for the event loop. Only its thread calls this."""
+        while self._held:
+            self._answer(self._held.popleft())
+
+    def is_current_thread(self) -> bool:
+        """Returns whether the caller runs on the event loop."""
+        return threading.get_ident() == self._thread
 
     def _event_loop(self) -> asyncio.AbstractEventLoop:
         with self._starting_loop:
@@ -61,6 +73,7 @@ class Coroutines:
     def _spawn(self) -> None:
         # This comes first, so that a coroutine which is added meanwhile schedules another call.
         self._is_spawn_scheduled = False
+        self._thread = threading.get_ident()
         loop = self._event_loop()
         for _ in range(len(self._unstarted)):
             task = loop.create_task(self._await(self._unstarted.popleft()))

@@ -30,7 +30,6 @@ _TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]*")
 _TYPE, _INTERNAL = "__chatroom_entity__", "__chatroom_internal__"
 _QUERY = "__chatroom_query__"
 _VERSION = "$version"
-_MAX_INDEXES = 16
 _ORDERED = "str, int, float, bool, an Enum, Literal, UUID, date, datetime or Decimal, which may be Optional"
 
 
@@ -192,8 +191,8 @@ class EntityType:
         lowest = 1 if upgrade is None else 2
         if type(version) is not int or version < lowest:
             raise TypeError(f"{self.name}: version {version!r}: expected an integer, at least {lowest}")
-        if not isinstance(index, (list, tuple)) or len(index) > _MAX_INDEXES:
-            raise TypeError(f"{self.name}: index={index!r}: expected a list of at most {_MAX_INDEXES} names of fields")
+        if not isinstance(index, (list, tuple)) or len(index) > protocol.MAX_INDEXES:
+            raise TypeError(f"{self.name}: index={index!r}: expected a list of at most {protocol.MAX_INDEXES} fields")
         self._index = index
         # The version to which older states are converted, if any are.
         self.upgrades_to = None if upgrade is None else version

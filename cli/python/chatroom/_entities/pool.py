@@ -10,14 +10,14 @@ busy, it sends the finished answers every few milliseconds, and looks at what th
   for the interpreter lock until none answers in time. So each former leader that still computes gives the
   present one more time.
 
-Two kinds of call do not hold up the leader at all. Those of a handler that often blocks get a thread each, since
-waiting for the monitor would start only one in each tick. Coroutines go to the event loop.
+Two kinds of call do not hold up the leader at all. Jobs, and the calls of a handler that often blocks, get a thread
+each, since waiting for the monitor would start only one in each tick. Coroutines go to the event loop.
 
 These invariants hold:
 
 - **There is one leader.** When a task ends, its leader may be replaced at the same moment. Both threads then try
   to claim the `_Run`, and only the winner leads on or appoints a leader.
-- **Only the leader reads**, or the monitor between its claim and the appointment. So reading needs no lock.
+- **Only the leader receives**, or the monitor between its claim and the appointment. So that needs no lock.
 - **A leader can always be replaced.** It begins a task only while there is a spare thread. Otherwise it declines
   the task, which then waits in the supervisor, where its deadline does not run.
 - **No answer waits for a handler.** Whoever queues an answer also sends it before running another handler, or
@@ -31,19 +31,22 @@ The supervisor's window of tasks bounds all queues.
 from __future__ import annotations
 
 import functools
-import sys
 import threading
 import time
+import weakref
+from collections.abc import Callable, Sequence
 from socket import socket as Socket
 from typing import NoReturn
 
 from . import protocol
 from .activity import Activity
 from .coroutines import Coroutines
-from .process import exit_if_forked
+from .host import Code, Host, Types
+from .jobs import Cancellation
+from .process import exit_if_forked, exit_soon
 from .protocol import Task
 from .supervisor import Supervisor
-from .task import Report, Types, start
+from .task import start
 from .threads import Threads
 
 # Times are in seconds. How often the monitor looks at a busy leader.
@@ -55,6 +58,10 @@ _MAX_TIME_SLICE = 0.5
 _MAX_SILENCE = 1.0
 # The most handed-off calls that wait for their threads to get a processor.
 _MAX_STARTING = 8
+# How long a coroutine may hold up the event loop for the answer to a read. Then its call is tried again.
+_MAX_LOOP_WAIT = 1.0
+
+_CANCEL = f"{protocol.CANCEL}\t"
 
 
 class _Scores:
@@ -71,12 +78,14 @@ class _Scores:
     _SLOW = 0.0005
     # A call that uses more CPU time computes. Its handler would gain nothing from more threads.
     _COMPUTES = 0.002
+    _HOOK = ("", protocol.AUTHORIZE)
 
     def __init__(self, types: Types) -> None:
         self._scores = {(name, handler): 0 for name, kind in types.items() for handler in kind.handlers}
+        self._scores[self._HOOK] = 0
 
     def often_blocks(self, task: Task) -> bool:
-        return self._scores.get((task.type, task.handler), 0) > self._THRESHOLD
+        return self._scores.get(self._handler(task), 0) > self._THRESHOLD
 
     def note_blocked(self, task: Task) -> None:
         self._add(task, self._PENALTY)
@@ -89,9 +98,12 @@ class _Scores:
         else:
             self._add(task, self._PENALTY if seconds - cpu > self._SLOW else -1)
 
+    def _handler(self, task: Task) -> tuple[str, str]:
+        return self._HOOK if task.origin == protocol.AUTHORIZE else (task.type, task.handler)
+
     def _add(self, task: Task, change: int) -> None:
         # An update that is lost in a race only delays the decision by a call.
-        handler = task.type, task.handler
+        handler = self._handler(task)
         if (score := self._scores.get(handler)) is not None and (score or change > 0):
             self._scores[handler] = max(0, min(self._MAX_SCORE, score + change))
 
@@ -110,17 +122,19 @@ class _Run:
         return self._claim.acquire(blocking=False)
 
 
-class Pool:
+class Pool(Host):
     """Serves a supervisor's socket."""
 
-    def __init__(self, socket: Socket, types: Types, report: Report) -> None:
-        self._types = types
+    def __init__(self, socket: Socket, code: Code, report: Callable[[Task, BaseException], None]) -> None:
+        super().__init__(code)
         self._report = report
         self._wake_monitor = threading.Event()
         self._supervisor = Supervisor(socket, on_close=self._wake_monitor.set)
         self._threads = Threads()
         self._coroutines = Coroutines(self._threads, self._supervisor, self._wake_monitor)
-        self._scores = _Scores(types)
+        self._scores = _Scores(code.types)
+        # Of the jobs that have not ended, by the number of their task.
+        self._cancellations: weakref.WeakValueDictionary[str, Cancellation] = weakref.WeakValueDictionary()
         # What the leader runs now.
         self._leading: _Run | None = None
         # The unfinished runs that were computing when their threads lost the lead.
@@ -136,7 +150,7 @@ class Pool:
             # Clearing before looking loses no wake-up.
             self._wake_monitor.clear()
             if self._supervisor.is_closed:
-                sys.exit()
+                exit_soon()
             if self._leading is None and not self._supervisor.has_unsent():
                 self._wake_monitor.wait()
             if run := self._leading:
@@ -144,6 +158,20 @@ class Pool:
             else:
                 time.sleep(_TICK)
             self._supervisor.flush()
+
+    def report(self, task: Task, error: BaseException) -> None:
+        self._report(task, error)
+
+    def read(self, task: Task, request: Sequence[str]) -> list[str]:
+        timeout = None
+        if self._coroutines.is_current_thread():
+            # A loop that waits for its supervisor is not hung, however many coroutines do so in a row.
+            self._coroutines.release_held()
+            timeout = _MAX_LOOP_WAIT
+        return self._supervisor.ask(task.number, protocol.read(task, request), timeout)
+
+    def emit(self, task: Task, event: str) -> None:
+        self._supervisor.send(protocol.emit(task, event))
 
     def _watch(self, run: _Run) -> None:
         """Waits for a tick, and replaces the leader if its task holds up the others."""
@@ -170,9 +198,15 @@ class Pool:
             if line == protocol.PING:
                 self._pong()
                 continue
+            if line.startswith(_CANCEL):
+                if cancellation := self._cancellations.get(line.split("\t")[1]):
+                    cancellation.set()
+                continue
             task = protocol.parse_task(line)
             if not self._threads.has_spare():
                 self._supervisor.queue(protocol.declined(task))
+            elif task.origin == protocol.JOB:
+                self._hand_off(task, self._cancellations.setdefault(task.number, Cancellation()))
             elif self._scores.often_blocks(task):
                 self._hand_off(task)
             elif not self._run_as_leader(_Run(task, thread)):
@@ -191,20 +225,20 @@ class Pool:
         self._leading = None
         return True
 
-    def _hand_off(self, task: Task) -> None:
+    def _hand_off(self, task: Task, cancellation: Cancellation | None = None) -> None:
         self._starting.acquire()
         self._keep_alive()
-        self._threads.run(functools.partial(self._run_alone, task))
+        self._threads.run(functools.partial(self._run_alone, task, cancellation))
 
-    def _run_alone(self, task: Task) -> None:
+    def _run_alone(self, task: Task, cancellation: Cancellation | None) -> None:
         self._starting.release()
-        self._run(task)
+        self._run(task, cancellation)
         self._supervisor.flush()
 
-    def _run(self, task: Task) -> None:
+    def _run(self, task: Task, cancellation: Cancellation | None = None) -> None:
         began = time.monotonic()
         cpu_before = time.thread_time()
-        answer = start(self._types, task, self._report)
+        answer = start(self, task, cancellation)
         exit_if_forked()
         ended = time.monotonic()
         self._scores.note_end(task, ended - began, cpu_before)

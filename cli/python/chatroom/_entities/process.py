@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import atexit
+import contextlib
 import os
 import sys
+import threading
 import traceback
 from typing import NoReturn
 
 _WORKER = os.getpid()
+# For how many seconds a worker that ends waits for the application's threads.
+_GRACE = 1.0
 
 
 def exit_now(status: int) -> NoReturn:
@@ -17,6 +22,22 @@ def exit_now(status: int) -> NoReturn:
         sys.stderr.flush()
     finally:
         os._exit(status)
+
+
+def exit_soon() -> NoReturn:
+    """Ends as a program does, but without waiting long for threads: their job may already have a further attempt."""
+    joined = threading.Event()
+    # These functions run once the threads have ended, the last one first.
+    atexit.register(joined.set)
+
+    def insist() -> None:
+        if not joined.wait(_GRACE):
+            atexit._run_exitfuncs()
+            exit_now(0)
+
+    with contextlib.suppress(RuntimeError):
+        threading.Thread(target=insist, daemon=True).start()
+    sys.exit()
 
 
 def crash() -> NoReturn:

@@ -26,6 +26,8 @@ MAX_MAILBOX = 1024
 MAX_WINDOW = 4096
 # How many keys, items or events one request returns.
 MAX_PAGE = 1000
+# How many fields of a type have an index.
+MAX_INDEXES = 16
 # In milliseconds: the longest delay of a timer, which is a century, and the first and longest pause after `again`.
 MAX_DELAY = 100 * 365 * 86_400_000
 MIN_BACKOFF = 100

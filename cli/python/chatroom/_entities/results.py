@@ -41,12 +41,12 @@ def error_for(code: str, reason: str) -> _errors.Error:
 
 
 class Result(Generic[T_co]):
-    """The outcome of `Context.send` or `Context.ask`, as a callback receives it."""
+    """The outcome of `Context.send`, `Context.start` or `Context.ask`, as a callback receives it."""
 
     def __init__(self, value: T_co, *, code: str = OK, error: str = "") -> None:
         self._value = value
         self.code = code
-        """`ok`, or an error's code such as `refused` or `failed`."""
+        """`ok`, or an error's code such as `refused`, `failed`, `cancelled` or `timeout`."""
         self.error = error
         """Why the call failed. Empty if it succeeded."""
 

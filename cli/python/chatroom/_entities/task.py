@@ -1,4 +1,4 @@
-"""Runs one handler: from a `task` message of the worker protocol to its `done` or `again`."""
+"""Runs one `task` message of the worker protocol, up to its `done` or `again`. Most are calls of a handler."""
 
 from __future__ import annotations
 
@@ -6,53 +6,52 @@ import contextlib
 import contextvars
 import functools
 import weakref
-from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping
-from types import CoroutineType, coroutine
+from collections.abc import Callable, Coroutine, Generator
+from types import coroutine
 from typing import Any
 
-from . import protocol, shared, wire
+from . import hook, jobs, maps, protocol, shared, wire
 from .codec import Unknown
 from .context import LATER, Context
 from .definition import EntityType, Handler
+from .host import Host
 from .protocol import Effect, Task
-from .results import Refused, Result, Retry
+from .results import Result, Retry
+from .run import Answer, Run, again, failure
+from .scope import Scope
+from .tracing import Span
 from .wire import Mismatch
 
 # For how many turns of the event loop a test lets a handler's tasks outlive it.
 _LINGERING_TURNS = 100
 
-Types = Mapping[str, EntityType]
-# Is told of each exception that points to a bug in the application, unlike `Refused` and `Retry`.
-# That may happen after the task's answer, on any thread, and during a garbage collection.
-Report = Callable[[Task, BaseException], None]
 
-
-def start(types: Types, task: Task, report: Report, *, is_test: bool = False) -> str | Coroutine[Any, Any, str]:
-    """Runs a task, and returns the answer or, for an `async def`, a coroutine that returns the answer.
-
-    `is_test` says that the caller cancels the asyncio tasks that a handler leaves behind.
-    """
+def start(host: Host, task: Task, cancellation: jobs.Cancellation | None = None) -> Answer:
+    """Runs a task of any origin. Only the attempt of a job heeds a `cancellation`."""
     # No context variable, such as that of `decimal`, passes from one call to another.
     variables = contextvars.Context()
     try:
-        answer = variables.run(_start, types, task, report, is_test)
+        if task.origin == protocol.JOB:
+            answer = variables.run(jobs.start, host, task, cancellation or jobs.Cancellation())
+        else:
+            answer = variables.run(hook.start if task.origin == protocol.AUTHORIZE else _start, host, task)
     except BaseException as error:  # noqa: BLE001 (every task must be answered)
-        return _abort(task, error, report)
-    return answer if isinstance(answer, str) else _finish(variables, answer, task, report)
+        return _abort(host, task, error)
+    return answer if isinstance(answer, str) else _finish(variables, answer, host, task)
 
 
-async def _finish(variables: contextvars.Context, answer: Coroutine[Any, Any, str], task: Task, report: Report) -> str:
+async def _finish(variables: contextvars.Context, answer: Coroutine[Any, Any, str], host: Host, task: Task) -> str:
     try:
         return await _drive(variables, answer)
     except BaseException as error:  # noqa: BLE001 (every task must be answered)
-        return _abort(task, error, report)
+        return _abort(host, task, error)
 
 
-def _abort(task: Task, error: BaseException, report: Report) -> str:
+def _abort(host: Host, task: Task, error: BaseException) -> str:
     """Fails a call for an exception before or after its handler, which may have come from `report` itself."""
     with contextlib.suppress(BaseException):
-        report(task, error)
-    return _error(task, protocol.FAILED, wire.describe(error))
+        host.report(task, error)
+    return failure(task, protocol.FAILED, wire.describe(error))
 
 
 @coroutine
@@ -73,27 +72,45 @@ def _drive(variables: contextvars.Context, answer: Coroutine[Any, Any, str]) -> 
             resume = answer.throw
 
 
-def _start(types: Types, task: Task, report: Report, is_test: bool) -> str | Coroutine[Any, Any, str]:
-    kind = types.get(task.type)
+def _start(host: Host, task: Task) -> Answer:
+    kind = host.code.types.get(task.type)
     if kind is None:
         # The servers have this type, so the task was meant for the code before or after a deploy.
-        return _again(task, wire.expected(" or ".join(types), task.type, "type"))
+        return again(task, wire.expected(" or ".join(host.code.types), task.type, "type"))
     handler = kind.handlers.get(task.handler)
-    if handler is None or not _is_reachable(handler, task.origin):
-        known = [name for name, other in kind.handlers.items() if _is_reachable(other, task.origin)]
-        problem = f"{kind.name} has no handler {task.handler!r}: expected {' or '.join(known) or 'no call'}"
-        return _reject(task, protocol.NOT_FOUND, Mismatch(problem), report)
+    if task.origin == protocol.QUERY and (handler is None or handler.is_internal or not handler.is_query):
+        return again(task, f"{kind.name}.{task.handler} is no query in this code")
+    arguments: dict[str, Any] = {}
+    results: tuple[Result[Any], ...] = ()
+    if task.handler != protocol.UPGRADE:
+        if handler is None or not _is_reachable(handler, task.origin):
+            known = [name for name, other in kind.handlers.items() if _is_reachable(other, task.origin)]
+            problem = f"{kind.name} has no handler {task.handler!r}: expected {' or '.join(known) or 'no call'}"
+            return _reject(host, task, protocol.NOT_FOUND, Mismatch(problem))
+        try:
+            arguments = handler.load_arguments(task.arguments)
+            results = _results(handler, task)
+        except Mismatch as error:
+            return _reject(host, task, protocol.INVALID, error if error.path else error.within("arguments"))
     try:
-        arguments = handler.parameters.decode(wire.loads(task.arguments or "{}", ""), None)
-        results = _results(handler, task)
-    except Mismatch as error:
-        return _reject(task, protocol.INVALID, error if error.path else error.within("arguments"), report)
-    try:
-        attempt = _Attempt(types, kind, handler, task, report)
+        if handler is None:
+            return _upgrade(kind, task)
+        call = _Call(host, task, kind, handler, results, arguments)
     except BaseException as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
-        report(task, error)
-        return _again(task, f"the state is unreadable: {wire.describe(error)}")
-    return attempt.start(results, arguments, is_test)
+        host.report(task, error)
+        return again(task, f"the state is unreadable: {wire.describe(error)}")
+    return call.start()
+
+
+def _upgrade(kind: EntityType, task: Task) -> str:
+    effects: list[Effect] = [protocol.Return(protocol.OK, "null")]
+    if task.state:
+        unknown: Unknown = {}
+        instance = kind.load(task.state, unknown)
+        effects += [change for name in kind.maps for change in maps.changes(vars(instance)[name])]
+        if (state := kind.dump(instance, unknown)) != task.state:
+            effects.append(protocol.State(state))
+    return _done(task, effects)
 
 
 def _is_reachable(handler: Handler, origin: str) -> bool:
@@ -113,30 +130,17 @@ def _results(handler: Handler, task: Task) -> tuple[Result[Any], ...]:
         raise error.within("result") from None
 
 
-def _reject(task: Task, code: str, error: Mismatch, report: Report) -> str:
-    if task.origin == protocol.CLIENT:
-        return _error(task, code, error)
+def _reject(host: Host, task: Task, code: str, error: Mismatch) -> str:
+    if task.origin in (protocol.CLIENT, protocol.QUERY):
+        return failure(task, code, error)
     # Newer code may have sent this call, and nobody could repeat it.
-    report(task, error)
-    return _again(task, error)
+    host.report(task, error)
+    return again(task, error)
 
 
-def _error(task: Task, code: str, cause: object) -> str:
-    return protocol.done(task, protocol.encode_effects([protocol.Return(code, wire.reason(cause) or code)]))
-
-
-def _again(task: Task, cause: object) -> str:
-    return protocol.again(task, wire.reason(cause) or "the handler asked for a retry")
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    """Yields the exceptions in a group, such as a `TaskGroup` raises, or else the exception itself."""
-    # Before Python 3.11, the class comes from the package `exceptiongroup`.
-    if any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__):
-        for member in getattr(error, "exceptions", ()):
-            yield from _causes(member)
-    else:
-        yield error
+def _done(task: Task, effects: list[Effect]) -> str:
+    text = wire.bounded(protocol.encode_effects(effects), protocol.MAX_REPORT, "the effects of the call")
+    return protocol.done(task, text)
 
 
 def _check_unchanged(
@@ -174,69 +178,82 @@ async def _linger(instance: weakref.ref[Any]) -> None:
         del vars(loop)["time"]
 
 
-class _Attempt:
+class _Call(Run):
     """One run of a handler, on an instance of its own."""
 
-    def __init__(self, types: Types, kind: EntityType, handler: Handler, task: Task, report: Report) -> None:
-        self._kind, self._handler, self._task, self._report = kind, handler, task, report
+    def __init__(
+        self,
+        host: Host,
+        task: Task,
+        kind: EntityType,
+        handler: Handler,
+        results: tuple[Result[Any], ...],
+        arguments: dict[str, Any],
+    ) -> None:
+        super().__init__(host, task)
+        self._kind, self._handler, self._results, self._arguments = kind, handler, results, arguments
         self._unknown: Unknown = {}
         self._instance = kind.load(task.state, self._unknown)
         self._before = task.state or ("" if kind.has_generated_default else kind.dump(self._instance))
         # The known fields of the state that the handler left, unless it deleted the entity.
         self._after = ""
-        self._context = Context(types, kind, self._instance, task.key, task.id, int(task.time) / 1000)
+        self._scope = Scope(host, task, is_query=handler.is_query)
+        self._span = Span(host, task)
+        self._context = Context(self._scope, kind, self._instance, self._span.traceparent)
+        for items in self._context._maps.values():
+            maps.connect(items, self._scope)
+        self._initial = self._context._fields() if handler.is_query else None
         self._reads = shared.Reads((*kind.cls.__mro__, *kind.records))
+        self._released: weakref.ref[Any] | None = None
 
-    def start(
-        self, results: tuple[Result[Any], ...], arguments: dict[str, Any], is_test: bool
-    ) -> str | Coroutine[Any, Any, str]:
-        try:
-            value = getattr(self._instance, self._task.handler)(self._context, *results, **arguments)
-            if isinstance(value, CoroutineType):
-                return self._await(value, is_test)
-            answer = self._done(value)
-        except BaseException as error:  # noqa: BLE001 (even `sys.exit` must fail only this call)
-            return self._failed(error)
+    def _call(self) -> object:
+        return getattr(self._instance, self._task.handler)(self._context, *self._results, **self._arguments)
+
+    async def _await(self, function: Coroutine[Any, Any, object]) -> str:
+        answer = await super()._await(function)
+        if self._host.is_test and self._released is not None:
+            await _linger(self._released)
+        return answer
+
+    def _done(self, value: object) -> str:
+        self._scope.end(has_succeeded=True)
+        if self._scope.obstacle is not None:
+            raise Retry(self._scope.obstacle)
+        if error := self._reads.end():
+            raise error
+        effects = [self._reply(value)]
+        if self._task.trace not in ("", self._span.traceparent) and not self._handler.is_query:
+            effects.append(protocol.Trace(self._span.traceparent))
+        answer = _done(self._task, [*effects, *self._context._effects, *self._changes()])
+        self._span.end()
         self._release()
         return answer
 
-    async def _await(self, handler: Coroutine[Any, Any, object], is_test: bool) -> str:
-        try:
-            answer = self._done(await handler)
-        except BaseException as error:  # noqa: BLE001 (even a cancellation must be answered)
-            return self._failed(error)
-        instance = self._release()
-        if is_test:
-            await _linger(instance)
-        return answer
-
-    def _release(self) -> weakref.ref[Any]:
-        """Lets go of the instance. If the application still holds it, it is checked when that lets go too."""
-        reference = weakref.ref(self._instance)
-        del self._instance, self._context
-        if self._after and (instance := reference()) is not None:
-            report = functools.partial(self._report, self._task)
-            weakref.finalize(instance, _check_unchanged, self._kind, vars(instance), self._after, report)
-        return reference
-
-    def _done(self, value: object) -> str:
-        self._context._end(functools.partial(self._report, self._task))
-        if error := self._reads.end():
-            raise error
-        effects = [self._reply(value), *self._context._effects]
+    def _changes(self) -> list[Effect]:
+        """Returns the effects on the state and the maps."""
+        for name, items in self._context._maps.items():
+            if vars(self._instance).get(name) is not items:
+                place = f"{self._kind.name}.{name}"
+                raise Mismatch("expected no assignment to a Map: use its methods, such as clear and update", place)
+        if self._initial is not None:
+            self._check_fields(self._initial, "expected no change in a query")
+            self._after = self._kind.dump(self._instance)
+            return []
         if (final := self._context._final_state) is not None:
-            for name, data in self._kind.fields.encode(self._instance, None).items():
-                if data != final[name]:
-                    place = f"{self._kind.name}.{name}"
-                    raise Mismatch("expected no change after ctx.delete(), which would discard it", place)
-            effects.append(protocol.Delete())
-        else:
-            state = self._kind.dump(self._instance, self._unknown)
-            self._after = self._kind.dump(self._instance) if self._unknown else state
-            if state != self._before:
-                effects.append(protocol.State(state))
-        text = wire.bounded(protocol.encode_effects(effects), protocol.MAX_REPORT, "the effects of the call")
-        return protocol.done(self._task, text)
+            self._check_fields(final, "expected no change after ctx.delete(), which would discard it")
+            return [protocol.Delete()]
+        changes = [change for items in self._context._maps.values() for change in maps.changes(items)]
+        state = self._kind.dump(self._instance, self._unknown)
+        self._after = self._kind.dump(self._instance) if self._unknown else state
+        # Only a key with a state is listed.
+        if state != self._before or (changes and not self._task.state):
+            changes.append(protocol.State(state))
+        return changes
+
+    def _check_fields(self, earlier: dict[str, Any], problem: str) -> None:
+        for name, data in self._context._fields().items():
+            if data != earlier[name]:
+                raise Mismatch(problem, f"{self._kind.name}.{name}")
 
     def _reply(self, value: object) -> Effect:
         try:
@@ -250,18 +267,21 @@ class _Attempt:
         except Mismatch as error:
             raise error.within(f"the result of {self._handler.place}()") from None
 
+    def _release(self) -> None:
+        """Lets go of the instance. If the application still holds it, it is checked when that lets go too."""
+        self._released = weakref.ref(self._instance)
+        # The table of unknown fields holds the instance too.
+        del self._instance, self._context, self._unknown
+        if self._after and (instance := self._released()) is not None:
+            report = functools.partial(self._host.report, self._task)
+            weakref.finalize(instance, _check_unchanged, self._kind, vars(instance), self._after, report)
+
     def _failed(self, error: BaseException) -> str:
-        # The effects of this run are discarded in any case, so nothing is lost with a late one.
-        self._context._end(None)
-        causes = list(_causes(error))
-        bugs = [cause for cause in causes if not isinstance(cause, (Refused, Retry))]
-        if bugs:
-            self._report(self._task, error)
+        self._scope.end(has_succeeded=False)
+        if self._scope.obstacle is not None:
+            error = Retry(self._scope.obstacle)
+        self._span.end(error)
+        answer = super()._failed(error)
         if shared_change := self._reads.end():
-            self._report(self._task, shared_change)
-        if bugs:
-            return _error(self._task, protocol.FAILED, wire.describe(bugs[0]))
-        # A retry loses nothing: if the refusal stands, the next run repeats it.
-        if retries := [cause for cause in causes if isinstance(cause, Retry)]:
-            return _again(self._task, retries[0])
-        return _error(self._task, protocol.REFUSED, causes[0])
+            self._report(shared_change)
+        return answer

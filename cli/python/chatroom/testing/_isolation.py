@@ -36,14 +36,19 @@ class Clock:
     """Simulated time, in which sleeping costs no real time."""
 
     def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
         self.elapsed = 0.0
+        # The date at which `elapsed` is 0.
+        self.epoch: float = _EPOCH
 
     def monotonic(self) -> float:
         self.elapsed += _TICK
         return self.elapsed
 
     def time(self) -> float:
-        return _EPOCH + self.monotonic()
+        return self.epoch + self.monotonic()
 
     def sleep(self, seconds: float) -> None:
         if seconds < 0:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from .._entities.definition import is_entity
+from .._entities.jobs import is_task
 from ._modules import file_of, is_users, loaded_from
 from ._suite import SUITE, Function
 
@@ -32,7 +33,7 @@ class Mocks:
         functions: dict[types.FunctionType, Function] = {}
         for owner, name, mock in named:
             real = getattr(owner, name)
-            if real is mock or not _is_replaced_everywhere(owner, name):
+            if real is mock or not (is_task(real) or _is_replaced_everywhere(owner, name)):
                 continue
             if isinstance(real, types.FunctionType):
                 functions[real] = mock
@@ -41,8 +42,8 @@ class Mocks:
                 self.warnings += _instances(real)
         for function, mock in functions.items():
             self._divert(function, mock)
-        # A name that a mock gives has precedence over another mock's alias.
-        self._places += named
+        # A name that a mock gives has precedence over another mock's alias. `ctx.start` needs a task's own function.
+        self._places += [(owner, name, mock) for owner, name, mock in named if not is_task(getattr(owner, name))]
 
     def install(self) -> dict[object, object]:
         """Puts each mock in its places for a run, and returns the new instance of each mock class."""

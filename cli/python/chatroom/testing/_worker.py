@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import inspect
 import itertools
 import json
@@ -10,14 +11,17 @@ import os
 import random
 import socket
 import sys
-from collections.abc import AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
+from typing import NamedTuple
 
 from .._entities import protocol, wire
 from .._entities import task as tasks
-from .._entities.application import format_exception
-from .._entities.process import exit_if_forked
+from .._entities.application import format_failure
+from .._entities.host import Code, Host, Types
+from .._entities.jobs import Cancellation
+from .._entities.process import exit_if_forked, exit_now
 from ._discovery import EXPECTED, overlooked, test_files
 from ._explain import explain
 from ._isolation import CLOCK, NetworkUse, isolate, seed
@@ -36,8 +40,13 @@ def prepare() -> None:
     isolate()
 
 
-def serve(simulator: socket.socket, types: tasks.Types) -> None:
+def serve(simulator: socket.socket, code: Code, greeting: str) -> None:
     """Loads the application's tests, and answers messages until the socket closes."""
+
+    def send(line: str) -> None:
+        exit_if_forked()
+        simulator.sendall(line.encode() + b"\n")
+
     try:
         application = Path(os.path.abspath(sys.argv[0]))
         sys.meta_path.insert(sys.meta_path.index(PathFinder), OneModulePerFile())
@@ -45,16 +54,21 @@ def serve(simulator: socket.socket, types: tasks.Types) -> None:
         sys.path.append(str(package_root(application)))
         for file in test_files(application):
             import_file(file)
-        simulator.sendall(protocol.hello(types).encode() + b"\n")
+        send(greeting)
         lines = (received.decode().removesuffix("\n") for received in simulator.makefile("rb"))
-        for answer in _answers(application, types, lines):
-            exit_if_forked()
-            simulator.sendall(answer.encode() + b"\n")
+        for answer in _answers(application, code, _Simulator(lines, send)):
+            send(answer)
     except (Exception, NetworkUse) as error:  # noqa: BLE001 (the user's tests may raise anything)
-        sys.exit(format_exception(error).rstrip())
+        sys.exit(format_failure(error, sys.argv[0]))
 
 
-def _answers(application: Path, types: tasks.Types, lines: Iterator[str]) -> Iterator[str]:
+class _Simulator(NamedTuple):
+    lines: Iterator[str]
+    send: Callable[[str], None]
+
+
+def _answers(application: Path, code: Code, simulator: _Simulator) -> Iterator[str]:
+    types, lines = code.types, simulator.lines
     for line in lines:
         if not line.startswith("load\t"):
             break
@@ -69,16 +83,16 @@ def _answers(application: Path, types: tasks.Types, lines: Iterator[str]) -> Ite
         f"{os.path.relpath(file)} has declarations, and was not loaded: import it in the tests, or name it with --tests"
         for file in overlooked(application, types)
     ]
-    run = _Run(types, "0", mocks, warnings)
+    run = _Run(code, simulator, "0", mocks, warnings)
     for message in itertools.chain([line], lines):
         if message.startswith("reset\t"):
-            run = _Run(types, message.split("\t")[1], mocks, warnings)
+            run = _Run(code, simulator, message.split("\t")[1], mocks, warnings)
             yield "ready"
         else:
             yield run.answer(message)
 
 
-def _check_declarations(types: tasks.Types) -> None:
+def _check_declarations(types: Types) -> None:
     for name, function, _ in SUITE.invariants:
         if name not in types:
             raise TypeError(f"the invariant {function.__name__} is for {name}: expected {' or '.join(types)}")
@@ -88,18 +102,48 @@ def _check_declarations(types: tasks.Types) -> None:
             raise TypeError(f"importing its file does not declare {place}: expected it at the top level of a file")
 
 
-class _Run:
+class _Timeout(Cancellation):
+    """Stops an attempt on the simulated clock, so that even one without an end has an answer."""
+
+    code = protocol.TIMEOUT
+
+    def __init__(self, milliseconds: str) -> None:
+        super().__init__()
+        self.reason = f"no result within {milliseconds} ms"
+        self._deadline = CLOCK.elapsed + int(milliseconds) / 1000
+
+    def is_set(self) -> bool:
+        return super().is_set() or CLOCK.monotonic() >= self._deadline
+
+    @contextlib.contextmanager
+    def interrupting(self) -> Iterator[None]:
+        import asyncio
+
+        with super().interrupting():
+            alarm = asyncio.get_running_loop().call_at(self._deadline, self.set)
+            try:
+                yield
+            finally:
+                alarm.cancel()
+
+
+class _Run(Host):
     """One simulated run, with mocks of its own."""
 
-    def __init__(self, types: tasks.Types, run_seed: str, mocks: Mocks, warnings: list[str]) -> None:
-        self._types, self._seed = types, run_seed
+    is_test = True
+    # An exporter would use threads and the network.
+    has_spans = False
+
+    def __init__(self, code: Code, simulator: _Simulator, run_seed: str, mocks: Mocks, warnings: list[str]) -> None:
+        super().__init__(code)
+        self._types, self._simulator, self._seed = code.types, simulator, run_seed
         self._warnings = warnings
         self._evaluations: collections.Counter[Function] = collections.Counter()
         self._attempts: collections.Counter[str] = collections.Counter()
         # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
         self._violation: str | None = None
         seed(run_seed)
-        CLOCK.elapsed = 0.0
+        CLOCK.reset()
         self._mocks = mocks.install()
 
     def answer(self, line: str) -> str:
@@ -120,12 +164,14 @@ class _Run:
 
     def _run_task(self, task: protocol.Task) -> str:
         # Randomness that depended on other calls, as the id does, would change when the shrinker removes them.
-        call = f"{task.type}\t{task.key}\t{task.handler}\t{task.arguments}"
+        call = f"{task.type}\t{task.owner or task.key}\t{task.handler}\t{task.arguments}"
         self._attempts[call] += 1
         seed(f"{self._seed}\t{call}\t{self._attempts[call]}")
         # As on real servers, a repeated call reads a later time, even in whole seconds.
         CLOCK.elapsed = int(task.time) / 1000 + self._attempts[call] + random.random()
-        answer = tasks.start(self._types, task, self._report, is_test=True)
+        if task.date:
+            CLOCK.epoch = (int(task.date) - int(task.time)) / 1000
+        answer = tasks.start(self, task, _Timeout(task.timeout) if task.origin == protocol.JOB else None)
         if isinstance(answer, str):
             return answer
         # Importing asyncio would double the start-up time of an application that does not need it.
@@ -133,11 +179,21 @@ class _Run:
 
         return complete(answer)
 
-    def _report(self, task: protocol.Task, error: BaseException) -> None:
+    def read(self, task: protocol.Task, request: Sequence[str]) -> list[str]:
+        self._simulator.send(protocol.read(task, request))
+        line = next(self._simulator.lines, None)
+        if line is None:
+            exit_now(0)
+        return line.split("\t")[2:]
+
+    def emit(self, task: protocol.Task, event: str) -> None:
+        self._simulator.send(protocol.emit(task, event))
+
+    def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
         if self._violation is None:
             name = "no-network" if isinstance(error, NetworkUse) else "no-exception"
-            self._violation = _violated(name, f"{task.type}({task.key!r}).{task.handler}: {explain(error)}")
+            self._violation = _violated(name, f"{_place(task)}: {explain(error)}")
 
     def _check_entity(self, type_name: str, key: str, state: str = "") -> str:
         for name, function, count in SUITE.invariants:
@@ -167,6 +223,12 @@ class _Run:
         except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
             return _violated(invariant.__name__, explain(error))
         return _violated(invariant.__name__, f"it returned {returned!r}")
+
+
+def _place(task: protocol.Task) -> str:
+    if task.origin == protocol.JOB:
+        return f"the task {task.handler} of {task.owner!r}"
+    return f"{task.type}({task.key!r}).{task.handler}"
 
 
 def _violated(name: str, reason: str) -> str:

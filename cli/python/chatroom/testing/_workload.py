@@ -9,8 +9,8 @@ from typing import Any
 
 from .._entities import wire
 from .._entities.definition import E, Handler, type_of
+from .._entities.host import Types
 from .._entities.proxy import Invocation, Sender
-from .._entities.task import Types
 from ._values import NAMES, generate
 
 # How often a workload may make no call, or a dataclass reject generated data, before that is an error.
@@ -25,26 +25,28 @@ class Client:
         self._types = types
         self._calls: list[dict[str, Any]] = []
 
-    def get(self, entity: type[E], key: str) -> Sender[E]:
+    def get(self, entity: type[E], key: str, *, caller: str = "") -> Sender[E]:
         """Returns an entity whose methods record calls: `client.get(Account, "ann").deposit(5)`."""
-        return Sender(type_of(entity).cls, key, self._record)
+        return Sender(type_of(entity).cls, key, lambda call: self._record(call, caller))
 
-    def generate(self, *entities: type[Any]) -> None:
+    def generate(self, *entities: type[Any], caller: str = "") -> None:
         """Records a random call to one of these types, or to any, with arguments that fit the annotations."""
         kinds = [type_of(entity) for entity in entities] or list(self._types.values())
         public = [(kind, handler) for kind in kinds for handler in kind.handlers.values() if not handler.is_internal]
         if not public:
             raise TypeError(f"{', '.join(kind.name for kind in kinds)}: expected a handler that clients can call")
         kind, handler = random.choice(public)
-        self._record(Invocation(kind.name, random.choice(NAMES), handler.name, _arguments(handler), handler))
+        self._record(Invocation(kind.name, random.choice(NAMES), handler.name, _arguments(handler), handler), caller)
 
-    def _record(self, call: Invocation) -> None:
+    def _record(self, call: Invocation, caller: str) -> None:
         if call.type not in self._types:
             raise TypeError(f"the application has no type {call.type}: expected {' or '.join(self._types)}")
         if self._types[call.type].handlers[call.handler].is_internal:
             raise TypeError(f"{call.type}.{call.handler} is internal: expected a handler that clients can call")
         arguments = json.loads(call.arguments)
         self._calls.append({"type": call.type, "key": call.key, "handler": call.handler, "arguments": arguments})
+        if caller:
+            self._calls[-1]["caller"] = wire.name(caller, "caller")
 
 
 def make_calls(types: Types, workloads: Sequence[Callable[[Client], object]], count: int) -> list[dict[str, Any]]:
@@ -64,12 +66,13 @@ def _arguments(handler: Handler) -> str:
     for _ in range(_MAX_TRIES):
         try:
             data = {
-                name: generate(hint)
-                for name, hint in parameters.hints.items()
+                name: generate(codec)
+                for name, codec in parameters.codecs.items()
                 if name not in parameters.defaults or random.random() >= _DEFAULT_PROBABILITY
             }
-            parameters.decode(data, None)
-            return wire.dumps(data, "arguments")
+            text = wire.dumps(data, "arguments")
+            handler.load_arguments(text)
+            return text
         except (wire.Mismatch, RecursionError) as error:
             problem = str(error)
     raise ValueError(f"can't generate arguments for {handler.place} ({problem}): expected a @workload that calls it")

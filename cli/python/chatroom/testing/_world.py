@@ -27,6 +27,8 @@ class Call:
     """The handler's reply, or None after an error."""
     error: str
     """The reason for an error, or empty."""
+    caller: str = ""
+    """The `caller` that the workload has given."""
 
     @property
     def ok(self) -> bool:
@@ -69,6 +71,7 @@ class World:
 
 
 def _decode(call: Mapping[str, Any], signature: Handler) -> Call:
-    arguments = signature.parameters.decode(call["arguments"], {})
+    arguments = signature.load_arguments(json.dumps(call["arguments"]))
     value = signature.load_value(json.dumps(call.get("value"))) if call["code"] == OK else None
-    return Call(call["key"], call["handler"], arguments, call["code"], value, call.get("reason", ""))
+    reason, caller = call.get("reason", ""), call.get("caller", "")
+    return Call(call["key"], call["handler"], arguments, call["code"], value, reason, caller)

@@ -1,0 +1,108 @@
+"""The function with which an application authenticates and authorizes the requests to its HTTP gateway."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from . import protocol, run, wire
+from .definition import F
+from .host import Host
+from .jobs import is_same
+from .results import Retry
+
+Hook = Callable[["Request"], object]
+
+_DEFINED: list[Hook] = []
+
+
+def authorize(function: F) -> F:
+    """Makes a function decide on each request to the gateway. An application has at most one.
+
+    It takes a `Request`, and returns the name that handlers get as `ctx.caller`. Anything else refuses the
+    request, and so does any exception. Only the reason of `Refused` reaches the client.
+    """
+    try:
+        inspect.signature(function).bind(None)
+    except TypeError:
+        name = getattr(function, "__name__", repr(function))
+        raise TypeError(f"@chatroom.authorize on {name}: expected a function of (request: chatroom.Request)") from None
+    _DEFINED.append(function)
+    return function
+
+
+def defined() -> Hook | None:
+    """Returns the hook. To overlook one would admit everybody, so it may be in any module that has been imported."""
+    for other in _DEFINED[1:]:
+        if not is_same(_DEFINED[0], other):
+            names = " and ".join(f"{each.__module__}.{each.__qualname__}" for each in (_DEFINED[0], other))
+            raise TypeError(f"{names} both have @chatroom.authorize: expected one such function")
+    return _DEFINED[0] if _DEFINED else None
+
+
+class _Headers(Mapping[str, str]):
+    def __init__(self, headers: Mapping[str, str]) -> None:
+        self._headers = {name.lower(): value for name, value in headers.items()}
+
+    def __getitem__(self, name: str) -> str:
+        return self._headers[name.lower()]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._headers)
+
+    def __len__(self) -> int:
+        return len(self._headers)
+
+
+@dataclass(frozen=True)
+class Request:
+    """What a client of the gateway asks for. A field that does not apply to its `action` is empty."""
+
+    action: Literal["call", "result", "events", "find"]
+    type: str
+    key: str = ""
+    handler: str = ""
+    arguments: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """A call's JSON as the client has sent it. Nobody has checked it yet."""
+    where: Mapping[str, Any] = field(default_factory=dict)
+    """The value of each field that a `find` compares with exactly one."""
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The case of their names does not matter."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "headers", _Headers(self.headers))
+
+    @property
+    def cookies(self) -> Mapping[str, str]:
+        """The cookies by name. Of several with one name it has the first, whose path is the most specific."""
+        # `http.cookies` would drop all of them if another program on this host has set one that it dislikes.
+        pairs = (cookie.partition("=") for cookie in reversed(self.headers.get("cookie", "").split(";")))
+        return {name.strip(): value.strip().strip('"') for name, is_pair, value in pairs if is_pair}
+
+
+def start(host: Host, task: protocol.Task) -> run.Answer:
+    """Asks the hook."""
+    if host.code.hook is None:
+        return run.again(task, "this code has no function with @chatroom.authorize")
+    return _Decision(host, task).start()
+
+
+class _Decision(run.Run):
+    def _call(self) -> object:
+        given = json.loads(self._task.arguments)
+        known = {name: given[name] for name in Request.__dataclass_fields__ if given.get(name) is not None}
+        assert self._host.code.hook is not None
+        return self._host.code.hook(Request(**known))
+
+    def _done(self, value: object) -> str:
+        caller = wire.name(value, "the caller that @chatroom.authorize returns")
+        return run.result(self._task, protocol.OK, wire.dumps(caller, ""))
+
+    def _failed(self, error: BaseException) -> str:
+        if isinstance(cause := run.gravest(error), Retry):
+            # A request has no mailbox in which it could wait.
+            return run.failure(self._task, protocol.FAILED, wire.describe(cause))
+        return super()._failed(error)

@@ -1,0 +1,57 @@
+"""What surrounds the application's code: a worker of `chatroom run`, one of `chatroom test`, or a `Harness`."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from .definition import EntityType
+from .protocol import Task
+
+if TYPE_CHECKING:
+    from .hook import Hook
+    from .jobs import TaskFunction
+
+Types = Mapping[str, EntityType]
+
+
+class Code(NamedTuple):
+    """All that an application has defined."""
+
+    types: Types
+    tasks: dict[str, TaskFunction]
+    hook: Hook | None
+
+
+class Host(ABC):
+    """Serves the runs of an application's code. Any thread may call its methods."""
+
+    # Whether the host cancels the asyncio tasks that a handler leaves behind, and expects jobs to fail at times.
+    is_test = False
+    has_spans = True
+
+    def __init__(self, code: Code) -> None:
+        self.code = code
+
+    @abstractmethod
+    def report(self, task: Task, error: BaseException) -> None:
+        """Is told of each exception that points to a bug in the application, unlike `Refused` and `Retry`.
+
+        That may happen after the task's answer, and during a garbage collection.
+        """
+
+    @abstractmethod
+    def read(self, task: Task, request: Sequence[str]) -> list[str]:
+        """Waits for the answer to a `read`, and returns its code and the fields after that."""
+
+    @abstractmethod
+    def emit(self, task: Task, event: str) -> None:
+        """Passes on an event of a running job."""
+
+    def check_serves(self, function: TaskFunction) -> None:
+        """Raises `TypeError` unless a job with the name of this function would run it."""
+        served = self.code.tasks.get(function.name)
+        if served is None:
+            raise TypeError(f"the task {function.name} was defined too late: expected it when the application loads")
+        served.check_stands_for(function)

@@ -1,0 +1,1 @@
+"""What servers do with a worker's answers, in memory and on a clock of its own, for `Harness`."""

@@ -1,0 +1,74 @@
+"""The clock of a `Harness`, and what is to happen on it."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+from collections import deque
+from collections.abc import Callable
+
+# After this many calls at one instant, the entities are taken to call each other forever.
+_MAX_CALLS = 100_000
+
+Action = Callable[[], object]
+
+
+class Agenda:
+    """Times are in milliseconds."""
+
+    def __init__(self, date: int) -> None:
+        self.now = 0
+        # The exceptions that the test has yet to see. A thread that outlives its handler adds one at any time.
+        self.errors: list[BaseException] = []
+        self._first_date = date
+        # The runs of the application's code that can begin, each with its subject.
+        self._ready: deque[tuple[object, Action]] = deque()
+        # A heap with the time and number of each alarm. One that is cancelled has no action.
+        self._alarms: list[tuple[int, int]] = []
+        self._actions: dict[int, Action] = {}
+        self._numbers = itertools.count()
+
+    @property
+    def date(self) -> int:
+        return self._first_date + self.now
+
+    def run(self, subject: object, action: Action) -> None:
+        """Adds a run to those of `settle`."""
+        self._ready.append((subject, action))
+
+    def after(self, delay: int, action: Action) -> Action:
+        """Sets an alarm, and returns what cancels it."""
+        number = next(self._numbers)
+        heapq.heappush(self._alarms, (self.now + max(0, delay), number))
+        self._actions[number] = action
+        return lambda: self._actions.pop(number, None)
+
+    def advance(self, time: int) -> None:
+        """Moves the clock, and stops at each alarm."""
+        end, calls = self.now + time, self.settle()
+        while self._alarms and (due := self._alarms[0][0]) <= end:
+            if due > self.now:
+                self.now, calls = due, 0
+            # As on a server, all timers join their mailboxes before any runs, in the order in which they were set.
+            while self._alarms and self._alarms[0][0] == due:
+                if action := self._actions.pop(heapq.heappop(self._alarms)[1], None):
+                    action()
+            calls = self.settle(calls)
+        self.now = end
+
+    def settle(self, calls: int = 0) -> int:
+        """Goes on until no run is ready, and adds their number to `calls`."""
+        self.raise_error()
+        while self._ready:
+            calls += 1
+            if calls > _MAX_CALLS:
+                raise RuntimeError(f"{_MAX_CALLS} calls at one instant, next at {self._ready[0][0]}: expected an end")
+            self._ready.popleft()[1]()
+            self.raise_error()
+        return calls
+
+    def raise_error(self) -> None:
+        if self.errors:
+            error = self.errors[0]
+            self.errors.clear()
+            raise error

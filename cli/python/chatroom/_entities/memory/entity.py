@@ -1,0 +1,104 @@
+"""What is stored for one key."""
+
+from __future__ import annotations
+
+import bisect
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from .. import protocol
+from .agenda import Action
+
+# An entity's type and key.
+Address = tuple[str, str]
+# Takes the code of a result, and its value or reason.
+Listener = Callable[[str, str], None]
+
+
+def nothing() -> None:
+    """The action for when there is nothing to do."""
+
+
+@dataclass(eq=False)
+class Call:
+    """An entry of a mailbox."""
+
+    task: protocol.Task
+    listener: Listener
+    # Follows its commit.
+    then: Action = nothing
+    pause: int = protocol.MIN_BACKOFF
+
+
+@dataclass(eq=False)
+class Timer:
+    """A timer of any kind, until its last call has ended."""
+
+    effect: protocol.Timer | protocol.At | protocol.Every
+    # The call that has set it.
+    cause: protocol.Task
+    stop: Action = nothing
+    call: Call | None = None
+
+
+@dataclass(eq=False)
+class Errand:
+    """A send or a job, until its callback has ended."""
+
+    name: str
+    callback: str
+    context: str
+    # The call that has begun it.
+    cause: protocol.Task
+    has_begun: bool = False
+    has_result: bool = False
+    # Ends whatever could bring about a further result.
+    stop: Action = nothing
+    call: Call | None = None
+
+
+class Items:
+    """One map."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, str] = {}
+        self._keys: list[str] = []
+
+    def put(self, key: str, value: str) -> None:
+        if key not in self.values:
+            bisect.insort(self._keys, key)
+        self.values[key] = value
+
+    def remove(self, key: str) -> None:
+        if self.values.pop(key, None) is not None:
+            del self._keys[bisect.bisect_left(self._keys, key)]
+
+    def read(self, low: str, high: str, direction: str, limit: str) -> list[str]:
+        begin = (bisect.bisect_right if low.startswith("(") else bisect.bisect_left)(self._keys, low[1:])
+        end = (bisect.bisect_right if high.startswith("[") else bisect.bisect_left)(self._keys, high[1:])
+        positions = range(begin, end if high else len(self._keys))[:: -1 if direction == "desc" else 1]
+        keys = [self._keys[position] for position in positions[: int(limit)]]
+        return [str(len(positions)), *(text for key in keys for text in (key, self.values[key]))]
+
+
+@dataclass
+class Entity:
+    state: str = ""
+    maps: defaultdict[str, Items] = field(default_factory=lambda: defaultdict(Items))
+    mailbox: deque[Call] = field(default_factory=deque)
+    deferred: dict[str, Listener] = field(default_factory=dict)
+    events: list[str] = field(default_factory=list)
+    names: dict[str, Timer | Errand] = field(default_factory=dict)
+
+    def read(self, request: Sequence[str]) -> list[str]:
+        """Returns the data for the fields of a `read`."""
+        if request[0] == "items":
+            return self.maps[request[1]].read(*request[2:])
+        after, limit = map(int, request[1:])
+        return [str(len(self.events)), str(after + 1), *self.events[after : after + limit]]
+
+    def release(self, name: str, holder: Timer | Errand) -> None:
+        """Frees a name, unless it has a new holder."""
+        if self.names.get(name) is holder:
+            del self.names[name]

@@ -1,0 +1,292 @@
+"""Runs the calls in the mailboxes, and commits their effects."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, NoReturn
+
+from .. import protocol, schedule
+from ..host import Code, Host
+from ..jobs import TaskFunction
+from ..protocol import Task
+from ..task import start
+from .agenda import Agenda
+from .entity import Address, Call, Entity, Errand, Listener, Timer
+from .queues import AGAIN, Job, Queue
+
+
+class Servers(Host):
+    """`send_out` gets each message to an agent or an unknown type, and `bury` each error that nobody receives."""
+
+    is_test = True
+
+    def __init__(
+        self,
+        code: Code,
+        agenda: Agenda,
+        send_out: Callable[[protocol.Send | protocol.Ask, Listener], None],
+        bury: Callable[[Task, str, str], None],
+    ) -> None:
+        super().__init__(code)
+        self.entities: defaultdict[Address, Entity] = defaultdict(Entity)
+        # By the name of their function.
+        self.queues: defaultdict[str, Queue] = defaultdict(lambda: Queue(agenda, self._run_job))
+        self._agenda, self._send_out, self._bury = agenda, send_out, bury
+        self._numbers = itertools.count(1)
+        # The entity whose job runs now.
+        self._owner = Entity()
+
+    def report(self, task: Task, error: BaseException) -> None:
+        self._agenda.errors.append(error)
+
+    def read(self, task: Task, request: Sequence[str]) -> list[str]:
+        return [protocol.OK, *self.entities[task.type, task.key].read(request)]
+
+    def emit(self, task: Task, event: str) -> None:
+        self._owner.events.append(event)
+
+    def check_serves(self, function: TaskFunction) -> None:
+        # A test process has the tasks of many applications, so the first use of a name decides.
+        self.code.tasks.setdefault(function.name, function)
+        super().check_serves(function)
+
+    def states(self, type_name: str) -> dict[str, str]:
+        """Returns the JSON of each key that has a state."""
+        return {key: each.state for (name, key), each in self.entities.items() if name == type_name and each.state}
+
+    def task(self, address: Address, origin: str, handler: str, arguments: str, caller: str, trace: str) -> Task:
+        """Returns the task for a new call."""
+        number = str(next(self._numbers))
+        now = str(self._agenda.now)
+        return Task(number, *address, f"call-{number}", now, "0", origin, handler, arguments, "", "", "", caller, trace)
+
+    def enqueue(self, call: Call) -> Call:
+        address = call.task.type, call.task.key
+        mailbox = self.entities[address].mailbox
+        mailbox.append(call)
+        if len(mailbox) == 1:
+            self._wake(address)
+        return call
+
+    def query(self, task: Task) -> tuple[str, str]:
+        """Runs a task whose only effect is its result, and returns that, or `AGAIN`."""
+        answer = self._answer(task)
+        for effect in protocol.effects_of(answer) or []:
+            if isinstance(effect, protocol.Return):
+                return effect.code, effect.result
+        return AGAIN, answer
+
+    def _answer(self, task: Task) -> str:
+        state = entity.state if (entity := self.entities.get((task.type, task.key))) else ""
+        answer = start(self, task._replace(state=state, date=task.date or str(self._agenda.date)))
+        return answer if isinstance(answer, str) else _await(answer)
+
+    def _wake(self, address: Address) -> None:
+        self._agenda.run(address, lambda: self._run_oldest(address))
+
+    def _run_oldest(self, address: Address) -> None:
+        entity = self.entities[address]
+        call = entity.mailbox[0]
+        effects = protocol.effects_of(self._answer(call.task))
+        if effects is None:
+            self._agenda.after(call.pause, lambda: self._wake(address))
+            call.pause = min(2 * call.pause, protocol.MAX_BACKOFF)
+            return
+        self._commit(entity, call, effects)
+        call.then()
+        entity.mailbox.popleft()
+        if entity.mailbox:
+            self._wake(address)
+
+    def _commit(self, entity: Entity, call: Call, effects: list[protocol.Effect]) -> None:
+        cause, starts = call.task, itertools.count(1)
+        for effect in effects:
+            if isinstance(effect, protocol.Return):
+                call.listener(effect.code, effect.result)
+            elif isinstance(effect, protocol.Trace):
+                # A worker writes it before the effects that pass it on.
+                cause = cause._replace(trace=effect.trace)
+            elif isinstance(effect, protocol.Defer):
+                entity.deferred[cause.id] = call.listener
+            elif isinstance(effect, protocol.Reply):
+                if listener := entity.deferred.pop(effect.id, None):
+                    listener(effect.code, effect.result)
+            elif isinstance(effect, protocol.State):
+                entity.state = effect.state
+            elif isinstance(effect, protocol.Delete):
+                # It takes effect after all others, and a worker writes it last.
+                self._delete(entity)
+            elif isinstance(effect, (protocol.Send, protocol.Ask)):
+                self._send(entity, self._errand(entity, "", effect, cause), effect)
+            elif isinstance(effect, protocol.Post):
+                self._post(entity, self._errand(entity, effect.name, effect, cause), effect)
+            elif isinstance(effect, protocol.Start):
+                errand = self._errand(entity, effect.name, effect, cause)
+                self._start(entity, errand, effect, f"{cause.id}.{next(starts)}")
+            elif isinstance(effect, (protocol.Timer, protocol.At, protocol.Every)):
+                self._set_timer(entity, Timer(effect, cause))
+            elif isinstance(effect, protocol.Cancel):
+                self._cancel(entity, effect.name)
+            elif isinstance(effect, protocol.Event):
+                entity.events.append(effect.event)
+            elif isinstance(effect, protocol.Put):
+                entity.maps[effect.map].put(effect.key, effect.value)
+            elif isinstance(effect, protocol.Remove):
+                entity.maps[effect.map].remove(effect.key)
+            elif isinstance(effect, protocol.Clear):
+                entity.maps.pop(effect.map, None)
+            else:
+                _unknown(effect)
+
+    def _unheard(self, task: Task) -> Listener:
+        """Returns the listener of a call whose result nobody awaits."""
+        return lambda code, error: None if code == protocol.OK else self._bury(task, code, error)
+
+    def _follow_up(self, cause: Task, origin: str, handler: str, arguments: str) -> Task:
+        return self.task((cause.type, cause.key), origin, handler, arguments, cause.caller, cause.trace)
+
+    def _errand(
+        self,
+        entity: Entity,
+        name: str,
+        effect: protocol.Send | protocol.Ask | protocol.Post | protocol.Start,
+        cause: Task,
+    ) -> Errand:
+        errand = Errand(name, effect.callback, effect.context, cause)
+        if name:
+            self._cancel(entity, name)
+            entity.names[name] = errand
+        return errand
+
+    def _finish(self, entity: Entity, errand: Errand, code: str, result: str) -> None:
+        """Takes the first result of a send or job, and drops the others."""
+        if errand.has_result:
+            return
+        errand.has_result = True
+        errand.stop()
+        release = functools.partial(entity.release, errand.name, errand)
+        if not errand.callback:
+            release()
+            return
+        task = self._follow_up(errand.cause, protocol.CALLBACK, errand.callback, errand.context)
+        errand.call = self.enqueue(Call(task._replace(code=code, result=result), self._unheard(task), release))
+
+    def _post(self, entity: Entity, errand: Errand, post: protocol.Post) -> None:
+        def leave() -> None:
+            if post.timeout:
+                reason = f"no result within {post.timeout} ms, so it may have had its effect"
+                time_out = functools.partial(self._finish, entity, errand, protocol.TIMEOUT, reason)
+                errand.stop = self._agenda.after(int(post.timeout), time_out)
+            self._send(entity, errand, protocol.Send(*post[3:]))
+
+        if int(post.delay) > 0:
+            errand.stop = self._agenda.after(int(post.delay), leave)
+        else:
+            leave()
+
+    def _send(self, entity: Entity, errand: Errand, message: protocol.Send | protocol.Ask) -> None:
+        errand.has_begun = True
+        listener: Listener = functools.partial(self._finish, entity, errand)
+        if not errand.callback:
+            entity.release(errand.name, errand)
+        if isinstance(message, protocol.Ask) or message.route not in self.code.types:
+            self._send_out(message, listener)
+            return
+        address, cause = (message.route, message.key), errand.cause
+        task = self.task(address, protocol.ENTITY, message.handler, message.arguments, cause.caller, cause.trace)
+        self.enqueue(Call(task, listener if errand.callback else self._unheard(task)))
+
+    def _start(self, entity: Entity, errand: Errand, effect: protocol.Start, job_id: str) -> None:
+        def finish(code: str, result: str) -> None:
+            if not errand.callback:
+                letter = errand.cause._replace(origin=protocol.JOB, handler=effect.function, arguments=effect.arguments)
+                self._unheard(letter)(code, result)
+            self._finish(entity, errand, code, result)
+
+        job, queue = Job(job_id, effect, errand, finish), self.queues[effect.function]
+        errand.stop = lambda: queue.remove(job)
+        queue.add(job)
+
+    def _run_job(self, job: Job) -> tuple[str, str]:
+        cause, function = job.errand.cause, job.start.function
+        self._owner = self.entities[cause.type, cause.key]
+        address = protocol.JOB_TYPE_PREFIX + function, function
+        task = self.task(address, protocol.JOB, function, job.start.arguments, cause.caller, cause.trace)
+        return self.query(task._replace(id=job.id, attempt=str(job.attempt), owner=cause.key))
+
+    def _set_timer(self, entity: Entity, timer: Timer) -> None:
+        effect, earlier = timer.effect, entity.names.get(timer.effect.name)
+        if (
+            isinstance(effect, protocol.Every)
+            and isinstance(earlier, Timer)
+            and isinstance(earlier.effect, protocol.Every)
+            and earlier.effect._replace(date=effect.date) == effect
+        ):
+            return
+        self._cancel(entity, effect.name)
+        entity.names[effect.name] = timer
+        if isinstance(effect, protocol.Every):
+            # Each run of a schedule begins a trace.
+            timer.cause = timer.cause._replace(trace="")
+            self._plan(entity, timer, schedule.next_date(effect.rule, effect.zone, int(effect.date), int(effect.date)))
+        elif isinstance(effect, protocol.At):
+            self._plan(entity, timer, int(effect.date))
+        else:
+            self._plan(entity, timer, self._agenda.date + int(effect.milliseconds))
+
+    def _plan(self, entity: Entity, timer: Timer, date: int) -> None:
+        effect = timer.effect
+
+        def fire() -> None:
+            task = self._follow_up(timer.cause, protocol.TIMER, effect.handler, effect.arguments)
+            timer.call = self.enqueue(Call(task._replace(date=str(date)), self._unheard(task), plan_next))
+
+        def plan_next() -> None:
+            timer.call = None
+            if isinstance(effect, protocol.Every) and entity.names.get(effect.name) is timer:
+                due = schedule.next_date(effect.rule, effect.zone, int(effect.date), self._agenda.date)
+                self._plan(entity, timer, due)
+            else:
+                entity.release(effect.name, timer)
+
+        timer.stop = self._agenda.after(date - self._agenda.date, fire)
+
+    def _cancel(self, entity: Entity, name: str) -> None:
+        holder = entity.names.pop(name, None)
+        if isinstance(holder, Timer):
+            holder.stop()
+            # The oldest call is the one that commits now.
+            if holder.call is not None and holder.call is not entity.mailbox[0]:
+                entity.mailbox.remove(holder.call)
+        elif holder is not None and holder.call is not None:
+            reason = f"cancelled after it had ended with {holder.call.task.code}"
+            holder.call.task = holder.call.task._replace(code=protocol.CANCELLED, result=reason)
+        elif holder is not None:
+            when = "after it had begun, so it may have had its effect" if holder.has_begun else "before it began"
+            self._finish(entity, holder, protocol.CANCELLED, f"cancelled {when}")
+
+    def _delete(self, entity: Entity) -> None:
+        entity.state = ""
+        entity.maps.clear()
+        for name in [name for name, holder in entity.names.items() if isinstance(holder, Timer)]:
+            self._cancel(entity, name)
+        for listener in entity.deferred.values():
+            listener(protocol.FAILED, "the entity was deleted")
+        entity.deferred.clear()
+
+
+def _unknown(effect: NoReturn) -> NoReturn:
+    """Its parameter's type makes a type checker name each effect that can get here."""
+    raise NotImplementedError(f"{effect!r}: expected an effect that Harness can apply")
+
+
+def _await(answer: Coroutine[Any, Any, str]) -> str:
+    """Runs a coroutine in another thread, since the test's thread may be running an event loop."""
+    import asyncio
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(lambda: asyncio.run(answer)).result()

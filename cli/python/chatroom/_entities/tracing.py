@@ -1,0 +1,57 @@
+"""A span for each run of a handler or a job, if the application has set up OpenTelemetry."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from . import protocol
+from .host import Host
+from .protocol import Task
+from .results import Refused, Retry
+from .run import gravest
+from .wire import describe
+
+
+class Span:
+    """It becomes the current span of the run's context variables, which end with the run."""
+
+    def __init__(self, host: Host, task: Task) -> None:
+        # What the run passes on.
+        self.traceparent = task.trace
+        self._span: Any = None
+        # An application that has not imported the package has not set it up.
+        self._api = api = sys.modules.get("opentelemetry.trace")
+        if api is None or not host.has_spans:
+            return
+        if isinstance(api.get_tracer_provider(), (api.ProxyTracerProvider, api.NoOpTracerProvider)):
+            return
+        attributes = {"chatroom.id": task.id, "chatroom.origin": task.origin, "chatroom.key": task.owner or task.key}
+        name = f"task {task.handler}" if task.origin == protocol.JOB else f"{task.type}.{task.handler}"
+        if task.attempt:
+            attributes["chatroom.attempt"] = task.attempt
+        parent = None
+        _, trace_id, span_id, flags = (int(part, 16) for part in (task.trace or "0-0-0-0").split("-")[:4])
+        # A trace that a server has begun has the end of its id in place of a span, and this call as its root.
+        if span_id != trace_id % (1 << 64):
+            remote = api.SpanContext(trace_id, span_id, is_remote=True, trace_flags=api.TraceFlags(flags))
+            parent = api.set_span_in_context(api.NonRecordingSpan(remote))
+        kind = api.SpanKind.SERVER if task.origin in (protocol.CLIENT, protocol.QUERY) else api.SpanKind.CONSUMER
+        self._span = api.get_tracer("chatroom").start_span(name, parent, kind, attributes)
+        sys.modules["opentelemetry.context"].attach(api.set_span_in_context(self._span))
+        if (own := self._span.get_span_context()).is_valid:
+            self.traceparent = f"00-{own.trace_id:032x}-{own.span_id:016x}-{own.trace_flags:02x}"
+
+    def end(self, error: BaseException | None = None) -> None:
+        """Ends the span. A refusal or a retry is on purpose, so it is an event of the span, but no error."""
+        span, self._span = self._span, None
+        if span is None or self._api is None:
+            return
+        if error is not None:
+            cause = gravest(error)
+            if isinstance(cause, (Refused, Retry)):
+                span.add_event(describe(cause))
+            else:
+                span.record_exception(error)
+                span.set_status(self._api.StatusCode.ERROR, describe(cause))
+        span.end()
