@@ -5,20 +5,29 @@
 //! reaper is told. So the processes that handlers start end with their worker, and have no terminal
 //! at which a prompt would stop them all. A Ctrl-C reaches no child, so the supervisor can stop them
 //! in order.
+//!
+//! The reaper also kills a session at a deadline, so that a worker can't outlast the leases of its
+//! jobs while the supervisor is paused.
 
 use chatroom_serve::failure::Failure;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, setsid};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::env;
-use std::io::{self, PipeWriter, Write};
+use std::io::{self, BufRead, PipeWriter, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
 
 /// The first argument with which this program calls [`exec_in_session`].
 pub const IN_SESSION: &str = "exec-in-session";
+
+/// Tells the reaper to forget a session.
+const ENDED: &str = "ended";
 
 /// The reaper's process. Dropping this kills all children.
 #[derive(Debug)]
@@ -74,7 +83,7 @@ impl Children {
             leader: starter.process_group(self.group).stdin(input).spawn()?,
             reaper: self.reaper.clone(),
         };
-        session.tell_reaper();
+        session.set_deadline(None);
         Ok(session)
     }
 
@@ -108,11 +117,16 @@ impl Session {
         kill_session(self.leader.id().cast_signed());
     }
 
-    /// Tells the reaper that this session has begun or, the second time, that it has ended.
-    fn tell_reaper(&self) {
+    /// Has the reaper kill this session after a time, or only when the supervisor has ended.
+    pub(crate) fn set_deadline(&self, remaining: Option<Duration>) {
+        let millis = remaining.map(|time| time.as_millis().to_string());
+        self.tell_reaper(&millis.unwrap_or_default());
+    }
+
+    fn tell_reaper(&self, news: &str) {
         if let Some(reaper) = self.reaper.upgrade() {
             // If someone has killed the reaper, workers still exit when their sockets close.
-            let _ = (&*reaper).write_all(format!("{}\n", self.leader.id()).as_bytes());
+            let _ = (&*reaper).write_all(format!("{} {news}\n", self.leader.id()).as_bytes());
         }
     }
 }
@@ -120,7 +134,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.kill();
-        self.tell_reaper();
+        self.tell_reaper(ENDED);
     }
 }
 
@@ -153,13 +167,36 @@ pub(crate) fn reap() -> io::Result<()> {
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::default())?;
     }
-    let mut sessions = BTreeSet::new();
-    for line in io::stdin().lines() {
-        let id = line?.parse().map_err(io::Error::other)?;
-        if !sessions.remove(&id) {
-            sessions.insert(id);
+    let (sender, lines) = mpsc::channel();
+    let mut input = io::BufReader::new(io::stdin())
+        .lines()
+        .map_while(Result::ok);
+    thread::Builder::new().spawn(move || input.try_for_each(|line| sender.send(line)))?;
+    let mut deadlines = BTreeMap::<i32, Option<Instant>>::new();
+    loop {
+        let now = Instant::now();
+        let next = deadlines.values().flatten().min();
+        match lines.recv_timeout(next.map_or(Duration::MAX, |time| time.duration_since(now))) {
+            Ok(line) => {
+                let (id, news) = line.split_once(' ').unwrap_or_default();
+                let id = id.parse().map_err(io::Error::other)?;
+                if news == ENDED {
+                    deadlines.remove(&id);
+                } else {
+                    let remaining = news.parse().ok().map(Duration::from_millis);
+                    deadlines.insert(id, remaining.map(|time| Instant::now() + time));
+                }
+            }
+            Err(RecvTimeoutError::Timeout) => {
+                for (id, deadline) in &mut deadlines {
+                    if deadline.take_if(|time| *time <= Instant::now()).is_some() {
+                        kill_session(*id);
+                    }
+                }
+            }
+            Err(RecvTimeoutError::Disconnected) => break,
         }
     }
-    sessions.into_iter().for_each(kill_session);
+    deadlines.into_keys().for_each(kill_session);
     Ok(kill_process_group(getpid(), Signal::KILL)?)
 }

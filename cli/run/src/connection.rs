@@ -1,41 +1,89 @@
-//! A non-blocking connection on which a server hands out tasks.
+//! A non-blocking connection to a server, which hands out tasks on it and is told the date.
 
 use crate::buffer::{self, Input, if_ready};
 use crate::task::Task;
+use crate::types::all_types;
 use chatroom_client::Tls;
+use chatroom_entity_protocol::dates::When;
 use chatroom_entity_protocol::limits::MAX_WINDOW;
+use chatroom_entity_protocol::read::Data;
 use chatroom_entity_protocol::reply::OK;
-use chatroom_entity_protocol::{ACCEPTED, Assignment, GREETING_FRAMES, Reply, Request, TaskId};
+use chatroom_entity_protocol::{
+    ACCEPTED, Assignment, Code, Effect, FromWorker, GREETING_FRAMES, Outcome, Reply, Report,
+    Request, Syntax, TaskId,
+};
+use chatroom_manifest::{Manifest, next_date};
 use chatroom_tls::rustls::ClientConnection;
 use rustix::event::{PollFd, PollFlags};
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::mem;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tracing::warn;
 
-/// The tags of the two requests, by which their replies are told apart.
+/// The tags of the requests, by which their replies are told apart. Those of jobs are numbers.
 const WORK_TAG: &str = "work";
 const PING_TAG: &str = "ping";
+const DECLARE_TAG: &str = "declare";
+const NEXT_TAG: &str = "next";
 /// A server's answer to the first of the [`GREETING_FRAMES`].
 const CODES: &str = "codes";
-/// A server expects a message every second.
-const PING_INTERVAL: Duration = Duration::from_millis(700);
+/// A server expects a message every second, and a date comes only with the next ping.
+const PING_INTERVAL: Duration = Duration::from_millis(400);
+/// The pause before declarations are repeated that the grid could not take.
+const DECLARE_INTERVAL: Duration = Duration::from_millis(50);
+const TOO_OLD: &str = "the application needs version 0.1.1 or later on all servers";
 /// The timeout for connecting, and how long a server may be silent.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Identifies one connection to a server. Ids are never reused.
 pub(crate) type ConnectionId = u64;
 
+/// A server to dial.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) address: String,
+    /// Whether its tasks run here. Another one only takes the requests of jobs.
+    pub(crate) is_own: bool,
+}
+
+/// A server's message that the connection does not answer itself.
+#[derive(Debug)]
+pub(crate) enum Received {
+    Task(TaskId, Task),
+    Data(TaskId, String),
+    /// The result for a request of jobs.
+    Reply(u64, String),
+}
+
+/// What the replies to `declare` have shown of the servers' versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Support {
+    /// The grid is starting, or another server has version 0.1.0.
+    Unknown,
+    /// This server has version 0.1.0.
+    Old,
+    /// All servers have a later one.
+    Full,
+}
+
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) address: SocketAddr,
+    pub(crate) target: Target,
     socket: TcpStream,
     tls: Option<ClientConnection>,
     input: Input,
     /// Has at most one answer for each task of the window.
     output: VecDeque<u8>,
-    /// The window and the types of the last `work`.
-    offer: (usize, Vec<String>),
+    /// The window and the code of the last `work`.
+    offer: Option<(usize, Arc<Manifest>)>,
+    pub(crate) support: Support,
+    /// When to repeat the declarations.
+    declare_at: Option<Duration>,
+    /// Whether the log says that this server is too old for a call.
+    has_warned: bool,
     unanswered: usize,
     /// Whether the server has accepted a `work`.
     pub(crate) is_attached: bool,
@@ -45,19 +93,26 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to a server's client port. Blocks.
-    pub(crate) fn open(address: SocketAddr, tls: Option<&Tls>) -> io::Result<Self> {
-        let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    pub(crate) fn open(target: &Target, tls: Option<&Tls>) -> io::Result<Self> {
+        let mut socket = Err(io::ErrorKind::AddrNotAvailable.into());
+        for address in target.address.to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT));
+        }
+        let mut socket = socket?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         let handshake = tls.map(|tls| tls.handshake(&mut socket)).transpose()?;
         socket.set_nonblocking(true)?;
         Ok(Self {
-            address,
+            target: target.clone(),
             socket,
             tls: handshake.map(|(session, _)| session),
             input: Input::default(),
             output: GREETING_FRAMES.to_vec().into(),
-            offer: (0, Vec::new()),
+            offer: None,
+            support: Support::Unknown,
+            declare_at: None,
+            has_warned: false,
             unanswered: 0,
             is_attached: false,
             next_ping: Duration::ZERO,
@@ -77,21 +132,68 @@ impl Connection {
         write!(self.output, "{}-{message}", message.len()).expect("writes to memory");
     }
 
-    /// Tells the server the types, and whether to hand out tasks, if either has changed.
-    pub(crate) fn offer(&mut self, types: &[String], takes_tasks: bool) {
+    /// Tells the server what the code declares, and whether to hand out tasks, if either has changed.
+    pub(crate) fn offer(&mut self, manifest: &Arc<Manifest>, takes_tasks: bool) {
         // The largest window lets slow calls leave room for others.
         let window = if takes_tasks { MAX_WINDOW } else { 0 };
-        if self.offer.0 != window || self.offer.1 != types {
-            self.offer = (window, types.to_vec());
-            self.unanswered += 1;
-            let types = types.iter().map(String::as_str).collect();
-            self.send(&Request::Work { window, types }.encode(WORK_TAG));
+        let known = (self.offer.as_ref()).filter(|(_, known)| Arc::ptr_eq(known, manifest));
+        let known_window = known.map(|(window, _)| *window);
+        if !self.target.is_own || known_window == Some(window) {
+            return;
+        }
+        self.offer = Some((window, Arc::clone(manifest)));
+        if known_window.is_none() {
+            self.declare();
+        }
+        let types = all_types(manifest);
+        let types = types.iter().map(String::as_str).collect();
+        self.unanswered += 1;
+        self.send(&Request::Work { window, types }.encode(WORK_TAG));
+    }
+
+    fn declare(&mut self) {
+        if let Some((_, manifest)) = self.offer.clone() {
+            for (name, entity_type) in &manifest.types {
+                self.send(&entity_type.declaration(name, DECLARE_TAG));
+            }
         }
     }
 
     pub(crate) fn ping(&mut self) {
+        let date = SystemTime::UNIX_EPOCH.elapsed().ok();
+        let date = date.filter(|_| self.target.is_own);
+        let date = date.and_then(|date| date.as_millis().try_into().ok());
         self.unanswered += 1;
-        self.send(&Request::Ping { date: None }.encode(PING_TAG));
+        self.send(&Request::Ping { date }.encode(PING_TAG));
+    }
+
+    /// Reports on a task. A call waits if this server would fail it for an effect that it lacks.
+    pub(crate) fn report(&mut self, task: TaskId, mut report: Report<'_>) {
+        let is_new = |effect: &Effect<'_>| effect.kind().since() > Syntax::V2;
+        if self.support == Support::Old
+            && let Report::Done { effects } = report
+            && Effect::parse_all(effects).is_ok_and(|effects| effects.iter().any(is_new))
+        {
+            self.warn_too_old();
+            report = Report::Again { reason: TOO_OLD };
+        }
+        self.send(&report.encode(task));
+    }
+
+    /// Passes a handler's read on, or returns the result if this server has no reads.
+    pub(crate) fn read(&mut self, task: TaskId, read: &str) -> Option<String> {
+        if self.support == Support::Old {
+            self.warn_too_old();
+            return Some(Outcome::Error(Code::Unavailable, TOO_OLD).encode());
+        }
+        self.send(&FromWorker::Read { task, read }.to_string());
+        None
+    }
+
+    fn warn_too_old(&mut self) {
+        if !mem::replace(&mut self.has_warned, true) {
+            warn!("calls wait at {}: {TOO_OLD}", self.target.address);
+        }
     }
 
     /// Returns whether the server has read everything up to the last ping or offer.
@@ -99,8 +201,12 @@ impl Connection {
         self.unanswered == 0
     }
 
-    /// Reads from the socket, and appends the tasks that have arrived, with their numbers.
-    pub(crate) fn receive(&mut self, tasks: &mut Vec<(TaskId, Task)>) -> io::Result<()> {
+    /// Reads from the socket, and appends what has arrived.
+    pub(crate) fn receive(
+        &mut self,
+        now: Duration,
+        received: &mut Vec<Received>,
+    ) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             if_ready(tls.read_tls(&mut self.socket))?;
             tls.process_new_packets().map_err(io::Error::other)?;
@@ -108,38 +214,67 @@ impl Connection {
         } else {
             self.input.fill(&self.socket)?;
         }
-        while let Some(message) = self.input.frame()? {
+        let mut input = mem::take(&mut self.input);
+        while let Some(message) = input.frame()? {
             self.silent_since = None;
-            let unexpected = |hint| {
+            received.extend(self.handle(now, message).map_err(|hint| {
                 let message = message.replace('\t', " ");
                 io::Error::other(format!("it sent \"{message:.200}\": {hint}"))
-            };
-            if let Some(Assignment { id, task }) = Assignment::parse(message) {
-                let task = Task::parse(task).ok_or_else(|| unexpected("expected a task's fields"));
-                tasks.push((id, task?));
-                continue;
-            }
-            let Reply { tag, result } = Reply::parse(message);
-            match (tag, result) {
-                (CODES | ACCEPTED, "") => {}
-                (WORK_TAG | PING_TAG, OK) => {
-                    self.is_attached |= tag == WORK_TAG;
-                    self.unanswered = self.unanswered.saturating_sub(1);
-                }
-                _ => {
-                    return Err(unexpected(
-                        "expected a server of this release with entities",
-                    ));
-                }
-            }
+            })?);
         }
+        self.input = input;
         Ok(())
+    }
+
+    fn handle(&mut self, now: Duration, message: &str) -> Result<Option<Received>, &'static str> {
+        if let Some(Assignment { id, task }) = Assignment::parse(message) {
+            let task = Task::parse(task).ok_or("expected a task's fields")?;
+            return Ok(Some(Received::Task(id, task)));
+        }
+        if let Some(Data { task, result }) = Data::parse(message) {
+            return Ok(Some(Received::Data(task, result.to_owned())));
+        }
+        if let Some(when) = When::parse(message) {
+            self.answer(when);
+            return Ok(None);
+        }
+        let Reply { tag, result } = Reply::parse(message);
+        if let Ok(tag) = tag.parse() {
+            return Ok(Some(Received::Reply(tag, result.to_owned())));
+        }
+        match (tag, result) {
+            (CODES | ACCEPTED, "") | (NEXT_TAG, _) => {}
+            (WORK_TAG | PING_TAG, OK) => {
+                self.is_attached |= tag == WORK_TAG;
+                self.unanswered = self.unanswered.saturating_sub(1);
+            }
+            (DECLARE_TAG, _) => match Outcome::parse(result) {
+                Ok(Outcome::Ok(_)) => self.support = Support::Full,
+                // The declaration itself was checked with its manifest.
+                Ok(Outcome::Error(Code::Invalid, _)) => self.support = Support::Old,
+                _ => self.declare_at = Some(now + DECLARE_INTERVAL),
+            },
+            _ => return Err("expected a server of this release with entities"),
+        }
+        Ok(None)
+    }
+
+    fn answer(&mut self, when: When<'_>) {
+        let date = next_date(when.schedule, when.after);
+        let date = date
+            .inspect_err(|why| warn!("a schedule waits: {why}"))
+            .ok();
+        let question = when.question;
+        self.send(&Request::Next { question, date }.encode(NEXT_TAG));
     }
 
     /// Keeps the connection alive, and writes as much as the socket takes.
     pub(crate) fn flush(&mut self, now: Duration) -> io::Result<()> {
         if now >= *self.silent_since.get_or_insert(now) + TIMEOUT {
             return Err(io::Error::other(format!("no answer for {TIMEOUT:?}")));
+        }
+        if self.declare_at.take_if(|time| *time <= now).is_some() {
+            self.declare();
         }
         if now >= self.next_ping {
             self.next_ping = now + PING_INTERVAL;

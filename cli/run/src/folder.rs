@@ -6,6 +6,7 @@
 mod edits;
 
 use crate::options::LocalOptions;
+use crate::python::top_package;
 use crate::site::address;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::{GridFile, input};
@@ -13,10 +14,11 @@ use edits::{add_types, move_addresses, new_document};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use toml_edit::DocumentMut;
+use tracing::warn;
 
 /// How long the processes of a previous run, which may just have been killed, get to release their
 /// lock and ports.
@@ -36,11 +38,7 @@ pub(crate) struct Folder {
 impl Folder {
     /// Combines the options with the folder's grid file, if there is one. Changes nothing.
     pub(crate) fn read(application: &Path, options: &LocalOptions) -> Result<Self, Failure> {
-        let name = Path::new(application.file_name().unwrap_or_default());
-        let path = options
-            .state
-            .clone()
-            .unwrap_or_else(|| name.with_extension("state"));
+        let path = (options.state.clone()).unwrap_or_else(|| default_path(application));
         let grid = path.join("grid.toml");
         let mut stored = Vec::new();
         if grid.exists() {
@@ -133,6 +131,32 @@ impl Folder {
         }
         Ok(())
     }
+}
+
+/// Returns `bank.state` for `bank.py`, and `shop.main.state` for `main.py` in the package `shop`.
+fn default_path(application: &Path) -> PathBuf {
+    let plain = Path::new(application.file_name().unwrap_or_default()).with_extension("state");
+    let Some(qualified) = module_name(application).map(|name| PathBuf::from(name + ".state"))
+    else {
+        return plain;
+    };
+    // Version 0.1.0 knew no packages, and its data must not seem lost.
+    if plain.exists() && !qualified.exists() {
+        let (old, new) = (plain.display(), qualified.display());
+        warn!("using {old}; rename it to {new}, or pass --state if it is another application's");
+        return plain;
+    }
+    qualified
+}
+
+/// Returns the dotted name of a Python file in a package.
+fn module_name(file: &Path) -> Option<String> {
+    file.extension().filter(|extension| *extension == "py")?;
+    // The folder's real name counts, also if the path has `..`.
+    let folder = fs::canonicalize(path::absolute(file).ok()?.parent()?).ok()?;
+    let module = folder.join(file.file_stem()?);
+    let name = module.strip_prefix(top_package(&module)?.parent()?).ok()?;
+    Some(name.to_str()?.replace('/', "."))
 }
 
 /// Appends a table to the grid file for each of `types` that has none.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-/// Holds at most one event for each thread that was spawned.
+/// Holds at most one event for each thread that was spawned, and the gateway's open questions.
 #[derive(Debug)]
 pub(crate) struct Inbox<E> {
     /// Becomes readable after an event or a signal, including SIGCHLD.
@@ -27,6 +27,7 @@ impl<E: Send + 'static> Inbox<E> {
     pub(crate) fn new() -> io::Result<Self> {
         let (waker, wakeups) = UnixStream::pair()?;
         wakeups.set_nonblocking(true)?;
+        waker.set_nonblocking(true)?;
         let (stop, hangup) = (Arc::default(), Arc::default());
         flag::register(SIGHUP, Arc::clone(&hangup))?;
         // A second Ctrl-C ends the process at once.
@@ -50,14 +51,20 @@ impl<E: Send + 'static> Inbox<E> {
         })
     }
 
+    /// Returns a function with which any thread delivers an event.
+    pub(crate) fn poster(&self) -> impl Fn(E) + Send + Sync + use<E> {
+        let (sender, waker) = (self.sender.clone(), Arc::clone(&self.waker));
+        move |event| {
+            // These fail only if the supervisor is exiting, or already has wakeups to read.
+            let _ = sender.send(event);
+            let _ = (&*waker).write(&[0]);
+        }
+    }
+
     /// Runs `work` on a new thread, and delivers its result.
     pub(crate) fn spawn(&self, work: impl FnOnce() -> E + Send + 'static) -> Result<(), Failure> {
-        let (sender, waker) = (self.sender.clone(), Arc::clone(&self.waker));
-        let thread = thread::Builder::new().spawn(move || {
-            // These fail only if the supervisor is exiting.
-            let _ = sender.send(work());
-            let _ = (&*waker).write(&[0]);
-        });
+        let post = self.poster();
+        let thread = thread::Builder::new().spawn(move || post(work()));
         let failed = |error| Failure::denied(format!("cannot start a thread: {error}"), LIMITS);
         thread.map(drop).map_err(failed)
     }

@@ -9,8 +9,10 @@ mod buffer;
 mod children;
 mod connection;
 mod folder;
+mod hook;
 mod inbox;
 mod init;
+mod jobs;
 mod options;
 mod pool;
 mod program;
@@ -21,7 +23,9 @@ mod site;
 mod supervisor;
 mod task;
 mod types;
+mod upgrades;
 mod watch;
+mod workers;
 
 pub use program::{Mode, Program};
 // These work only in the program `chatroom`, whose other subcommands they start.

@@ -18,20 +18,28 @@
 //! back, and its server retries it without end. Its run is *abandoned*: only the end of its process
 //! stops a handler, so the worker drains and is then killed. The call's next runs stay out of the
 //! main worker. Such *laggards* share a worker, but one that has blocked its worker is a culprit.
+//!
+//! A query, or a question to the gateway's hook, is isolated in the same way. But it blocks no key,
+//! and someone waits for it, so its first crash or missed deadline ends it.
 
 mod claims;
+mod reads;
 mod worker;
 
 use crate::connection::ConnectionId;
 use crate::task::{Overrun, Task};
+use crate::workers::{Source, WorkerId, Workers, unexpected};
 use chatroom_entity_protocol::limits::{MAX_CRASHES, MAX_REPORT};
 use chatroom_entity_protocol::{
-    Code, Effect, FromWorker, Hello, Outcome, Report, TaskId, ToWorker,
+    Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
 };
+use chatroom_manifest::{Manifest, next_date};
 pub(crate) use claims::Claim;
 use claims::Claims;
+use reads::Reads;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::{error, info, warn};
 use worker::{Role, Worker};
@@ -53,29 +61,13 @@ const MAX_DRAINING_WORKERS: usize = 4;
 const MAX_WAITING_CULPRITS: usize = 256;
 const MAX_LAGGARDS: usize = 2048;
 
-pub(crate) type WorkerId = u64;
-
-/// Where a worker's code comes from.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Source {
-    #[default]
-    Disk,
-    /// The code of the last main worker, since that on disk does not start.
-    Saved,
-}
-
 /// Carries out a pool's decisions.
-pub(crate) trait Io {
-    /// Starts a worker. A failure is reported later, through [`Pool::handle_failure`].
-    fn start(&mut self, worker: WorkerId, source: Source);
+pub(crate) trait Io: Workers {
     /// Makes a worker's code the [saved](Source::Saved) one. Returns whether that is possible.
     fn save_code(&mut self, worker: WorkerId) -> bool;
-    /// Lets an idle worker exit.
-    fn end(&mut self, worker: WorkerId);
-    /// Ends a worker and its handlers at once, unless it has already exited.
-    fn kill(&mut self, worker: WorkerId);
-    fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>);
     fn tell_server(&mut self, claim: Claim, report: Report<'_>);
+    /// Passes a handler's read on. The answer goes to [`Pool::handle_data`].
+    fn ask_server(&mut self, claim: Claim, read: &str);
 }
 
 /// The workers of one application, and their tasks. The servers' windows bound all its queues.
@@ -88,6 +80,7 @@ pub(crate) struct Pool {
     repair_options: String,
     now: Duration,
     claims: Claims,
+    reads: Reads,
     /// When to abandon the runs for which no server waits.
     abandon_at: Option<Duration>,
     workers: BTreeMap<WorkerId, Worker>,
@@ -95,8 +88,9 @@ pub(crate) struct Pool {
     /// The code for the next worker.
     source: Source,
     has_saved_code: bool,
-    /// The entity types of the latest main worker.
-    types: Vec<String>,
+    manifest: Option<Arc<Manifest>>,
+    /// Whether a reload has yet to yield a main worker.
+    is_reloading: bool,
     /// Why there is no main worker, if the last attempt to start one has failed.
     outage: Option<String>,
     /// When to start a new main worker.
@@ -121,9 +115,14 @@ impl Pool {
         }
     }
 
-    /// Returns the application's entity types, or none before the first worker has started.
-    pub(crate) fn types(&self) -> &[String] {
-        &self.types
+    /// Returns what the code declares, once the first worker has started. It has exactly the types
+    /// of the worker's `hello`. Each deploy makes a new `Arc`.
+    pub(crate) const fn manifest(&self) -> Option<&Arc<Manifest>> {
+        self.manifest.as_ref()
+    }
+
+    pub(crate) const fn has_saved_code(&self) -> bool {
+        self.has_saved_code
     }
 
     /// Returns why the pool can't take tasks, if it can't.
@@ -162,6 +161,7 @@ impl Pool {
         for worker in self.workers.values_mut() {
             worker.is_outdated = true;
         }
+        self.is_reloading = true;
         self.source = Source::Disk;
         self.replace_at = Some(self.now);
     }
@@ -170,6 +170,11 @@ impl Pool {
         if let Some(task) = self.claims.add(io, claim, task) {
             self.enqueue(io, task);
         }
+    }
+
+    /// Handles a server's answer to [`Io::ask_server`].
+    pub(crate) fn handle_data(&mut self, io: &mut impl Io, claim: Claim, result: &str) {
+        self.reads.handle_data(io, &mut self.workers, claim, result);
     }
 
     fn enqueue(&mut self, io: &mut impl Io, task: Task) {
@@ -198,6 +203,7 @@ impl Pool {
     /// Forgets the waiting tasks of a closed connection, which the server hands out again.
     pub(crate) fn handle_disconnect(&mut self, io: &mut impl Io, connection: ConnectionId) {
         self.claims.disconnect(connection);
+        self.reads.disconnect(connection, self.now);
         let queues = [&mut self.fresh, &mut self.culprits, &mut self.laggards].into_iter();
         let unsent = self.workers.values_mut().map(|worker| &mut worker.unsent);
         for queue in queues.chain(&mut self.suspects).chain(unsent) {
@@ -210,8 +216,7 @@ impl Pool {
     /// Handles one line from a worker.
     pub(crate) fn handle_message(&mut self, io: &mut impl Io, id: WorkerId, message: &str) {
         if let Err(expected) = self.try_message(io, id, message) {
-            let start: String = message.chars().take(200).collect();
-            self.handle_failure(io, id, &format!("sent {start:?}: expected {expected}"));
+            self.handle_failure(io, id, &unexpected(message, &expected));
         }
     }
 
@@ -221,6 +226,13 @@ impl Pool {
             return Ok(());
         };
         if worker.heard.is_none() {
+            if let Some(json) = line.strip_prefix(MANIFEST) {
+                if worker.role == Role::Successor {
+                    let manifest = Manifest::parse(json);
+                    worker.manifest = manifest.map_err(|why| format!("a valid manifest: {why}"))?;
+                }
+                return Ok(());
+            }
             let types = parse_hello(line)?;
             worker.heard = Some(self.now);
             if worker.role == Role::Successor {
@@ -241,7 +253,8 @@ impl Pool {
                     self.handle_declined(io, id, task);
                 }
             }
-            FromWorker::Read { .. } | FromWorker::Emit { .. } => todo!(),
+            FromWorker::Read { task, read } => self.reads.add(id, task, read, self.now),
+            FromWorker::Emit { .. } => return Err("`emit` only from a job".into()),
             FromWorker::Pong => {
                 worker.note_pong();
                 self.send_next(io, id);
@@ -264,13 +277,13 @@ impl Pool {
         };
         let ends_head_start = number == worker.last_number && !worker.unsent.is_empty();
         task.overrun = None;
-        let size = report.rest().len();
-        if size <= MAX_REPORT {
-            self.claims.close(io, task, report);
+        let failure = check_report(report).err().map(|why| failed(&why));
+        let report = (failure.as_deref()).map_or(report, |effects| Report::Done { effects });
+        if let Some(claim) = task.reader {
+            self.claims.report_to(io, &task, claim, report);
+            self.enqueue_again(io, [task].into_iter());
         } else {
-            let why = format!("the effects have {size} bytes: expected at most {MAX_REPORT}");
-            let effects = &Effect::Return(Outcome::Error(Code::Failed, &why)).to_string();
-            self.claims.close(io, task, Report::Done { effects });
+            self.claims.close(io, task, report);
         }
         if ends_head_start {
             self.send_next(io, id);
@@ -313,17 +326,28 @@ impl Pool {
                 Role::Draining | Role::Quarantine | Role::Culprit | Role::Laggard => {}
             }
         }
-        self.source = self.workers[&successor].source;
+        let worker = self.workers.get_mut(&successor).expect("it has started");
+        self.source = worker.source;
+        let mut manifest = mem::take(&mut worker.manifest);
+        manifest.types.retain(|name, _| types.contains(name));
         let names = types.join(", ");
         if self.source == Source::Saved {
             warn!("the previous code serves {names} in a new worker, until the next reload");
         } else {
             self.has_saved_code = io.save_code(successor);
-            if !self.types.is_empty() {
+            if self.manifest.is_some() {
                 info!("a new worker serves {names}");
             }
         }
-        (self.types, self.outage) = (types, None);
+        for name in types {
+            manifest.types.entry(name).or_default();
+        }
+        // A worker that merely replaces a failed one is no deploy.
+        let was_reloaded = self.source == Source::Disk && mem::take(&mut self.is_reloading);
+        if was_reloaded || self.manifest.as_deref() != Some(&manifest) {
+            self.manifest = Some(Arc::new(manifest));
+        }
+        self.outage = None;
     }
 
     /// Gives up a worker. `what` completes a sentence that begins with "the worker".
@@ -399,11 +423,7 @@ impl Pool {
 
     fn handle_failed_start(&mut self, io: &mut impl Io, worker: Worker, what: &str) {
         if self.has_saved_code && !worker.is_outdated {
-            // If the saved code fails too, the cause lies elsewhere, and either may work next.
-            self.source = match worker.source {
-                Source::Disk => Source::Saved,
-                Source::Saved => Source::Disk,
-            };
+            self.source = worker.source.other();
         }
         let why = format!("the code does not start: its worker {what}");
         let main = self.with_role(Role::Main).next();
@@ -419,7 +439,7 @@ impl Pool {
             }
         } else {
             // The owner of the pool reports a failure of the very first worker.
-            if !self.types.is_empty() {
+            if self.manifest.is_some() {
                 error!("{why}; trying again");
             }
             tasks.append(&mut self.fresh);
@@ -440,7 +460,7 @@ impl Pool {
         let [kind, key, handler] = task.names();
         let (key, options) = (shell_quoted(key), &self.repair_options);
         if task.crashes < MAX_CRASHES - 1 {
-            warn!("{kind} {key}: in {handler}, the worker {what}");
+            warn!("{}, the worker {what}", task.place());
         } else {
             let separator = if key.starts_with("'-") { " --" } else { "" };
             error!(
@@ -449,13 +469,19 @@ impl Pool {
             );
         }
         let reason = &format!("the worker {what}");
-        self.claims.close(io, task, Report::Crashed { reason });
+        if task.origin == OriginKind::Query {
+            let effects = &failed(reason);
+            self.claims.close(io, task, Report::Done { effects });
+        } else {
+            self.claims.close(io, task, Report::Crashed { reason });
+        }
     }
 
     /// Enforces deadlines, starts and ends workers, and sends them tasks. Call it after each batch
     /// of input.
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
         self.abandon_runs(io);
+        (self.reads).flush(io, &mut self.workers, &self.claims, self.now);
         let ids: Vec<_> = self.workers.keys().copied().collect();
         for id in ids {
             self.feed(io, id);
@@ -489,10 +515,15 @@ impl Pool {
                 let why = format!(
                     "the worker did not finish the call within {timeout:?} (--call-timeout)"
                 );
-                let [kind, key, handler] = task.names();
-                warn!("{kind} {}: in {handler}, {why}", shell_quoted(key));
+                let [kind, _, handler] = task.names();
+                warn!("{}, {why}", task.place());
                 overdue.insert([kind, handler].map(str::to_owned));
-                self.claims.report(io, task, Report::Again { reason: &why });
+                if task.origin == OriginKind::Query {
+                    let effects = &failed(&why);
+                    self.claims.report(io, task, Report::Done { effects });
+                } else {
+                    self.claims.report(io, task, Report::Again { reason: &why });
+                }
                 has_abandoned = true;
             }
             if has_abandoned && worker.role == Role::Main {
@@ -598,7 +629,33 @@ impl Pool {
     }
 }
 
-/// Returns the types in a worker's first message, or what was expected instead.
+/// Checks what a server can't: a report that is too large to reach it, and the rules of schedules.
+fn check_report(report: Report<'_>) -> Result<(), String> {
+    let size = report.rest().len();
+    if size > MAX_REPORT {
+        return Err(format!(
+            "the effects have {size} bytes: expected at most {MAX_REPORT}"
+        ));
+    }
+    // Most effects need not be parsed.
+    if let Report::Done { effects } = report
+        && effects.contains("every\t")
+    {
+        for effect in Effect::parse_all(effects).unwrap_or_default() {
+            if let Effect::Every { schedule, .. } = effect {
+                next_date(schedule, schedule.from)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the effects of a call that has failed.
+fn failed(why: &str) -> String {
+    Effect::Return(Outcome::Error(Code::Failed, why)).to_string()
+}
+
+/// Returns the types in a worker's `hello`, or what was expected instead.
 fn parse_hello(message: &str) -> Result<Vec<String>, String> {
     let types = BTreeSet::from_iter(Hello::parse(message)?.types);
     Ok(types.into_iter().map(str::to_owned).collect())

@@ -1,6 +1,7 @@
 //! An application's file, and how to start a worker from it.
 
 use crate::python::Python;
+use chatroom_entity_protocol::PROTOCOL_VARIABLE;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
@@ -92,6 +93,7 @@ impl Program {
             }
             (None, _) => Command::new(&self.path),
         };
+        command.env(PROTOCOL_VARIABLE, "2");
         match mode {
             Mode::Serve => command.env("CHATROOM_WORKER", "serve"),
             Mode::Test => command.envs([("CHATROOM_WORKER", "test"), ("PYTHONHASHSEED", "0")]),

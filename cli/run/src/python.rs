@@ -26,15 +26,15 @@ pub(crate) struct Python {
 }
 
 impl Python {
-    /// Prefers the active virtual environment, then the one in which this program is installed,
-    /// then `python3` on the `PATH`.
+    /// Prefers the active virtual or conda environment, then the virtual one in which this program
+    /// is installed, then `python3` on the `PATH`.
     pub(crate) fn find() -> io::Result<Self> {
+        let is_virtual = |folder: &PathBuf| folder.join("pyvenv.cfg").exists();
         let active = env::var_os("VIRTUAL_ENV").map(PathBuf::from);
         let program = env::current_exe()?;
         let own = program.ancestors().nth(2).map(Path::to_owned);
-        let mut environments = active.into_iter().chain(own);
-        let interpreter = environments
-            .find(|folder| folder.join("pyvenv.cfg").exists())
+        let interpreter = (active.filter(is_virtual).or_else(conda_environment))
+            .or_else(|| own.filter(is_virtual))
             .map_or_else(|| "python3".into(), |folder| folder.join("bin/python3"));
         let unusable = |why: String| {
             let shown = interpreter.display();
@@ -69,6 +69,21 @@ impl Python {
         command.envs(self.search_path.iter().map(|path| ("PYTHONPATH", path)));
         command
     }
+}
+
+/// Returns the active conda environment, if it has a Python. Conda activates `base` in every shell,
+/// so that one is nobody's choice.
+fn conda_environment() -> Option<PathBuf> {
+    let is_base = env::var_os("CONDA_DEFAULT_ENV").is_some_and(|name| name == "base");
+    let folder = PathBuf::from(env::var_os("CONDA_PREFIX")?);
+    (!is_base && folder.is_absolute() && folder.join("bin/python3").exists()).then_some(folder)
+}
+
+/// Returns the outermost package that a Python file belongs to, if it belongs to one.
+pub(crate) fn top_package(file: &Path) -> Option<&Path> {
+    let folders = file.ancestors().skip(1);
+    let is_package = |folder: &&Path| folder.join("__init__.py").exists();
+    folders.take_while(is_package).last()
 }
 
 /// Returns a folder that contains this program's copy of the package.

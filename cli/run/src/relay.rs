@@ -1,14 +1,17 @@
-//! Moves messages between the servers' connections, the pool and the workers' processes.
+//! Moves messages between the servers' connections, the [`Schedulers`] and the workers' processes.
 //!
 //! One thread does all of it. Each round reads every ready socket once, and then writes to each
 //! socket once, so batches grow with the load.
 
 use crate::buffer::{self, Input};
 use crate::children::{Children, Session};
-use crate::connection::{Connection, ConnectionId};
-use crate::pool::{Claim, Io, Pool, Source, WorkerId};
+use crate::connection::{Connection, ConnectionId, Received};
+use crate::hook::{GATEWAY, Questions};
+use crate::jobs::{self, Jobs};
+use crate::pool::{self, Claim, Pool};
 use crate::program::{Code, Mode, Program};
-use chatroom_entity_protocol::{Report, SOURCES, ToWorker};
+use crate::workers::{Source, WorkerId, Workers};
+use chatroom_entity_protocol::{OriginKind, Report, SOURCES, ToWorker};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::collections::{BTreeMap, VecDeque};
@@ -36,19 +39,48 @@ struct Process {
     output: VecDeque<u8>,
 }
 
+/// What decides about workers: the pool for calls, and its counterpart for jobs.
 #[derive(Debug)]
+pub(crate) struct Schedulers {
+    pub(crate) pool: Pool,
+    pub(crate) jobs: Jobs,
+}
+
+impl Schedulers {
+    fn handle_message(&mut self, relay: &mut Relay, id: WorkerId, line: &str) {
+        if id < jobs::FIRST_WORKER {
+            self.pool.handle_message(relay, id, line);
+        } else {
+            self.jobs.handle_message(relay, id, line);
+        }
+    }
+
+    fn handle_failure(&mut self, relay: &mut Relay, id: WorkerId, what: &str) {
+        if id < jobs::FIRST_WORKER {
+            self.pool.handle_failure(relay, id, what);
+        } else {
+            self.jobs.handle_failure(relay, id, what);
+        }
+    }
+}
+
 pub(crate) struct Relay {
     program: Program,
     saved_code: Option<Code>,
     children: Children,
     workers: BTreeMap<WorkerId, Process>,
     failed_starts: Vec<(WorkerId, io::Error)>,
-    /// Workers that the pool has given up, each with the time at which it is killed.
+    /// The results of reads that no server could be asked for.
+    failed_reads: Vec<(Claim, String)>,
+    /// Workers that have been given up, each with the time at which it is killed.
     exiting: Vec<(Session, Instant)>,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
     last_connection: ConnectionId,
     /// Connections that have failed, for the owner to replace.
     pub(crate) lost: Vec<(Connection, io::Error)>,
+    pub(crate) questions: Questions,
+    /// The zero of the jobs' clock.
+    started: Instant,
     last_round: Instant,
     /// The time of the pool's clock.
     now: Duration,
@@ -62,10 +94,13 @@ impl Relay {
             children,
             workers: BTreeMap::new(),
             failed_starts: Vec::new(),
+            failed_reads: Vec::new(),
             exiting: Vec::new(),
             connections: BTreeMap::new(),
-            last_connection: 0,
+            last_connection: GATEWAY,
             lost: Vec::new(),
+            questions: Questions::default(),
+            started: Instant::now(),
             last_round: Instant::now(),
             now: Duration::ZERO,
         }
@@ -76,14 +111,18 @@ impl Relay {
         self.connections.insert(self.last_connection, connection);
     }
 
-    /// Writes what is queued, waits for input, and passes that to the pool. Returns whether
-    /// `wakeups` is readable.
-    pub(crate) fn round(&mut self, pool: &mut Pool, wakeups: &UnixStream) -> io::Result<bool> {
-        pool.tick(self);
+    /// Writes what is queued, waits for input, and passes that on. Returns whether `wakeups` is
+    /// readable.
+    pub(crate) fn round(&mut self, to: &mut Schedulers, wakeups: &UnixStream) -> io::Result<bool> {
+        to.pool.tick(self);
+        to.jobs.tick(self);
         for (id, error) in mem::take(&mut self.failed_starts) {
-            pool.handle_failure(self, id, &format!("cannot be executed: {error}"));
+            to.handle_failure(self, id, &format!("cannot be executed: {error}"));
         }
-        self.flush(pool);
+        for (claim, result) in mem::take(&mut self.failed_reads) {
+            to.pool.handle_data(self, claim, &result);
+        }
+        self.flush(&mut to.pool);
         for (session, deadline) in &self.exiting {
             if *deadline <= self.last_round {
                 session.kill();
@@ -94,7 +133,8 @@ impl Relay {
         let mut sockets = vec![PollFd::new(wakeups, PollFlags::IN)];
         for (id, worker) in &self.workers {
             if let Some(socket) = &worker.socket {
-                let mut flags = PollFlags::IN;
+                let mut flags = PollFlags::empty();
+                flags.set(PollFlags::IN, !to.jobs.is_congested(*id));
                 flags.set(PollFlags::OUT, !worker.output.is_empty());
                 owners.push(Owner::Worker(*id));
                 sockets.push(PollFd::new(socket, flags));
@@ -102,7 +142,7 @@ impl Relay {
         }
         owners.extend(self.connections.keys().map(|id| Owner::Server(*id)));
         sockets.extend(self.connections.values().map(Connection::poll_fd));
-        let timeout = Timespec::try_from(pool.timeout()).map_err(io::Error::other)?;
+        let timeout = Timespec::try_from(to.pool.timeout()).map_err(io::Error::other)?;
         rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&timeout)))?;
         let mut events = sockets
             .iter()
@@ -110,13 +150,14 @@ impl Relay {
         owners.retain(|_| events.next().is_some_and(|flags| !flags.is_empty()));
 
         let previous = mem::replace(&mut self.last_round, Instant::now());
-        self.now = pool.advance(self.last_round - previous);
+        self.now = to.pool.advance(self.last_round - previous);
+        to.jobs.set_time(self.last_round - self.started);
         let mut is_woken = false;
         for owner in owners {
             match owner {
                 Owner::Wakeups => is_woken = true,
-                Owner::Worker(id) => drop(self.read_worker(pool, id)),
-                Owner::Server(id) => self.read_server(pool, id),
+                Owner::Worker(id) => drop(self.read_worker(to, id)),
+                Owner::Server(id) => self.read_server(to, id),
             }
         }
         Ok(is_woken)
@@ -139,29 +180,36 @@ impl Relay {
     }
 
     fn disconnect(&mut self, pool: &mut Pool, id: ConnectionId, error: io::Error) {
-        pool.handle_disconnect(self, id);
-        self.lost
-            .extend(self.connections.remove(&id).zip(Some(error)));
+        if let Some(connection) = self.connections.remove(&id) {
+            if connection.target.is_own {
+                pool.handle_disconnect(self, id);
+            }
+            self.lost.push((connection, error));
+        }
     }
 
-    fn read_server(&mut self, pool: &mut Pool, id: ConnectionId) {
-        let mut tasks = Vec::new();
-        if let Some(connection) = self.connections.get_mut(&id)
-            && let Err(error) = connection.receive(&mut tasks)
+    fn read_server(&mut self, to: &mut Schedulers, connection: ConnectionId) {
+        let mut received = Vec::new();
+        if let Some(server) = self.connections.get_mut(&connection)
+            && let Err(error) = server.receive(self.now, &mut received)
         {
-            return self.disconnect(pool, id, error);
+            return self.disconnect(&mut to.pool, connection, error);
         }
-        for (number, task) in tasks {
-            let claim = Claim {
-                connection: id,
-                number,
-            };
-            pool.handle_task(self, claim, task);
+        let claim = |number| Claim { connection, number };
+        for message in received {
+            match message {
+                Received::Task(_, task) if task.origin == OriginKind::Job => {
+                    to.jobs.handle_offer(&task.fields);
+                }
+                Received::Task(number, task) => to.pool.handle_task(self, claim(number), task),
+                Received::Data(number, result) => to.pool.handle_data(self, claim(number), &result),
+                Received::Reply(tag, result) => to.jobs.handle_reply(self, tag, &result),
+            }
         }
     }
 
     /// Returns whether anything has arrived.
-    fn read_worker(&mut self, pool: &mut Pool, id: WorkerId) -> bool {
+    fn read_worker(&mut self, to: &mut Schedulers, id: WorkerId) -> bool {
         let Some(worker) = self.workers.get_mut(&id) else {
             return false;
         };
@@ -181,10 +229,10 @@ impl Relay {
                         worker.code = Some(Code::Sources(line.to_owned()));
                     }
                 }
-                Ok(Some(line)) => pool.handle_message(self, id, line),
+                Ok(Some(line)) => to.handle_message(self, id, line),
                 Ok(None) => break,
                 Err(error) => {
-                    pool.handle_failure(self, id, &format!("sent an invalid line: {error}"));
+                    to.handle_failure(self, id, &format!("sent an invalid line: {error}"));
                     break;
                 }
             }
@@ -196,17 +244,17 @@ impl Relay {
     }
 
     /// Reports the workers that have exited. Call it after SIGCHLD.
-    pub(crate) fn reap(&mut self, pool: &mut Pool) {
+    pub(crate) fn reap(&mut self, to: &mut Schedulers) {
         let workers = self.workers.iter_mut();
         let exited = workers.filter_map(|(id, worker)| Some((*id, worker.session.status()?)));
         for (id, status) in exited.collect::<Vec<_>>() {
             // Calls that it has finished need not run again.
-            while self.read_worker(pool, id) {}
+            while self.read_worker(to, id) {}
             let what = format!("ended with {status}");
-            if matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
-                pool.handle_kill(self, id, &what);
+            if id < jobs::FIRST_WORKER && matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
+                to.pool.handle_kill(self, id, &what);
             } else {
-                pool.handle_failure(self, id, &what);
+                to.handle_failure(self, id, &what);
             }
         }
         self.exiting
@@ -253,18 +301,12 @@ enum Owner {
     Server(ConnectionId),
 }
 
-impl Io for Relay {
+impl Workers for Relay {
     fn start(&mut self, worker: WorkerId, source: Source) {
         match self.spawn(source) {
             Ok(process) => drop(self.workers.insert(worker, process)),
             Err(error) => self.failed_starts.push((worker, error)),
         }
-    }
-
-    fn save_code(&mut self, worker: WorkerId) -> bool {
-        let process = self.workers.get_mut(&worker);
-        self.saved_code = process.and_then(|process| process.code.take());
-        self.saved_code.is_some()
     }
 
     fn end(&mut self, worker: WorkerId) {
@@ -286,10 +328,45 @@ impl Io for Relay {
             writeln!(process.output, "{message}").expect("writes to memory");
         }
     }
+}
+
+impl pool::Io for Relay {
+    fn save_code(&mut self, worker: WorkerId) -> bool {
+        let process = self.workers.get_mut(&worker);
+        self.saved_code = process.and_then(|process| process.code.take());
+        self.saved_code.is_some()
+    }
 
     fn tell_server(&mut self, claim: Claim, report: Report<'_>) {
-        if let Some(connection) = self.connections.get_mut(&claim.connection) {
-            connection.send(&report.encode(claim.number));
+        if claim.connection == GATEWAY {
+            self.questions.answer(claim.number, report);
+        } else if let Some(connection) = self.connections.get_mut(&claim.connection) {
+            connection.report(claim.number, report);
+        }
+    }
+
+    fn ask_server(&mut self, claim: Claim, read: &str) {
+        if let Some(connection) = self.connections.get_mut(&claim.connection)
+            && let Some(result) = connection.read(claim.number, read)
+        {
+            self.failed_reads.push((claim, result));
+        }
+    }
+}
+
+impl jobs::Io for Relay {
+    fn ask(&mut self, route: usize, request: &str) {
+        let mut connections = Vec::from_iter(self.connections.values_mut());
+        connections.sort_by_key(|connection| !connection.target.is_own);
+        if let Some(index) = route.checked_rem(connections.len()) {
+            connections[index].send(request);
+        }
+    }
+
+    fn set_deadline(&mut self, worker: WorkerId, deadline: Option<Duration>) {
+        if let Some(process) = self.workers.get(&worker) {
+            let remaining = deadline.map(|time| time.saturating_sub(self.started.elapsed()));
+            process.session.set_deadline(remaining);
         }
     }
 }

@@ -17,6 +17,8 @@ pub(crate) struct Site {
     pub(crate) grid: PathBuf,
     /// The client addresses of the servers whose tasks run here.
     pub(crate) servers: Vec<SocketAddr>,
+    /// Those of the other servers, until they are dialled.
+    pub(crate) others: Vec<String>,
     /// For clients, which may fail over to any server of the grid.
     pub(crate) config: Config,
     pub(crate) tls: Option<Tls>,
@@ -30,6 +32,7 @@ impl Site {
             config: config(&grid, &servers)?,
             grid,
             servers,
+            others: Vec::new(),
             tls: None,
             gateway_files: None,
         })
@@ -62,7 +65,8 @@ impl Site {
         let others = (0..).zip(all.servers).filter(|(other, _)| *other != id);
         let others = others.filter_map(|(_, remote)| Some(remote.ok()?.to_string()));
         let mut site = Self::local(grid.to_owned(), vec![own])?;
-        site.config = config(grid, [own.to_string()].into_iter().chain(others))?;
+        site.others = others.collect();
+        site.config = config(grid, [&own.to_string()].into_iter().chain(&site.others))?;
 
         let Some((mut files, credentials, identity)) = credentials else {
             if all.tls.is_some() {

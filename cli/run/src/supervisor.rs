@@ -1,32 +1,38 @@
 //! The life of `chatroom run`: the order in which its parts start and stop, and the loop between.
 
 use crate::children::{self, Children};
-use crate::connection::Connection;
+use crate::connection::{Connection, Support, Target};
 use crate::folder::Folder;
 use crate::inbox::Inbox;
 use crate::init;
+use crate::jobs::{self, Jobs};
 use crate::options::Options;
 use crate::pool::{Pool, TICK, shell_quoted};
 use crate::program::Program;
-use crate::relay::Relay;
+use crate::relay::{Relay, Schedulers};
 use crate::servers::Servers;
 use crate::site::Site;
-use crate::types::Registrar;
+use crate::types::{Registrar, Registration, all_types};
+use crate::upgrades::Upgrades;
 use crate::watch::Watch;
-use chatroom_http::Gateway;
+use chatroom_http::{Application, Gateway, Reply};
+use chatroom_manifest::{Manifest, Type};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::logging::{self, Verbosity};
 use chatroom_serve::output::print_line;
 use chatroom_serve::process::LIMITS;
 use chatroom_tls::{Credentials, Files, Identity};
-use std::net::SocketAddr;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use std::{io, mem, process};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
-/// How long running calls get to finish at a stop. The others run again later.
+/// How long running calls and jobs get to finish at a stop. The others run again later.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the servers then get to learn which jobs were stopped.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long local servers get to store their checkpoints.
 const SERVER_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first and the longest pause before dialling a server.
@@ -36,25 +42,37 @@ const MAX_DIAL_PAUSE: Duration = Duration::from_millis(500);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
 /// How often types that wait for an operator are looked at again.
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(3);
+/// The same for indexes that not all shards know yet.
+const INDEX_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a grid that is starting may take to show that its servers are new enough.
+const SUPPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 enum Event {
     Connected(Box<Connection>),
     CodeChanged(Watch),
-    /// The grid serves these types of the code.
-    Registered(Box<Registrar>, Vec<String>),
+    Registered(Box<Registrar>, Arc<Manifest>, Registration),
+    /// The gateway asks the hook about a request.
+    Question(String, Reply),
     GatewayClosed,
 }
 
 struct Supervisor {
     site: Site,
     inbox: Inbox<Event>,
-    pool: Pool,
+    schedulers: Schedulers,
     relay: Relay,
     servers: Servers,
+    /// What the deployed code declares. It has no types until the first worker has started.
+    manifest: Arc<Manifest>,
+    application: Application,
+    upgrades: Option<Upgrades>,
+    /// Whether a server has shown that all are new enough for whatever a manifest declares.
+    is_supported: bool,
+    /// When to warn, if the code needs that and it has not been shown.
+    support_due: Option<Instant>,
     /// `None` while a registration is under way.
     registrar: Option<Box<Registrar>>,
-    /// The types of the latest registration, and when to repeat it, if the grid lacks some.
-    registered: Vec<String>,
+    /// When the next registration is due.
     register_at: Option<Instant>,
     /// The end of the line that announces readiness, until that is printed.
     announcement: Option<String>,
@@ -94,20 +112,30 @@ pub fn run(
     };
     let (children, _reaper) = Children::new().map_err(system_failure)?;
     let grid = shell_quoted(&site.grid.to_string_lossy());
+    let pool = Pool::new(
+        options.call_timeout,
+        options.concurrency.into(),
+        format!("--server {}", site.servers[0]),
+    );
+    let jobs = Jobs::new(format!(
+        "{:016x}",
+        RandomState::new().hash_one(process::id())
+    ));
+    let post = inbox.poster();
     let mut supervisor = Supervisor {
         inbox,
-        pool: Pool::new(
-            options.call_timeout,
-            options.concurrency.into(),
-            format!("--server {}", site.servers[0]),
-        ),
+        schedulers: Schedulers { pool, jobs },
         relay: Relay::new(program.clone(), children.clone()),
         servers: Servers::default(),
+        manifest: Arc::default(),
+        application: Application::new(move |request, reply| post(Event::Question(request, reply))),
+        upgrades: None,
+        is_supported: false,
+        support_due: None,
         registrar: Some(Box::new(Registrar::new(
             &site,
             folder.as_ref().map(|_| children.clone()),
         ))),
-        registered: Vec::new(),
         register_at: None,
         announcement: None,
         takes_tasks: true,
@@ -118,24 +146,25 @@ pub fn run(
     }
 
     // The first worker tells the types. Code that does not load leaves nothing behind.
-    while supervisor.pool.types().is_empty() {
+    while supervisor.manifest.types.is_empty() {
         if supervisor.inbox.should_stop() {
             return Ok(());
         }
-        if let Some(why) = supervisor.pool.outage() {
+        if let Some(why) = supervisor.schedulers.pool.outage() {
             return Err(Failure::denied(why, hint).at(application.display()));
         }
         supervisor.round()?;
     }
     if let Some(folder) = &mut folder {
-        folder.prepare(supervisor.pool.types())?;
+        folder.prepare(&all_types(&supervisor.manifest))?;
         supervisor.servers = Servers::new(folder, options, &children);
     }
     let site = &supervisor.site;
-    let gateway = chatroom_http::start(
+    let gateway = chatroom_http::start_with(
         &options.http.with_application(application),
         site.config.clone(),
-        site.gateway_files.as_ref(),
+        site.https(options),
+        supervisor.application.clone(),
     );
     let hint = "`chatroom run --help` lists the options for HTTP";
     let gateway = gateway.map_err(|error| Failure::denied(error, hint))?;
@@ -151,24 +180,33 @@ pub fn run(
 
 impl Supervisor {
     fn serve(&mut self) -> Result<(), Failure> {
-        for address in &self.site.servers {
-            self.dial(*address, MIN_DIAL_PAUSE)?;
-        }
+        let own = self.site.servers.iter().map(ToString::to_string);
+        self.dial_all(own, true)?;
         let mut next_check = Instant::now();
         while !self.inbox.should_stop() {
             if next_check <= Instant::now() {
                 self.servers.maintain(self.announcement.is_none())?;
                 next_check = Instant::now() + TICK;
             }
+            if !self.manifest.tasks.is_empty() {
+                // Through these, leases outlast the loss of this host's server.
+                let others = mem::take(&mut self.site.others);
+                self.dial_all(others, false)?;
+            }
             self.register_types()?;
             for (connection, error) in mem::take(&mut self.relay.lost) {
-                warn!("lost the server at {}: {error}", connection.address);
+                let Target { address, is_own } = &connection.target;
+                if *is_own {
+                    warn!("lost the server at {address}: {error}");
+                } else {
+                    debug!("lost another host's server at {address}: {error}");
+                }
                 let pause = if connection.is_attached {
                     MIN_DIAL_PAUSE
                 } else {
                     REFUSAL_PAUSE
                 };
-                self.dial(connection.address, pause)?;
+                self.dial(connection.target, pause)?;
             }
             self.round()?;
         }
@@ -178,67 +216,127 @@ impl Supervisor {
     /// Starts a registration on another thread, if one is due.
     fn register_types(&mut self) -> Result<(), Failure> {
         let is_attached = self.relay.connections.values().any(|each| each.is_attached);
-        let is_due = self.registered != self.pool.types()
-            || self.register_at.is_some_and(|time| time <= Instant::now());
-        let Some(mut registrar) = self.registrar.take_if(|_| is_attached && is_due) else {
+        if !is_attached || self.register_at.is_none_or(|time| Instant::now() < time) {
             return Ok(());
-        };
-        let types = self.pool.types().to_vec();
-        self.registered.clone_from(&types);
-        self.inbox.spawn(move || {
-            let served = registrar.register(&types);
-            Event::Registered(registrar, served)
-        })
+        }
+        if !self.is_supported && needs_support(&self.manifest) {
+            self.warn_unsupported();
+        } else if let Some(mut registrar) = self.registrar.take() {
+            self.register_at = None;
+            let manifest = Arc::clone(&self.manifest);
+            self.inbox.spawn(move || {
+                let registration = registrar.register(&manifest);
+                Event::Registered(registrar, manifest, registration)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn warn_unsupported(&mut self) {
+        let mut connections = self.relay.connections.values();
+        let is_certain = connections.any(|each| each.support == Support::Old);
+        let is_due = |time: &mut Instant| is_certain || *time <= Instant::now();
+        if self.support_due.take_if(is_due).is_some() {
+            warn!(
+                "waiting for the grid: tasks, maps, indexes and the hook need version 0.1.1 or \
+                 later on all servers"
+            );
+        }
     }
 
     /// Waits for input, and handles it.
     fn round(&mut self) -> Result<(), Failure> {
-        let takes_tasks = self.takes_tasks && self.pool.outage().is_none();
+        let takes_tasks = self.takes_tasks && self.schedulers.pool.outage().is_none();
         for connection in self.relay.connections.values_mut() {
-            connection.offer(self.pool.types(), takes_tasks);
+            connection.offer(&self.manifest, takes_tasks);
         }
-        let is_woken = self.relay.round(&mut self.pool, &self.inbox.wakeups);
-        if !is_woken.map_err(system_failure)? {
-            return Ok(());
+        let is_woken = self.relay.round(&mut self.schedulers, &self.inbox.wakeups);
+        let mut connections = self.relay.connections.values();
+        self.is_supported |= connections.any(|each| each.support == Support::Full);
+        if is_woken.map_err(system_failure)? {
+            for event in self.inbox.take_events() {
+                self.handle(event)?;
+            }
+            self.relay.reap(&mut self.schedulers);
+            if self.inbox.take_reload() {
+                info!("reloading the code");
+                self.schedulers.pool.reload(&mut self.relay);
+            }
         }
-        for event in self.inbox.take_events() {
-            self.handle(event)?;
-        }
-        self.relay.reap(&mut self.pool);
-        if self.inbox.take_reload() {
-            info!("reloading the code");
-            self.pool.reload(&mut self.relay);
-        }
+        self.follow_deploy();
         Ok(())
+    }
+
+    /// Tells the other parts, if the pool has new code.
+    fn follow_deploy(&mut self) {
+        let Schedulers { pool, jobs } = &mut self.schedulers;
+        let Some(manifest) = (pool.manifest()).filter(|new| !Arc::ptr_eq(new, &self.manifest))
+        else {
+            return;
+        };
+        self.manifest = Arc::clone(manifest);
+        self.application.set_manifest(Arc::clone(manifest));
+        jobs.deploy(pool.has_saved_code());
+        self.upgrades = None;
+        self.register_at = Some(Instant::now());
+        self.support_due = Some(Instant::now() + SUPPORT_TIMEOUT);
     }
 
     fn handle(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Connected(connection) => {
-                if self.announcement.is_none() {
-                    info!("connected to the server at {}", connection.address);
+                if self.announcement.is_none() && connection.target.is_own {
+                    info!("connected to the server at {}", connection.target.address);
                 }
                 self.relay.add(*connection);
             }
             Event::CodeChanged(watch) => {
                 info!("the code has changed");
-                self.pool.reload(&mut self.relay);
+                self.schedulers.pool.reload(&mut self.relay);
                 self.watch(watch)?;
             }
-            Event::Registered(registrar, types) => {
+            Event::Registered(registrar, manifest, registration) => {
                 self.registrar = Some(registrar);
-                self.register_at =
-                    (types != self.registered).then(|| Instant::now() + REGISTRATION_INTERVAL);
-                if let Some(rest) = self.announcement.take() {
-                    let types = if types.is_empty() {
-                        "no type".into()
-                    } else {
-                        types.join(", ")
-                    };
-                    print_line(format_args!("ready: {types} {rest}"))?;
+                // After a deploy, the next registration is already due.
+                if Arc::ptr_eq(&manifest, &self.manifest) {
+                    self.handle_registration(registration)?;
                 }
             }
+            // An older server would drop the caller, so the gateway must admit nobody.
+            Event::Question(..) if !self.is_supported => {}
+            Event::Question(request, reply) => {
+                let (claim, task) = self.relay.questions.add(&request, reply);
+                (self.schedulers.pool).handle_task(&mut self.relay, claim, task);
+            }
             Event::GatewayClosed => self.takes_tasks = false,
+        }
+        Ok(())
+    }
+
+    fn handle_registration(&mut self, registration: Registration) -> Result<(), Failure> {
+        let Registration {
+            mut types,
+            has_indexes,
+        } = registration;
+        if !has_indexes {
+            self.register_at = Some(Instant::now() + INDEX_INTERVAL);
+            return Ok(());
+        }
+        if types != all_types(&self.manifest) {
+            self.register_at = Some(Instant::now() + REGISTRATION_INTERVAL);
+        }
+        if self.upgrades.is_none() {
+            let upgrades = Upgrades::start(&self.manifest, &self.site.config);
+            self.upgrades = upgrades.map_err(system_failure)?;
+        }
+        if let Some(rest) = self.announcement.take() {
+            types.retain(|name| self.manifest.types.contains_key(name));
+            let types = if types.is_empty() {
+                "no type".into()
+            } else {
+                types.join(", ")
+            };
+            print_line(format_args!("ready: {types} {rest}"))?;
         }
         Ok(())
     }
@@ -250,19 +348,31 @@ impl Supervisor {
         })
     }
 
+    fn dial_all(
+        &self,
+        addresses: impl IntoIterator<Item = String>,
+        is_own: bool,
+    ) -> Result<(), Failure> {
+        let mut targets = addresses
+            .into_iter()
+            .map(|address| Target { address, is_own });
+        targets.try_for_each(|target| self.dial(target, MIN_DIAL_PAUSE))
+    }
+
     /// Dials a server on another thread until it answers.
-    fn dial(&self, address: SocketAddr, mut pause: Duration) -> Result<(), Failure> {
+    fn dial(&self, target: Target, mut pause: Duration) -> Result<(), Failure> {
         let tls = self.site.tls.clone();
         self.inbox.spawn(move || {
             let mut logged = None;
             loop {
                 sleep(pause);
-                match Connection::open(address, tls.as_ref()) {
+                match Connection::open(&target, tls.as_ref()) {
                     Ok(connection) => return Event::Connected(connection.into()),
+                    Err(_) if !target.is_own => {}
                     // The first failures are normal while a server starts.
                     Err(error) if pause < MAX_DIAL_PAUSE || logged == Some(error.kind()) => {}
                     Err(error) => {
-                        warn!("waiting for the server at {address}: {error}");
+                        warn!("waiting for the server at {}: {error}", target.address);
                         logged = Some(error.kind());
                     }
                 }
@@ -276,14 +386,18 @@ impl Supervisor {
     fn drain(&mut self, gateway: Option<Gateway>) -> Result<(), Failure> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         info!("stopping");
+        self.upgrades = None;
+        self.schedulers.jobs.close(&mut self.relay);
         self.inbox.spawn(move || {
             drop(gateway);
             Event::GatewayClosed
         })?;
         let mut has_pinged = false;
         while Instant::now() < deadline {
-            let mut connections = self.relay.connections.values_mut();
-            if self.takes_tasks || !self.pool.is_idle() {
+            let Schedulers { pool, jobs } = &self.schedulers;
+            let connections = self.relay.connections.values_mut();
+            let mut connections = connections.filter(|each| each.target.is_own);
+            if self.takes_tasks || !pool.is_idle() || !jobs.is_idle() {
                 has_pinged = false;
             } else if !has_pinged {
                 connections.for_each(Connection::ping);
@@ -293,7 +407,14 @@ impl Supervisor {
             }
             self.round()?;
         }
-        warn!("calls that have not finished within {DRAIN_TIMEOUT:?} will run again");
+        if !self.schedulers.pool.is_idle() || self.schedulers.jobs.is_idle() {
+            warn!("calls that have not finished within {DRAIN_TIMEOUT:?} will run again");
+        }
+        self.schedulers.jobs.stop_all(&mut self.relay);
+        let deadline = Instant::now() + jobs::GRACE + REPORT_TIMEOUT;
+        while !self.schedulers.jobs.is_idle() && Instant::now() < deadline {
+            self.round()?;
+        }
         Ok(())
     }
 
@@ -305,6 +426,12 @@ impl Supervisor {
             sleep(Duration::from_millis(5));
         }
     }
+}
+
+/// Returns whether the code declares what servers of version 0.1.0 lack. Queries run there as calls.
+fn needs_support(manifest: &Manifest) -> bool {
+    let has_data = |each: &Type| !each.indexes.is_empty() || !each.maps.is_empty();
+    manifest.authorizes || !manifest.tasks.is_empty() || manifest.types.values().any(has_data)
 }
 
 /// Says where the application listens, and where it keeps its state.

@@ -1,6 +1,7 @@
 //! A task: a call of an entity on one state, which a worker has to run.
 
-use chatroom_entity_protocol as protocol;
+use crate::pool::{Claim, shell_quoted};
+use chatroom_entity_protocol::{self as protocol, OriginKind};
 use std::rc::Rc;
 
 /// How a run has exceeded its deadline.
@@ -17,24 +18,44 @@ pub(crate) struct Task {
     /// The encoded [`protocol::Task`], with any fields that a later server has added. These are all
     /// that a handler is told, so tasks with equal fields can share a run.
     pub(crate) fields: Rc<str>,
+    pub(crate) origin: OriginKind,
     /// How often the call has been reported as `crashed`.
     pub(crate) crashes: u64,
     /// What became of its last run, if that did not end in time.
     pub(crate) overrun: Option<Overrun>,
+    /// The claim under which its present run has read data.
+    pub(crate) reader: Option<Claim>,
 }
 
 impl Task {
     pub(crate) fn parse(fields: &str) -> Option<Self> {
+        let task = protocol::Task::parse(fields).ok()?;
         Some(Self {
-            crashes: protocol::Task::parse(fields).ok()?.crashes,
             fields: fields.into(),
+            origin: task.origin.kind(),
+            crashes: task.crashes,
             overrun: None,
+            reader: None,
         })
+    }
+
+    /// Returns whether it is in no log, and so never comes again.
+    pub(crate) const fn is_transient(&self) -> bool {
+        matches!(self.origin, OriginKind::Query | OriginKind::Authorize)
     }
 
     /// Returns the entity's type, its key, and the handler.
     pub(crate) fn names(&self) -> [&str; 3] {
         let task = protocol::Task::parse(&self.fields).expect("it was parsed when it arrived");
         [task.entity_type, task.key, task.invocation.handler]
+    }
+
+    /// Says where it runs, for the log.
+    pub(crate) fn place(&self) -> String {
+        if self.origin == OriginKind::Authorize {
+            return "in the gateway's hook".into();
+        }
+        let [kind, key, handler] = self.names();
+        format!("{kind} {}: in {handler}", shell_quoted(key))
     }
 }

@@ -1,10 +1,12 @@
-//! Makes sure that a running grid has an agent for each entity type of the code.
+//! Makes sure that a running grid has an agent for each entity type and each task of the code.
 
 use crate::children::Children;
 use crate::folder::append_types;
 use crate::site::Site;
 use chatroom_client::Config;
-use chatroom_client::entities::{Entities, Filter};
+use chatroom_client::entities::{Code, Entities, Filter, Find};
+use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
+use chatroom_manifest::Manifest;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -12,10 +14,26 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a `find` may wait for an index that is being built.
+const FIND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The exit status of `chatroom grid` for a file that can't be applied.
 const WRONG_FILE: i32 = 2;
 /// Its status if the file would change more than `--only-new-entity-types` allows.
 const OTHER_CHANGES: i32 = 3;
+
+/// Returns the entity types of the code, and then those that keep its jobs.
+pub(crate) fn all_types(manifest: &Manifest) -> Vec<String> {
+    Vec::from_iter(manifest.types.keys().cloned().chain(manifest.job_types()))
+}
+
+/// What the grid has of the code.
+#[derive(Debug)]
+pub(crate) struct Registration {
+    /// The types that it serves.
+    pub(crate) types: Vec<String>,
+    /// Whether all shards of those know their indexes.
+    pub(crate) has_indexes: bool,
+}
 
 #[derive(Debug)]
 pub(crate) struct Registrar {
@@ -47,17 +65,20 @@ impl Registrar {
         }
     }
 
-    /// Blocks until the grid serves `types`, except those that need an operator. Returns the types
-    /// that it serves.
-    pub(crate) fn register(&mut self, types: &[String]) -> Vec<String> {
-        if self.types != types {
-            self.types = types.to_vec();
+    /// Blocks until the grid serves the types of the code, except those that need an operator.
+    pub(crate) fn register(&mut self, manifest: &Manifest) -> Registration {
+        let types = &all_types(manifest);
+        if self.types != *types {
+            self.types.clone_from(types);
             self.warnings.clear();
         }
         let client = Entities::new(self.config.clone());
         loop {
             match self.attempt(&client, types) {
-                Ok(served) => return served,
+                Ok(types) => {
+                    let has_indexes = has_indexes(&client, manifest, &types);
+                    return Registration { types, has_indexes };
+                }
                 Err(why) => self.warn_once(format!("waiting for the grid: {why}")),
             }
             sleep(RETRY_INTERVAL);
@@ -100,8 +121,12 @@ impl Registrar {
         }
         if self.children.is_some() {
             for name in present.iter().filter(|name| !types.contains(name)) {
+                let what = match name.strip_prefix(JOB_TYPE_PREFIX) {
+                    Some(function) => format!("task {function}"),
+                    None => format!("type {name}"),
+                };
                 self.warn_once(format!(
-                    "the code has no type {name}: its data is kept, and its calls wait. To delete it, \
+                    "the code has no {what}: its data is kept, and its calls wait. To delete it, \
                      remove it from {grid}, and run `chatroom grid apply --delete` with that file"
                 ));
             }
@@ -129,4 +154,16 @@ impl Registrar {
             _ => Err(Obstacle::Passing(why.trim().to_owned())),
         }
     }
+}
+
+/// Returns whether `find` accepts each indexed field of the `served` types.
+fn has_indexes(client: &Entities, manifest: &Manifest, served: &[String]) -> bool {
+    let client = client.with_timeout(FIND_TIMEOUT);
+    let mut types = (manifest.types.iter()).filter(|(name, _)| served.contains(name));
+    types.all(|(name, entity_type)| {
+        entity_type.all_indexes().all(|index| {
+            let page = client.find(name, &Find::new().order_by(&index.field).limit(1));
+            !page.is_err_and(|error| error.code == Code::Invalid)
+        })
+    })
 }

@@ -1,6 +1,7 @@
 //! Notices when an application's code changes.
 
 use crate::program::Program;
+use crate::python::top_package;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -44,9 +45,13 @@ impl Watch {
 fn stamps(program: &Program) -> Stamps {
     let mut files = vec![program.path.clone()];
     if program.python.is_some() {
-        files.extend(program.path.parent().into_iter().flat_map(modules));
+        // The package comes first, in case the folder around it has too many entries.
+        let package = top_package(&program.path);
+        let root = package.unwrap_or(&program.path).parent();
+        files.extend(package.into_iter().chain(root).flat_map(modules));
     }
     files.sort();
+    files.dedup();
     let files = files.iter().filter_map(|path| fs::metadata(path).ok());
     files
         .map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))

@@ -8,7 +8,7 @@ use std::env;
 
 const PREFIX: &str = "CHATROOM_";
 /// Variables of the project's tools and tests, which a server may inherit from them.
-const TOOLS: [&str; 18] = [
+const TOOLS: [&str; 19] = [
     "CHATROOM_ATTACKS",
     "CHATROOM_BROWSER",
     "CHATROOM_COMMIT_SEEDS",
@@ -27,6 +27,7 @@ const TOOLS: [&str; 18] = [
     "CHATROOM_TIMEOUT",
     "CHATROOM_TLS_GRID",
     "CHATROOM_WORKER",
+    "CHATROOM_WORKER_PROTOCOL",
 ];
 
 /// Returns whether any environment variable begins with `CHATROOM_`.

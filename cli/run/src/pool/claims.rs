@@ -16,7 +16,7 @@ use std::rc::Rc;
 const MAX_NOTES: usize = 64 << 20;
 
 /// A server's wait for an answer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Claim {
     pub(crate) connection: ConnectionId,
     /// The server's number for the task. Workers get another, because the numbers of different
@@ -70,8 +70,13 @@ impl Claims {
         is_new.then_some(task)
     }
 
+    /// Returns the claims on a task in the pool, the oldest first.
+    pub(super) fn on(&self, task: &Task) -> &[Claim] {
+        &self.open[&task.fields]
+    }
+
     pub(super) fn is_claimed(&self, task: &Task) -> bool {
-        !self.open[&task.fields].is_empty()
+        !self.on(task).is_empty()
     }
 
     /// Drops the claims of a closed connection.
@@ -85,6 +90,20 @@ impl Claims {
     pub(super) fn report(&mut self, io: &mut impl Io, task: &Task, report: Report<'_>) {
         let claims = self.open.get_mut(&task.fields).expect("it is in the pool");
         for claim in claims.drain(..) {
+            io.tell_server(claim, report);
+        }
+    }
+
+    /// Answers one claim, if it is still open. The task stays in the pool.
+    pub(super) fn report_to(
+        &mut self,
+        io: &mut impl Io,
+        task: &Task,
+        claim: Claim,
+        report: Report<'_>,
+    ) {
+        let claims = self.open.get_mut(&task.fields).expect("it is in the pool");
+        for claim in claims.extract_if(.., |other| *other == claim) {
             io.tell_server(claim, report);
         }
     }
@@ -127,6 +146,9 @@ impl Claims {
     }
 
     fn note(&mut self, task: Task, note: Note) {
+        if task.is_transient() {
+            return;
+        }
         if self.notes_size >= MAX_NOTES {
             self.notes.clear();
             self.notes_size = 0;

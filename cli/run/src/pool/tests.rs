@@ -1,6 +1,7 @@
 //! Runs a pool against a model of its workers and of a server. A call's handler says what it does.
 
 use super::*;
+use chatroom_entity_protocol::ToWorker;
 
 const STEP: Duration = Duration::from_millis(2);
 const LOAD_TIME: Duration = Duration::from_millis(100);
@@ -34,9 +35,11 @@ struct Model {
     highest_load: usize,
     processes: BTreeMap<WorkerId, Process>,
     answers: Vec<String>,
+    /// The reads that servers got, and the data that workers got.
+    reads: Vec<String>,
 }
 
-impl Io for Model {
+impl Workers for Model {
     fn start(&mut self, worker: WorkerId, source: Source) {
         let first = if self.is_broken && source == Source::Disk {
             "exit"
@@ -51,10 +54,6 @@ impl Io for Model {
         assert!(self.processes.len() <= limit + MAX_LAGGARD_WORKERS);
     }
 
-    fn save_code(&mut self, _: WorkerId) -> bool {
-        self.saves_code
-    }
-
     fn end(&mut self, worker: WorkerId) {
         assert_eq!(self.processes.remove(&worker).unwrap().load, 0);
     }
@@ -64,6 +63,9 @@ impl Io for Model {
     }
 
     fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>) {
+        if let ToWorker::Data(data) = message {
+            return self.reads.push(data.to_string());
+        }
         let (process, message) = (
             self.processes.get_mut(&worker).unwrap(),
             message.to_string(),
@@ -92,6 +94,16 @@ impl Io for Model {
         }
         let index = process.script.partition_point(|(other, _)| *other <= time);
         process.script.insert(index, (time, line));
+    }
+}
+
+impl Io for Model {
+    fn save_code(&mut self, _: WorkerId) -> bool {
+        self.saves_code
+    }
+
+    fn ask_server(&mut self, claim: Claim, read: &str) {
+        self.reads.push(format!("{}: {read}", claim.connection));
     }
 
     fn tell_server(&mut self, claim: Claim, report: Report<'_>) {
@@ -157,6 +169,12 @@ impl World {
         let task = Task::parse(fields).unwrap();
         let claim = Claim { connection, number };
         self.pool.handle_task(&mut self.model, claim, task);
+    }
+
+    /// Lets the first worker send a line.
+    fn say(&mut self, line: &str) {
+        self.pool.handle_message(&mut self.model, 1, line);
+        self.pool.tick(&mut self.model);
     }
 
     fn main(&self) -> WorkerId {
@@ -554,6 +572,102 @@ fn an_oversized_answer_fails_its_call() {
     let done = format!("done\t1\treturn\tok\t{}", "1".repeat(MAX_REPORT));
     world.pool.handle_message(&mut world.model, 1, &done);
     assert!(world.model.answers[0].starts_with("done\t0\treturn\tfailed\tthe effects have"));
+}
+
+#[test]
+fn a_wrong_schedule_fails_its_call() {
+    for (zone, start) in [("UTC", "every"), ("Mars", "return\tfailed\tzone \"Mars\"")] {
+        let mut world = World::new();
+        world.call(1, "wait 1");
+        world.pool.tick(&mut world.model);
+        world.say(&format!(
+            "done\t1\tevery\tn\t@daily\t{zone}\t0\th\t{{}}\tdefer"
+        ));
+        assert!(world.model.answers[0].starts_with(&format!("done\t0\t{start}")));
+    }
+}
+
+#[test]
+fn a_read_follows_a_task_to_its_next_claim_but_a_run_uses_only_one() {
+    let fields = "0\tT\tkey\tid\t0\t0\tclient\twait 99";
+    let mut world = World::new();
+    world.offer(1, fields);
+    world.pool.tick(&mut world.model);
+    world.say("read\t1\tfirst");
+    world.pool.handle_disconnect(&mut world.model, 1);
+    world.offer(2, fields);
+    world.pool.tick(&mut world.model);
+    let claim = Claim {
+        connection: 2,
+        number: TaskId(0),
+    };
+    world.pool.handle_data(&mut world.model, claim, "ok\t0");
+    assert_eq!(
+        world.model.reads,
+        ["1: first", "2: first", "data\t1\tok\t0"]
+    );
+
+    world.pool.handle_disconnect(&mut world.model, 2);
+    world.offer(3, fields);
+    world.say("read\t1\tsecond");
+    assert!(world.model.reads[3].starts_with("data\t1\tunavailable"));
+    world.say("done\t1\tdefer");
+    assert_eq!((world.model.answers.len(), world.model.runs), (0, 2));
+    world.say("done\t2\tdefer");
+    assert_eq!(world.model.answers, ["done\t0\tdefer"]);
+}
+
+#[test]
+fn a_read_that_no_server_claims_fails() {
+    let mut world = World::new();
+    world.call(1, "wait 99");
+    world.pool.tick(&mut world.model);
+    world.pool.handle_disconnect(&mut world.model, 1);
+    world.say("read\t1\tfirst");
+    world.run(4);
+    assert!(world.model.reads.is_empty());
+    world.run(2);
+    assert!(world.model.reads[0].starts_with("data\t1\tunavailable"));
+}
+
+#[test]
+fn a_query_that_crashes_or_hangs_fails_once() {
+    for handler in ["exit 0", "wait 9999", "block 9999"] {
+        let mut world = World::new();
+        world.calls.push(Call {
+            handler,
+            crashes: 0,
+            overruns: 0,
+            answer: String::new(),
+        });
+        world.offer(1, &format!("0\tT\tkey\tid\t0\t0\tquery\t{handler}"));
+        world.call(3, "wait 1");
+        world.run(40);
+        world.assert_others_done(handler);
+        assert!(world.calls[0].answer.starts_with("done\t0\treturn\tfailed"));
+        assert!(world.pool.is_idle() && world.model.processes.len() == 1);
+    }
+}
+
+#[test]
+fn only_a_reload_or_another_manifest_is_a_deploy() {
+    let mut world = World::new();
+    let first = Arc::clone(world.pool.manifest().unwrap());
+    assert!(first.types.keys().eq(["T"]));
+    world.pool.handle_failure(&mut world.model, 1, "exited");
+    world.run(1);
+    assert!(Arc::ptr_eq(&first, world.pool.manifest().unwrap()));
+    world.pool.reload(&mut world.model);
+    world.run(1);
+    assert!(!Arc::ptr_eq(&first, world.pool.manifest().unwrap()));
+
+    world.pool.handle_failure(&mut world.model, 3, "exited");
+    world.pool.replace_at = Some(Duration::ZERO);
+    world.pool.tick(&mut world.model);
+    let line = "manifest\t{\"authorizes\": true}";
+    world.pool.handle_message(&mut world.model, 4, line);
+    world.run(1);
+    assert!(world.pool.manifest().unwrap().authorizes);
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! What a pool knows of one worker: its tasks, its room for more, and whether it still answers.
 
-use super::{Io, Source, TICK, WorkerId};
+use super::{Io, TICK};
 use crate::task::{Overrun, Task};
+use crate::workers::{START_TIMEOUT, Source, WorkerId};
 use chatroom_entity_protocol::{Assignment, TaskId, ToWorker};
+use chatroom_manifest::Manifest;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// How long a worker may take to load its code.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a worker may take to answer a ping. Calls to other keys may wait meanwhile.
 const PONG_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same where a hang is expected, and a mistake only isolates a task further.
@@ -41,6 +41,8 @@ pub(super) struct Worker {
     pub(super) role: Role,
     pub(super) source: Source,
     pub(super) started: Duration,
+    /// What it has declared before its `hello`, if it is a successor.
+    pub(super) manifest: Manifest,
     /// Whether the code was reloaded since its start.
     pub(super) is_outdated: bool,
     /// Whether it was last given a single task.
@@ -64,12 +66,13 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) const fn new(id: WorkerId, role: Role, source: Source, now: Duration) -> Self {
+    pub(super) fn new(id: WorkerId, role: Role, source: Source, now: Duration) -> Self {
         Self {
             id,
             role,
             source,
             started: now,
+            manifest: Manifest::default(),
             is_outdated: false,
             is_alone: false,
             heard: None,
@@ -107,7 +110,8 @@ impl Worker {
         self.heard.is_some() && !self.is_draining() && self.load() < self.capacity.min(concurrency)
     }
 
-    pub(super) fn run(&mut self, io: &mut impl Io, task: Task, deadline: Duration) {
+    pub(super) fn run(&mut self, io: &mut impl Io, mut task: Task, deadline: Duration) {
+        task.reader = None;
         self.last_number += 1;
         let number = self.last_number;
         let assignment = Assignment {
@@ -116,6 +120,12 @@ impl Worker {
         };
         io.tell_worker(self.id, ToWorker::Task(assignment));
         self.running.insert(number, (task, deadline));
+    }
+
+    /// Returns a task that the worker has not answered.
+    pub(super) fn task(&mut self, TaskId(number): TaskId) -> Option<&mut Task> {
+        let running = self.running.get_mut(&number).map(|(task, _)| task);
+        running.or_else(|| self.abandoned.get_mut(&number))
     }
 
     /// Takes a task that the worker has answered.

@@ -1,0 +1,429 @@
+//! Runs [`Jobs`] against a model of its workers and of a grid. A job's arguments say what it does.
+
+use super::leases::MAX_BACKLOG;
+use super::*;
+use chatroom_entity_protocol::job::{Ending, Held, Tickets};
+use chatroom_entity_protocol::limits::LEASE;
+use chatroom_entity_protocol::{Inbound, Operation, Request, Syntax};
+use std::collections::VecDeque;
+use std::mem;
+
+const STEP: Duration = Duration::from_millis(50);
+const LOAD_TIME: Duration = Duration::from_millis(200);
+const SERVERS: usize = 3;
+const TIMEOUT_SECONDS: u64 = 100;
+
+struct Run {
+    action: String,
+    ends: Duration,
+}
+
+#[derive(Default)]
+struct Process {
+    /// When it says `hello`.
+    loaded: Option<Duration>,
+    deadline: Option<Duration>,
+    runs: BTreeMap<TaskId, Run>,
+    lines: VecDeque<String>,
+}
+
+#[derive(Default)]
+struct Job {
+    function: &'static str,
+    script: &'static str,
+    attempts: u64,
+    crashes: u64,
+    ticket: u64,
+    lease: Option<Duration>,
+    is_cancelled: bool,
+    events: Vec<String>,
+    /// The code with which each attempt has ended.
+    ends: Vec<String>,
+    is_over: bool,
+}
+
+#[derive(Default)]
+struct Model {
+    now: Duration,
+    is_broken: bool,
+    /// The servers that take no request, and those whose replies are lost.
+    down: BTreeSet<usize>,
+    mute: BTreeSet<usize>,
+    starts: Vec<Source>,
+    processes: BTreeMap<WorkerId, Process>,
+    jobs: Vec<Job>,
+    last_ticket: u64,
+    holds: usize,
+    replies: Vec<(u64, String)>,
+}
+
+impl Workers for Model {
+    fn start(&mut self, worker: WorkerId, source: Source) {
+        self.starts.push(source);
+        self.processes.entry(worker).or_default().loaded = Some(self.now + LOAD_TIME);
+    }
+
+    fn end(&mut self, worker: WorkerId) {
+        assert!(self.processes.remove(&worker).unwrap().runs.is_empty());
+    }
+
+    fn kill(&mut self, worker: WorkerId) {
+        self.processes.remove(&worker).unwrap();
+    }
+
+    fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>) {
+        let runs = &mut self.processes.get_mut(&worker).unwrap().runs;
+        match message {
+            ToWorker::Task(Assignment { id, task }) => {
+                let script = Task::parse(task).unwrap().invocation.arguments;
+                let (action, seconds) = script.split_once(' ').unwrap();
+                let ends = self.now + Duration::from_secs(seconds.parse().unwrap());
+                let action = action.to_owned();
+                runs.insert(id, Run { action, ends });
+            }
+            ToWorker::Cancel(id) => {
+                if let Some(run) = runs.get_mut(&id).filter(|run| run.action != "cling") {
+                    run.ends = self.now;
+                }
+            }
+            ToWorker::Ping | ToWorker::Data(_) => panic!("{message}"),
+        }
+    }
+}
+
+impl Io for Model {
+    fn ask(&mut self, route: usize, request: &str) {
+        let server = route % SERVERS;
+        let Ok(Inbound::Request { tag, request }) = Inbound::parse(request.as_bytes()) else {
+            panic!("{request}");
+        };
+        let Ok(Request::Entity { operation, .. }) = request.unwrap().parse(Syntax::V3) else {
+            panic!("expected a valid request to an entity");
+        };
+        if !self.down.contains(&server) {
+            let result = self.apply(operation);
+            if !self.mute.contains(&server) {
+                self.replies.push((tag.parse().unwrap(), result));
+            }
+        }
+    }
+
+    fn set_deadline(&mut self, worker: WorkerId, deadline: Option<Duration>) {
+        self.processes.get_mut(&worker).unwrap().deadline = deadline;
+    }
+}
+
+impl Model {
+    fn job(&mut self, ticket: u64) -> Option<&mut Job> {
+        let mut jobs = self.jobs.iter_mut();
+        jobs.find(|job| job.ticket == ticket && !job.is_over)
+    }
+
+    fn apply(&mut self, operation: Operation<'_>) -> String {
+        let now = self.now;
+        let mut tickets = Vec::new();
+        if let Operation::Hold(hold) = operation {
+            self.holds += 1;
+            tickets.extend(hold.tickets.numbers());
+            for ticket in &tickets {
+                if let Some(job) = self.job(*ticket) {
+                    job.lease = Some(now + LEASE);
+                }
+            }
+        } else if let Operation::Emit(lease, progress) = operation {
+            tickets.push(lease.ticket.number);
+            let events = &mut self.job(lease.ticket.number).unwrap().events;
+            assert!(progress.earlier <= events.len() as u64);
+            if progress.earlier == events.len() as u64 {
+                events.extend(progress.events.split('\t').map(str::to_owned));
+            }
+        } else if let Operation::End(lease, ending) = operation {
+            self.end_attempt(lease.ticket.number, ending);
+        }
+        let [running, cancelled] = [false, true].map(|is_cancelled| {
+            let is_so = |job: &mut Job| job.is_cancelled == is_cancelled;
+            let tickets = tickets.iter().copied();
+            Tickets::encode(tickets.filter(|ticket| self.job(*ticket).is_some_and(is_so)))
+        });
+        let held = Held {
+            running: Tickets::parse(&running).unwrap(),
+            cancelled: Tickets::parse(&cancelled).unwrap(),
+        };
+        held.encode()
+    }
+
+    fn end_attempt(&mut self, ticket: u64, ending: Ending<'_>) {
+        self.last_ticket += 1;
+        let next = self.last_ticket;
+        let Some(job) = self.job(ticket) else {
+            return;
+        };
+        let code = ending.to_string().split('\t').next().unwrap().to_owned();
+        job.attempts -= u64::from(code != "again");
+        job.crashes += u64::from(code == "crashed");
+        job.is_over = job.attempts == 0 || job.is_cancelled || code == "ok";
+        job.ends.push(code);
+        job.ticket = next;
+        job.lease = None;
+    }
+
+    /// Lets the processes work, and returns those that have exited.
+    fn work(&mut self) -> Vec<WorkerId> {
+        let mut exited = Vec::new();
+        for (id, process) in &mut self.processes {
+            if process.loaded.take_if(|time| *time <= self.now).is_some() {
+                if self.is_broken {
+                    exited.push(*id);
+                } else {
+                    let greeting = ["manifest\t{}", "hello\t1\tT"];
+                    process.lines.extend(greeting.map(str::to_owned));
+                }
+            }
+            let runs = mem::take(&mut process.runs).into_iter();
+            let (ended, running) = runs.partition(|(_, run)| run.ends <= self.now);
+            process.runs = running;
+            for (task, run) in ended {
+                if run.action == "exit" {
+                    exited.push(*id);
+                    continue;
+                }
+                if run.action == "emit" {
+                    let lines = events().map(|event| format!("emit\t{task}\t{event}"));
+                    process.lines.extend(lines);
+                }
+                let done = format!("done\t{task}\treturn\tok\tnull");
+                process.lines.push_back(done);
+            }
+            assert!(process.runs.is_empty() || process.deadline > Some(self.now));
+        }
+        exited
+    }
+
+    fn running(&self) -> usize {
+        self.processes.values().map(|each| each.runs.len()).sum()
+    }
+}
+
+fn events() -> impl Iterator<Item = String> {
+    (0..300).map(|number| format!("{number:010000}"))
+}
+
+#[derive(Default)]
+struct World {
+    jobs: Jobs,
+    model: Model,
+}
+
+impl World {
+    fn new() -> Self {
+        Self {
+            jobs: Jobs::new("me".into()),
+            model: Model::default(),
+        }
+    }
+
+    fn start(&mut self, function: &'static str, attempts: u64, script: &'static str) {
+        self.model.last_ticket += 1;
+        self.model.jobs.push(Job {
+            function,
+            script,
+            attempts,
+            ticket: self.model.last_ticket,
+            ..Job::default()
+        });
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            // A server may repeat an offer that is already held.
+            for job in self.model.jobs.iter().filter(|job| !job.is_over) {
+                let (name, timeout) = (job.function, TIMEOUT_SECONDS * 1_000);
+                let call = format!("task\t{name}\t{}\t\t\t\t\t\t", job.script);
+                self.jobs.handle_offer(&format!(
+                    "task-{name}\t{name}\tid\t0\t{}\t{call}\t1\t{}\t1\t{timeout}\tann",
+                    job.crashes, job.ticket
+                ));
+            }
+            for _ in 0..1_000 / STEP.as_millis() {
+                self.step();
+            }
+        }
+    }
+
+    fn step(&mut self) {
+        let Self { jobs, model } = self;
+        jobs.tick(model);
+        model.now += STEP;
+        jobs.set_time(model.now);
+        for id in model.work() {
+            jobs.handle_failure(model, id, "exited");
+        }
+        for id in Vec::from_iter(model.processes.keys().copied()) {
+            while !jobs.is_congested(id)
+                && let Some(line) = model.processes.get_mut(&id).unwrap().lines.pop_front()
+            {
+                jobs.handle_message(model, id, &line);
+            }
+        }
+        for (tag, result) in mem::take(&mut model.replies) {
+            jobs.handle_reply(model, tag, &result);
+        }
+        let leased = (model.jobs.iter()).filter(|job| job.lease > Some(model.now));
+        assert!(model.running() <= leased.count(), "a run has no lease");
+    }
+
+    /// Returns how the attempts of each job have ended.
+    fn ends(&self) -> Vec<String> {
+        Vec::from_iter(self.model.jobs.iter().map(|job| job.ends.join(" ")))
+    }
+}
+
+#[test]
+fn each_function_has_one_worker_and_one_hold_a_second_until_it_is_idle() {
+    let mut world = World::new();
+    for function in ["f", "g"].repeat(20) {
+        world.start(function, 1, "wait 50");
+    }
+    world.run(50);
+    assert_eq!((world.model.running(), world.model.holds), (40, 2 * 50));
+    world.run(1);
+    assert_eq!(world.ends(), ["ok"; 40]);
+    assert!(world.jobs.is_idle());
+    assert_eq!(world.model.processes.len(), 2);
+    world.run(IDLE_TIMEOUT.as_secs());
+    assert_eq!(
+        (world.model.processes.len(), world.model.starts.len()),
+        (0, 2)
+    );
+}
+
+#[test]
+fn an_attempt_survives_while_any_server_answers() {
+    let mut world = World::new();
+    world.start("f", 1, "wait 60");
+    world.run(1);
+    for down in [[0, 1], [2, 0], [1, 2]] {
+        world.model.down = down.into();
+        world.run(25);
+    }
+    assert_eq!(world.ends(), ["ok"]);
+}
+
+#[test]
+fn without_servers_an_attempt_ends_before_its_lease_and_a_result_is_kept() {
+    let mut world = World::new();
+    world.start("f", 1, "cling 60");
+    world.start("g", 1, "wait 60");
+    world.start("h", 1, "wait 5");
+    world.run(2);
+    world.model.down = (0..SERVERS).collect();
+    world.run(10);
+    assert_eq!(world.model.running(), 2);
+    world.run(30);
+    world.model.down.clear();
+    world.run(4);
+    assert_eq!(world.ends(), ["failed", "failed", "ok"]);
+}
+
+#[test]
+fn a_result_after_a_cancel_or_a_timeout_does_not_count() {
+    let mut world = World::new();
+    world.start("f", 2, "wait 999");
+    world.start("f", 2, "wait 999");
+    world.run(2);
+    world.model.jobs[0].is_cancelled = true;
+    world.run(TIMEOUT_SECONDS - 2);
+    assert_eq!(world.ends(), ["cancelled", ""]);
+    world.run(TIMEOUT_SECONDS + 3);
+    assert_eq!(world.ends(), ["cancelled", "timeout timeout"]);
+    assert_eq!(world.model.starts.len(), 1);
+}
+
+#[test]
+fn an_attempt_that_ignores_its_cancel_is_killed_after_its_neighbours() {
+    let mut world = World::new();
+    world.start("f", 1, "cling 999");
+    world.start("f", 1, "wait 30");
+    world.run(1);
+    world.model.jobs[0].is_cancelled = true;
+    world.run(5);
+    world.start("f", 1, "wait 60");
+    world.run(20);
+    assert_eq!(world.ends(), ["", "", ""]);
+    world.run(6);
+    assert_eq!(world.ends(), ["cancelled", "ok", ""]);
+    assert_eq!(world.model.running(), 1);
+}
+
+#[test]
+fn a_poisonous_job_costs_its_neighbours_one_attempt() {
+    let mut world = World::new();
+    world.start("f", 5, "exit 1");
+    for _ in 0..20 {
+        world.start("f", 2, "wait 3");
+    }
+    for _ in 0..30 {
+        world.run(1);
+        assert!(world.model.running() == 21 || world.model.processes.len() <= MAX_ALONE);
+    }
+    assert_eq!(world.ends()[0], ["crashed"; 5].join(" "));
+    assert_eq!(world.ends()[1..], ["crashed ok"; 20]);
+    assert!(world.model.processes.is_empty());
+}
+
+#[test]
+fn a_deploy_lets_attempts_finish_in_their_worker() {
+    let mut world = World::new();
+    world.start("f", 1, "wait 10");
+    world.run(1);
+    world.jobs.deploy(true);
+    world.start("f", 1, "wait 1");
+    world.run(11);
+    assert_eq!(world.ends(), ["ok", "ok"]);
+    assert_eq!(world.model.starts, [Source::Disk, Source::Saved]);
+    assert!(world.model.processes.keys().eq([&(FIRST_WORKER + 2)]));
+}
+
+#[test]
+fn code_that_does_not_start_costs_no_attempt() {
+    let mut world = World::new();
+    world.jobs.deploy(true);
+    world.model.is_broken = true;
+    world.start("f", 1, "wait 0");
+    world.run(1);
+    world.model.is_broken = false;
+    world.run(1);
+    assert_eq!(world.ends(), ["again ok"]);
+    assert_eq!(world.model.starts, [Source::Saved, Source::Disk]);
+}
+
+#[test]
+fn events_arrive_once_and_in_order_and_their_backlog_is_bounded() {
+    let mut world = World::new();
+    world.start("f", 1, "emit 1");
+    world.run(1);
+    world.model.mute = (0..SERVERS).collect();
+    world.run(5);
+    let unread = world.model.processes[&(FIRST_WORKER + 1)].lines.len();
+    assert_eq!(300 - unread, MAX_BACKLOG / 10_000);
+    world.model.mute.clear();
+    world.run(5);
+    assert!(events().eq(world.model.jobs[0].events.iter().cloned()));
+    assert_eq!(world.ends(), ["ok"]);
+}
+
+#[test]
+fn a_shutdown_begins_nothing_and_reports_what_it_stops() {
+    let mut world = World::new();
+    for script in ["wait 5", "wait 99", "cling 99"] {
+        world.start("f", 9, script);
+    }
+    world.run(1);
+    world.jobs.close(&mut world.model);
+    world.start("f", 9, "wait 0");
+    world.run(10);
+    world.jobs.stop_all(&mut world.model);
+    world.run(GRACE.as_secs() + 1);
+    assert_eq!(world.ends(), ["ok", "failed", "failed", ""]);
+    assert!(world.jobs.is_idle() && world.model.processes.is_empty());
+}
