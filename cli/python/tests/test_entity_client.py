@@ -3,14 +3,28 @@
 import asyncio
 import copy
 import socket
+import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+from types import SimpleNamespace
 from unittest import mock
 
 import chatroom
 import chatroom.aio
 
 TIMEOUT = 90
+TRACE = f"00-{1:032x}-{2:016x}-01"
+
+
+@chatroom.entity(index=["owner", "total"])
+class Bill:
+    owner: str = ""
+    total: Decimal = Decimal(0)
+    note: str = ""
+
+    def get(self, ctx) -> Decimal:
+        return self.total
 
 
 class Peer:
@@ -42,6 +56,12 @@ class Peer:
             return fields
         self.send(fields[1], "ok")
         return self.read()
+
+    def answer(self, *reply):
+        """Answers the next request, and returns it without its tag."""
+        verb, tag, *fields = self.read()
+        self.send(tag, *reply)
+        return [verb, *fields]
 
 
 class Dialogues(unittest.TestCase):
@@ -127,8 +147,71 @@ class Dialogues(unittest.TestCase):
             self.client.get("T", "k", idempotency_key="").add,
             lambda: self.client.get("T", "k").add(1),
             lambda: self.client.events("T", "k", after=-1),
+            self.client.get("T", "k", caller="a\tb").add,
+            self.client.start("T", "k", idempotency_key="").add,
+            lambda: self.client.result("T", "k", "id", timeout=-1),
+            lambda: self.client.find(Bill).page(limit=0),
+            lambda: self.client.find(Bill).page(after="a\tb"),
+            lambda: self.client.find("T", **{"a\tb": 1}),
         ):
             self.assertRaises(chatroom.InvalidError, attempt)
+
+    def test_a_server_that_would_ignore_the_caller_does_not_get_the_call(self):
+        result, old = self.call(caller="ann", traceparent=TRACE), Peer(self)
+        self.assertEqual(old.answer("invalid", "no such request")[0], "recent")
+        self.assertEqual(old.input.read(), b"")
+        new = Peer(self)
+        self.assertEqual(new.answer("ok")[0], "recent")
+        self.assertEqual(new.answer("ok", "1")[-2:], ["ann", TRACE])
+        self.assertEqual(result.result(), 1)
+        result = self.call(caller="bob")
+        self.assertEqual(new.answer("ok", "2")[-1], "bob")
+        self.assertEqual(result.result(), 2)
+
+    def test_a_call_joins_the_current_span(self):
+        context = SimpleNamespace(is_valid=True, trace_id=1, span_id=2, trace_flags=1)
+        tracing = SimpleNamespace(get_current_span=lambda: SimpleNamespace(get_span_context=lambda: context))
+        with mock.patch.dict(sys.modules, {"opentelemetry.trace": tracing}):
+            result, peer = self.call(), Peer(self)
+            self.assertEqual(peer.answer("ok", "1")[-2:], ["", TRACE])
+            result.result()
+
+    def test_a_started_call_has_its_result_later(self):
+        started, peer = self.threads.submit(self.client.start(Bill, "k", caller="ann").get), Peer(self)
+        peer.answer("ok")
+        request = peer.answer("ok")
+        call = started.result()
+        self.assertEqual(request, ["submit", "Bill", "k", "get", "{}", call.id, "0", "0", "ann"])
+        result = self.threads.submit(call.result, 0)
+        self.assertEqual(peer.answer("pending", "queued"), ["result", "Bill", "k", call.id, "0", "ann"])
+        self.assertIsInstance(result.exception(), chatroom.UncertainError)
+        result = self.threads.submit(self.client.result, Bill, "k", call.id, handler="get", caller="ann")
+        for reply in (["pending", "queued"], ["ok", '"1.50"']):
+            self.assertEqual(peer.answer(*reply), ["result", "Bill", "k", call.id, "1", "ann"])
+        self.assertEqual(result.result(), Decimal("1.50"))
+
+    def test_find_encodes_by_the_field_and_fills_its_page(self):
+        found = self.client.find(Bill, owner__in=["ann", "bob"], total__gte=5).order_by("-total")
+        page, peer = self.threads.submit(found.page, 3), Peer(self)
+        peer.answer("ok")
+        conditions = ["owner", "eq", '"ann"', "owner", "eq", '"bob"', "total", "ge", '"5"']
+        for limit, after, reply in [("3", "", ["p", "a"]), ("2", "p", ["q"]), ("2", "q", ["r", "b", "c"])]:
+            self.assertEqual(peer.answer("ok", *reply), ["find", "Bill", "total", "desc", limit, after, *conditions])
+        self.assertEqual(page.result(), chatroom.Page(["a", "b", "c"], "r"))
+        self.assertEqual(list(self.client.find(Bill, owner__in=[])), [])
+
+    def test_a_wrong_condition_is_named(self):
+        for conditions, message in [
+            ({"note": ""}, "Bill.note has no index: expected owner or total"),
+            ({"total__over": 1}, "Bill.total__over has no index"),
+            ({"total__lt": "1"}, "total__lt: expected an instance of Decimal"),
+            ({"total__lt": None}, "total__lt: expected a bound"),
+            ({"owner__in": "ann"}, "owner__in: expected a list"),
+            ({"owner__in": ["ann"], "owner": "bob"}, "expected either"),
+            ({"total__in": range(65)}, "at most 64"),
+        ]:
+            self.assertRaisesRegex(chatroom.InvalidError, message, self.client.find, Bill, **conditions)
+        self.assertRaisesRegex(chatroom.InvalidError, "Bill.note", self.client.find(Bill).order_by, "-note")
 
     def test_events_resume_after_the_last_one(self):
         def follow():
