@@ -20,6 +20,7 @@ from chatroom._entities.manifest import manifest
 from chatroom.testing._workload import make_calls
 
 try:
+    import jsonschema
     import pydantic
     from pydantic import BaseModel, Field
 except ImportError:
@@ -90,7 +91,7 @@ if pydantic:
         ) -> None: ...
 
 
-@unittest.skipUnless(pydantic, "pydantic is not installed")
+@unittest.skipUnless(pydantic, "pydantic or jsonschema is not installed")
 class Models(unittest.TestCase):
     def load(self, handler, text):
         return type_of(Cart).handlers[handler].load_arguments(text)
@@ -181,8 +182,6 @@ class Models(unittest.TestCase):
             self.assertEqual(type_of(chatroom.entity(type("New", (), members))).has_generated_default, is_generated)
 
     def test_generated_calls_meet_the_constraints_and_the_schemas(self):
-        import jsonschema
-
         random.seed(0)
         types = {"Cart": type_of(Cart)}
         described, calls = json.loads(manifest(types, [], False)), make_calls(types, [], 60)

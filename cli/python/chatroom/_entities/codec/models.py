@@ -162,7 +162,8 @@ class Model(Codec):
             if isinstance(part, list):
                 return [renamed(item) for item in part]
             if isinstance(part, dict):
-                return {key: renamed(item) for key, item in part.items()}
+                # A set accepts duplicates.
+                return {key: renamed(item) for key, item in part.items() if (key, item) != ("uniqueItems", True)}
             if isinstance(part, str) and (title := part.removeprefix(REFERENCE)) != part and title in definitions:
                 return schemas.refer((self._hint, title), title, lambda: renamed(definitions[title]))["$ref"]
             return part
