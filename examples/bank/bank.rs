@@ -11,19 +11,22 @@
 //! bank.py have the same states and calls, so either can take over from the other.
 
 use chatroom_entity::testing::{Random, Workload, World};
-use chatroom_entity::{App, Context, Entity, Error, Reply, Result, Service, Value, json, reply};
+use chatroom_entity::{App, Context, Entity, Error, Reply, Result, Service, Task, TaskContext};
+use chatroom_entity::{Value, json, reply};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const APPROVAL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_AMOUNT: i64 = 1_000_000_000;
 
 fn main() {
     App::new()
         .entity::<Account>()
         .entity::<Transfer>()
-        .entity::<Approval>()
+        .task::<Order>()
+        .schemas::<Account>()
+        .schemas::<Transfer>()
         // The rest is for `chatroom test`.
         .workload(deposits_and_transfers)
         .mock(unreliable_approval)
@@ -40,7 +43,7 @@ pub(crate) struct Account {
     pub(crate) balance: i64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AccountCall {
     Get,
@@ -57,6 +60,7 @@ pub(crate) struct Changed {
 impl Entity for Account {
     const NAME: &str = "Account";
     const INTERNAL: &[&str] = &["withdraw"];
+    const QUERIES: &[&str] = &["get"];
     type Call = AccountCall;
 
     fn handle(&mut self, ctx: &mut Context<Self>, call: AccountCall) -> Result<Reply> {
@@ -82,7 +86,7 @@ pub(crate) struct Transfer {
     caller: String,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Order {
     pub(crate) source: String,
     pub(crate) target: String,
@@ -103,24 +107,22 @@ pub(crate) enum Status {
     TimedOut,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum TransferCall {
     Start(Order),
     Withdrawn { result: Result<i64> },
     Decided { result: Result<bool> },
-    Expire,
-    Pay,
     Paid { result: Result<i64> },
 }
 
 impl Entity for Transfer {
     const NAME: &str = "Transfer";
-    const INTERNAL: &[&str] = &["withdrawn", "decided", "expire", "pay", "paid"];
+    const INTERNAL: &[&str] = &["withdrawn", "decided", "paid"];
     type Call = TransferCall;
 
     fn handle(&mut self, ctx: &mut Context<Self>, call: TransferCall) -> Result<Reply> {
-        use TransferCall::{Decided, Expire, Paid, Pay, Start, Withdrawn};
+        use TransferCall::{Decided, Paid, Start, Withdrawn};
         match call {
             Start(_) if self.status != Status::New => {
                 return Err(Error::refused("this transfer id is already used"));
@@ -139,63 +141,51 @@ impl Entity for Transfer {
             }
             Withdrawn { result: Ok(_) } => {
                 self.status = Status::Approving;
-                ctx.send::<Approval>(ctx.key(), ApprovalCall::Request(self.order.clone()))
+                ctx.start(self.order.clone())
                     .then(|result| Decided { result });
-                ctx.set_timer("timeout", APPROVAL_TIMEOUT, Expire);
             }
-            Decided { result: Ok(true) } => self.settle(ctx, Status::Done),
-            Decided { .. } => self.settle(ctx, Status::Declined),
-            Expire => self.settle(ctx, Status::TimedOut),
-            Pay => self.pay(ctx),
+            Decided { result } => {
+                self.status = match result {
+                    Ok(true) => Status::Done,
+                    Ok(false) => Status::Declined,
+                    Err(_) => Status::TimedOut,
+                };
+                self.pay(ctx, Duration::ZERO);
+            }
             Paid { result: Ok(_) } => ctx.reply(&self.caller, self.status),
-            Paid { result: Err(_) } => ctx.set_timer("pay", Duration::from_secs(1), Pay),
+            Paid { result: Err(_) } => self.pay(ctx, Duration::from_secs(1)),
         }
         reply(())
     }
 }
 
 impl Transfer {
-    fn settle(&mut self, ctx: &mut Context<Self>, outcome: Status) {
-        // An approval can arrive after the timeout has refunded the money.
-        if self.status == Status::Approving {
-            self.status = outcome;
-            ctx.cancel("timeout");
-            self.pay(ctx);
-        }
-    }
-
-    fn pay(&self, ctx: &mut Context<Self>) {
+    fn pay(&self, ctx: &mut Context<Self>, delay: Duration) {
         let Order { source, target, .. } = &self.order;
         let (amount, is_done) = (self.order.amount, self.status == Status::Done);
         let payee = if is_done { target } else { source };
         ctx.send::<Account>(payee, AccountCall::Deposit { amount })
+            .delay(delay)
             .then(|result| TransferCall::Paid { result });
     }
 }
 
-/// Waits for the outside service, so that the transfer remains free to handle its timeout.
-#[derive(Default, Serialize, Deserialize)]
-struct Approval {}
+/// Gets the outside approval of an order.
+impl Task for Order {
+    const NAME: &str = "approve";
+    const ATTEMPTS: u32 = 4;
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    const BACKOFF: Duration = Duration::from_millis(500);
+    type Output = bool;
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum ApprovalCall {
-    Request(Order),
-}
-
-impl Entity for Approval {
-    const NAME: &str = "Approval";
-    const INTERNAL: &[&str] = &["request"];
-    type Call = ApprovalCall;
-
-    fn handle(&mut self, ctx: &mut Context<Self>, call: ApprovalCall) -> Result<Reply> {
-        let ApprovalCall::Request(order) = call;
-        let mut body = json!(order);
-        body["transfer"] = ctx.key().into();
-        reply(ctx.call(Approve {
-            idempotency_key: ctx.id().to_owned(),
+    fn run(self, task: &mut TaskContext) -> Result<bool> {
+        let mut body = json!(self);
+        body["transfer"] = task.key().into();
+        let idempotency_key = task.id().to_owned();
+        task.call(Approve {
+            idempotency_key,
             body,
-        })?)
+        })
     }
 }
 
@@ -216,16 +206,12 @@ impl Service for Approve {
             .with_header("Content-Type", "application/json")
             .with_header("Idempotency-Key", self.idempotency_key)
             .with_body(self.body.to_string())
-            .with_timeout(10);
-        let problem = match request.send().map(|response| response.status_code) {
-            Ok(200..300) => return Ok(true),
-            Ok(403) => return Ok(false),
-            Ok(status) => format!("status {status}"),
-            Err(error) => error.to_string(),
-        };
-        Err(Error::retry(format!(
-            "the approval service failed: {problem}"
-        )))
+            .with_timeout(4);
+        match request.send()?.status_code {
+            200..300 => Ok(true),
+            403 => Ok(false),
+            status => Err(Error::failed(format!("the approval has status {status}"))),
+        }
     }
 }
 
@@ -271,7 +257,7 @@ fn unreliable_approval(
     let decision = (request.body, random.chance(0.8));
     let (_, is_approved) = seen.entry(request.idempotency_key).or_insert(decision);
     if random.chance(0.3) {
-        return Err(Error::retry("the response was lost"));
+        return Err(Error::failed("the response was lost"));
     }
     Ok(*is_approved)
 }

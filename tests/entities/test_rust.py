@@ -1,4 +1,4 @@
-"""The Rust bank on real servers and in the simulator. `cargo build -p chatroom-entity --examples` builds it."""
+"""Rust programs on real servers and in the simulator. `cargo build -p chatroom-entity --examples` builds them."""
 
 import http.server
 import json
@@ -6,11 +6,14 @@ import subprocess
 import tempfile
 import threading
 import unittest
+import urllib.error
+import urllib.request
 
 from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, App, until
 
 RUST = ROOT / "target/debug/examples/bank"
 CLIENT = ROOT / "target/debug/examples/bank-client"
+STUDIO = ROOT / "target/debug/examples/studio"
 PYTHON = ROOT / "examples/bank/bank.py"
 ORDER = {"source": "ann", "target": "bob", "amount": 3}
 
@@ -22,12 +25,15 @@ def run(*words):
 
 
 class Approvals(http.server.BaseHTTPRequestHandler):
-    """Records each request, and answers with the server's `status`."""
+    """Records each request, and answers with the server's `status`, or not at all if that is None."""
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         status = self.server.status
         self.server.requests.append((self.headers["Idempotency-Key"], body))
+        if status is None:
+            self.rfile.read()
+            return
         self.send_response(status)
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -94,7 +100,7 @@ class RustBank(unittest.TestCase):
         self.assertEqual(run(CLIENT, *app.addresses).stdout, first.stdout)
 
     def take_over(self, first, second):
-        app, service = self.bank(first, 503)
+        app, service = self.bank(first, None)
         start = ["entity", "call", "Transfer", "t", "start", json.dumps(ORDER), "--idempotency-key", "once"]
         start += ["--timeout", f"{TIMEOUT}s"]
         with subprocess.Popen([PROGRAM, *start], env={**ENVIRONMENT, "CHATROOM_SERVERS": app.addresses[0]}) as caller:
@@ -122,6 +128,31 @@ class RustBank(unittest.TestCase):
         result = run(RUST)
         self.assertEqual(result.returncode, 2)
         self.assertIn(f"chatroom run {RUST}", result.stderr)
+
+
+class Studio(unittest.TestCase):
+    """studio.rs uses each feature of the SDK."""
+
+    def test_each_feature_works_on_three_servers(self):
+        app = App(self, STUDIO, servers=3, http=True)
+        result = run(STUDIO, app.addresses[0])
+        self.assertEqual(result.returncode, 0, result.stderr + app.log())
+
+        def find(owner):
+            request = urllib.request.Request(f"{app.url}/Film?owner={owner}&length.ge=4", headers={"Cookie": "user=eve"})
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT) as reply:
+                return json.load(reply)["keys"]
+
+        status, error = app.post("/Film/new/shoot", {"frames": 4})
+        self.assertEqual((status, error["message"]), (403, "log in"))
+        self.assertEqual(app.post("/Film/new/shoot", {"frames": 4}, {"Cookie": "user=eve"}), (200, 4))
+        self.assertEqual(find("eve"), ["new"])
+        with self.assertRaisesRegex(urllib.error.HTTPError, "403"):
+            find("ann")
+
+    def test_the_simulator_finds_no_violation(self):
+        result = run(PROGRAM, "test", STUDIO, "--seeds", "3")
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
 
 
 if __name__ == "__main__":

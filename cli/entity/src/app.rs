@@ -1,19 +1,24 @@
 //! The list of an application's types and tests.
 
-use crate::task::{Type, Types};
+use crate::job::Function;
+use crate::json::Json;
+use crate::task::{Registry, Type};
 use crate::testing::simulation::Simulation;
 use crate::testing::{Random, Workload, World};
-use crate::{Entity, Error, Result, Service, defaults, names, worker};
-use chatroom_entity_protocol::is_type_name;
-use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
+use crate::{Entity, Error, Index, Request, Result, Service, Task};
+use crate::{defaults, manifest, names, state, worker};
+use chatroom_entity_protocol::limits::{MAX_INDEXES, MAX_TYPE_NAME};
+use chatroom_entity_protocol::{is_name, is_type_name};
 
-/// An application: its entity types, and what `chatroom test` checks.
+/// An application: its entity types, tasks and hook, and what `chatroom test` checks.
 ///
 /// Invariants, mocks and the workload have no effect under `chatroom run`.
 #[derive(Default)]
 #[must_use = "an application does nothing until `run` is called"]
 pub struct App {
-    types: Types,
+    registry: Registry,
+    #[cfg(feature = "schemars")]
+    schemas: Vec<manifest::schemas::Calls>,
     simulation: Simulation,
 }
 
@@ -31,9 +36,53 @@ impl App {
     #[track_caller]
     pub fn entity<E: Entity>(mut self) -> Self {
         check_declaration::<E>();
-        let previous = self.types.insert(E::NAME, Type::of::<E>());
+        let previous = self.registry.types.insert(E::NAME, Type::of::<E>());
         assert!(previous.is_none(), "two entity types are named {}", E::NAME);
         self.simulation.generators.push(Workload::generate::<E>);
+        self
+    }
+
+    /// Adds a type of task.
+    ///
+    /// # Panics
+    /// Panics if the name is taken or the declaration is wrong.
+    #[track_caller]
+    pub fn task<T: Task>(mut self) -> Self {
+        match Function::of::<T>().map(|it| self.registry.functions.insert(T::NAME, it)) {
+            Ok(None) => self,
+            Ok(Some(_)) => panic!("two tasks are named {}", T::NAME),
+            Err(error) => panic!("{}", error.reason()),
+        }
+    }
+
+    /// Sets the hook that decides about each call, subscription and `find` at the HTTP gateway.
+    ///
+    /// It returns the [caller](crate::Context::caller), which is not empty. Any error or panic
+    /// refuses the request, and only the reason of [`Error::refused`] reaches the client.
+    ///
+    /// # Panics
+    /// Panics if the application has a hook already.
+    #[track_caller]
+    pub fn authorize(
+        mut self,
+        hook: impl Fn(&Request) -> Result<String> + Send + Sync + 'static,
+    ) -> Self {
+        let previous = self.registry.hook.replace(Box::new(hook));
+        assert!(previous.is_none(), "an application has only one hook");
+        self
+    }
+
+    /// Describes the arguments of `E`'s handlers in `/openapi.json`, which otherwise has only their
+    /// names. It needs the feature `schemars`.
+    ///
+    /// # Panics
+    /// Panics unless `E` has been added with [`App::entity`].
+    #[cfg(feature = "schemars")]
+    #[track_caller]
+    pub fn schemas<E: Entity<Call: schemars::JsonSchema>>(mut self) -> Self {
+        self.expect_type::<E>("schemas");
+        let schema = <E::Call as schemars::JsonSchema>::json_schema;
+        self.schemas.push((E::NAME, schema));
         self
     }
 
@@ -44,11 +93,7 @@ impl App {
     /// Panics unless `E` has been added with [`App::entity`].
     #[track_caller]
     pub fn invariant<E: Entity>(mut self, name: &str, check: impl Fn(&str, &E) + 'static) -> Self {
-        assert!(
-            self.types.get(E::NAME).is_some_and(Type::is::<E>),
-            "add the entity type {} before its invariant {name:?}",
-            std::any::type_name::<E>()
-        );
+        self.expect_type::<E>(&format!("invariant {name:?}"));
         self.simulation.add_invariant(name, check);
         self
     }
@@ -82,12 +127,24 @@ impl App {
     /// Handles calls for the `chatroom run` or `chatroom test` that started this process, and
     /// exits when it disconnects. If neither started it, prints how to do so and exits with 2.
     pub fn run(self) -> ! {
-        if self.types.is_empty() {
+        if self.registry.types.is_empty() {
             worker::exit(Err(Error::failed(
                 "the application has no types: add one with `App::entity`",
             )));
         }
-        worker::exit(worker::run(self.types, self.simulation))
+        let manifest = manifest::of(&self.registry);
+        #[cfg(feature = "schemars")]
+        let manifest = manifest.map(|it| manifest::schemas::add(it, &self.schemas));
+        worker::exit(manifest.and_then(|it| worker::run(self.registry, &it, self.simulation)))
+    }
+
+    #[track_caller]
+    fn expect_type<E: Entity>(&self, addition: &str) {
+        assert!(
+            self.registry.types.get(E::NAME).is_some_and(Type::is::<E>),
+            "add the entity type {} before its {addition}",
+            std::any::type_name::<E>()
+        );
     }
 }
 
@@ -107,10 +164,48 @@ pub(crate) fn check_declaration<E: Entity>() {
         !handlers.is_empty(),
         "{name}::Call must be an enum with variants, without `serde(tag)` or `serde(untagged)`"
     );
-    for internal in E::INTERNAL {
+    for (list, listed) in [("INTERNAL", E::INTERNAL), ("QUERIES", E::QUERIES)] {
+        for handler in listed {
+            assert!(
+                handlers.contains(handler),
+                "{name}::{list} has {handler:?}, but the handlers are {handlers:?}"
+            );
+        }
+    }
+    if let Some(query) = E::QUERIES
+        .iter()
+        .find(|it| it.contains(char::is_whitespace))
+    {
+        panic!("{name}::QUERIES has {query:?}: expected a name without spaces");
+    }
+    check_indexes::<E>();
+}
+
+#[track_caller]
+fn check_indexes<E: Entity>() {
+    let name = E::NAME;
+    let count = E::INDEXES.len();
+    assert!(
+        count <= MAX_INDEXES,
+        "{name} has {count} indexes: expected at most {MAX_INDEXES}"
+    );
+    if count == 0 {
+        return;
+    }
+    let (default, maps) = state::split(&E::default()).expect("it has been written before");
+    for (position, &Index { field, .. }) in E::INDEXES.iter().enumerate() {
+        let is_scalar = match default.get(field) {
+            Some(value) => matches!(value, Json::Scalar(_)),
+            // Its default may be left out by `serde(skip_serializing_if)`.
+            None => names::of::<E>().fields.contains(&field) && !maps.contains_key(field),
+        };
         assert!(
-            handlers.contains(internal),
-            "{name}::INTERNAL has {internal:?}, but the handlers are {handlers:?}"
+            is_scalar && is_name(field),
+            "{name}::INDEXES has {field:?}: expected a field that is null, a boolean, a number or a string"
+        );
+        assert!(
+            E::INDEXES[..position].iter().all(|it| it.field != field),
+            "{name}::INDEXES has {field:?} twice"
         );
     }
 }

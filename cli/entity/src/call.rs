@@ -9,7 +9,7 @@ use serde_ignored::Path;
 /// The field of a callback that receives the result.
 pub(crate) const RESULT: &str = "result";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Call {
     pub(crate) handler: String,
     /// A JSON object, unless a client has sent something else.

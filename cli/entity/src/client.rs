@@ -1,15 +1,20 @@
 //! A blocking client that takes an entity's own enum of calls.
 
-pub use chatroom_client::entities::{Code, Error, Position};
+mod search;
+
+pub use chatroom_client::entities::{Code, Comparison, Error, Page, Position};
 pub use chatroom_client::{Config, Tls};
+pub use search::Search;
 
 use crate::call::Call;
+use crate::reader::{Reader, Source};
 use crate::{Entity, state};
 use chatroom_client::entities as untyped;
+use chatroom_entity_protocol as protocol;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
 use std::marker::PhantomData;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::vec;
 
 /// A client of entities. Threads and clones share one connection.
@@ -26,6 +31,35 @@ impl Entities {
         Self(untyped::Entities::new(config))
     }
 
+    /// Returns a client that calls on behalf of a user, whom this program has authenticated.
+    /// Handlers get the [caller](crate::Context::caller), and each has its own idempotency keys.
+    #[must_use]
+    pub fn with_caller(&self, caller: &str) -> Self {
+        Self(self.0.with_caller(caller))
+    }
+
+    /// Returns a client whose calls continue the trace of a W3C `traceparent`.
+    #[must_use]
+    pub fn with_traceparent(&self, traceparent: &str) -> Self {
+        Self(self.0.with_traceparent(traceparent))
+    }
+
+    /// Begins a search among the entities of type `E`.
+    pub fn find<E: Entity>(&self) -> Search {
+        Search::new(self.0.clone(), E::NAME)
+    }
+
+    /// Returns the keys of type `E` that have a state, in order. It ends after an error.
+    pub fn keys<E: Entity>(&self) -> impl Iterator<Item = Result<String, Error>> + use<E> {
+        let client = self.0.clone();
+        search::paged(move |after| {
+            let page = client.keys(E::NAME, untyped::Filter::All, after)?;
+            let keys = Vec::from_iter(page.into_iter().map(|(key, _)| key));
+            let last = keys.last().cloned();
+            Ok((keys, last))
+        })
+    }
+
     /// Refers to the entity of type `E` with this key, without contacting a server.
     #[must_use]
     pub fn get<E: Entity>(&self, key: &str) -> Ref<E> {
@@ -37,7 +71,7 @@ impl Entities {
         }
     }
 
-    /// Returns the underlying client, which can also list keys and repair stuck calls.
+    /// Returns the underlying client, which can also inspect keys and repair stuck calls.
     #[must_use]
     pub fn untyped(&self) -> &untyped::Entities {
         &self.0
@@ -84,13 +118,44 @@ impl<E: Entity> Ref<E> {
         self.request(&call, Some(idempotency_key))
     }
 
-    /// Returns the stored state, if there is one, without running a handler.
+    /// Returns as soon as a call is durable, with an id for [`Ref::result`]. That is the
+    /// idempotency key, if one is given.
+    ///
+    /// # Errors
+    /// The call will not run, unless the code is [`Code::Uncertain`].
+    pub fn start(&self, idempotency_key: Option<&str>, call: E::Call) -> Result<String, Error> {
+        let Call { handler, arguments } = encode::<E>(&call)?;
+        let arguments = arguments.to_string();
+        (self.client).submit(E::NAME, &self.key, &handler, &arguments, idempotency_key)
+    }
+
+    /// Waits for the reply to a call that any process has started for the same caller.
+    ///
+    /// # Errors
+    /// Those of [`Ref::call`], and [`Code::Expired`] if there is no such call, or the type's
+    /// retention has passed.
+    pub fn result<T: DeserializeOwned>(&self, id: &str) -> Result<T, Error> {
+        parse_reply(&self.client.result(E::NAME, &self.key, id)?)
+    }
+
+    /// Like [`Ref::result`], but returns `None` instead of waiting.
+    pub fn try_result<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, Error> {
+        let reply = self.client.try_result(E::NAME, &self.key, id)?;
+        reply.as_deref().map(parse_reply).transpose()
+    }
+
+    /// Returns the stored state, if there is one, without running a handler. Its maps can't be
+    /// read: call a query for that.
     ///
     /// # Errors
     /// [`Code::Invalid`] if this code can't read the state.
     pub fn state(&self) -> Result<Option<E>, Error> {
         let stored = self.client.show(E::NAME, &self.key)?.state;
-        match stored.as_deref().map(state::load).transpose() {
+        let reader = Reader::new(Arc::new(NoItems));
+        match stored
+            .map(|text| state::load(&text, Some(&reader)))
+            .transpose()
+        {
             Ok(loaded) => Ok(loaded.map(|(entity, _)| entity)),
             Err(error) => Err(Error::new(
                 Code::Invalid,
@@ -135,8 +200,7 @@ impl<E: Entity> Ref<E> {
         call: &E::Call,
         idempotency_key: Option<&str>,
     ) -> Result<T, Error> {
-        let call =
-            Call::encode::<E>(call).map_err(|error| Error::new(Code::Invalid, error.reason()))?;
+        let call = encode::<E>(call)?;
         let arguments = call.arguments.to_string();
         let reply = self.client.call(
             E::NAME,
@@ -145,13 +209,30 @@ impl<E: Entity> Ref<E> {
             &arguments,
             idempotency_key,
         )?;
-        parse(&reply).map_err(|problem| {
-            Error::new(
-                Code::Uncertain,
-                format!("the call took effect, but its reply {problem}"),
-            )
-        })
+        parse_reply(&reply)
     }
+}
+
+/// Keeps the maps of a client's copy of a state from looking empty.
+struct NoItems;
+
+impl Source for NoItems {
+    fn read(&self, _: protocol::read::Read<'_>) -> String {
+        protocol::Outcome::Error(protocol::Code::Invalid, "only a handler has them").to_string()
+    }
+}
+
+fn encode<E: Entity>(call: &E::Call) -> Result<Call, Error> {
+    Call::encode::<E>(call).map_err(|error| Error::new(Code::Invalid, error.reason()))
+}
+
+fn parse_reply<T: DeserializeOwned>(reply: &str) -> Result<T, Error> {
+    parse(reply).map_err(|problem| {
+        Error::new(
+            Code::Uncertain,
+            format!("the call took effect, but its reply {problem}"),
+        )
+    })
 }
 
 /// An endless iterator over an entity's events, each with its number, in order and without gaps.

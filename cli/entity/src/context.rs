@@ -1,19 +1,23 @@
 //! What a handler can do besides changing its state.
 
-use crate::call::{Call, RESULT};
+use crate::call::Call;
 use crate::deletion::Rerun;
-use crate::effect::{self, Effects};
+use crate::effect::{self, Due, Effects};
+use crate::job::{self, Function};
 use crate::json::{Json, NULL, to_json};
-use crate::task::{Attempt, Types};
+use crate::reader::Reader;
+use crate::state::{Changes, Original};
+use crate::task::{Attempt, Registry};
 use crate::testing::mocks::Mocks;
-use crate::{Entity, Error, Reply, Result};
-use chatroom_entity_protocol::{Effect, Task};
+use crate::{Entity, Error, Reply, Result, Schedule, Sent, Started, schedule};
+use chatroom_entity_protocol::{Effect, Task, is_name};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::any::type_name;
 use std::fmt::Display;
 use std::marker::PhantomData;
 use std::panic::resume_unwind;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The call that an entity of type `E` is handling, and the effects that it has requested.
 ///
@@ -22,11 +26,16 @@ use std::time::Duration;
 pub struct Context<'a, E> {
     task: &'a Task<'a>,
     now: Duration,
-    types: &'a Types,
+    date: u64,
+    registry: &'a Registry,
+    reader: &'a Reader,
     mocks: Option<&'a mut Mocks>,
     /// Each is encoded, or says why it is invalid.
     effects: Vec<Result<String>>,
     exact_delays: Vec<Duration>,
+    functions: Vec<Function>,
+    /// The `traceparent` to pass on in place of the call's.
+    trace: Option<String>,
     deferred: bool,
     /// How often the handler has called `delete`.
     pub(crate) deletions: usize,
@@ -39,23 +48,35 @@ pub trait Service: 'static {
     /// What the service answers.
     type Response;
 
-    /// Makes the real request. Handlers reach it through [`Context::call`].
+    /// Makes the real request. Handlers reach it through [`Context::call`], and tasks through
+    /// [`TaskContext::call`](crate::TaskContext::call).
     ///
     /// # Errors
-    /// Return [`Error::retry`] if the service is unreachable or the outcome is unknown.
+    /// For a handler, return [`Error::retry`] if the service is unreachable or the outcome is
+    /// unknown. For a task, return [`Error::failed`], which counts as an attempt.
     fn call(self) -> Result<Self::Response>;
 }
 
 impl<'a, E: Entity> Context<'a, E> {
     pub(crate) fn new(attempt: Attempt<'a>, mocks: Option<&'a mut Mocks>) -> Self {
-        let Attempt { task, now, types } = attempt;
+        let Attempt {
+            task,
+            now,
+            date,
+            registry,
+            reader,
+        } = attempt;
         Self {
             task,
             now,
-            types,
+            date,
+            registry,
+            reader,
             mocks,
             effects: Vec::new(),
             exact_delays: Vec::new(),
+            functions: Vec::new(),
+            trace: None,
             deferred: false,
             deletions: 0,
             rerun: None,
@@ -83,9 +104,37 @@ impl<'a, E: Entity> Context<'a, E> {
         self.now
     }
 
+    /// Returns the date at which this call's timer was due, or else at which this run began.
+    /// Unlike the system's clock, it is simulated in tests.
+    #[must_use]
+    pub fn date(&self) -> SystemTime {
+        schedule::from_millis(self.date)
+    }
+
+    /// Returns the user on whose behalf the call is made, or `""`. It comes from the client or
+    /// from [the hook](crate::App::authorize). Sends, timers, tasks and callbacks inherit it.
+    #[must_use]
+    pub fn caller(&self) -> &'a str {
+        self.task.lineage.caller
+    }
+
+    /// Returns the call's W3C `traceparent`, or `""`. Make it the parent of the handler's span.
+    #[must_use]
+    pub fn traceparent(&self) -> &'a str {
+        self.task.lineage.trace
+    }
+
+    /// Makes the handler's own span the parent of its sends, timers and tasks. This does nothing
+    /// in a query, if the call has no trace, or if the value is invalid.
+    pub fn set_traceparent(&mut self, traceparent: &str) {
+        if !self.traceparent().is_empty() && is_name(traceparent) {
+            self.trace = Some(Effect::Trace(traceparent).to_string());
+        }
+    }
+
     /// Calls an entity of type `To` exactly once, after this call has committed.
     pub fn send<To: Entity>(&mut self, key: &str, call: To::Call) -> Sent<'_, E> {
-        let call = match self.types.get(To::NAME) {
+        let call = match self.registry.types.get(To::NAME) {
             Some(receiver) if !receiver.is::<To>() => Err(Error::failed(format!(
                 "a send to {} would reach {}, which is also named {}: expected different names",
                 type_name::<To>(),
@@ -103,6 +152,16 @@ impl<'a, E: Entity> Context<'a, E> {
         self.sent(effect::ask(route, message))
     }
 
+    /// Starts a task after this call has committed. The entity goes on handling calls meanwhile.
+    pub fn start<T: job::Task>(&mut self, task: T) -> Started<'_, E, T> {
+        let effect = self.registry.function::<T>().and_then(|function| {
+            self.functions.push(function);
+            effect::start(function.policy, &job::encode(&task)?)
+        });
+        let id = format!("{}.{}", self.id(), self.functions.len());
+        Started::new(self.sent(effect), id)
+    }
+
     /// Calls this entity after `delay`, and returns a unique name for [`Context::cancel`].
     pub fn after(&mut self, delay: Duration, call: E::Call) -> String {
         let name = format!("{}/{}", self.id(), self.effects.len());
@@ -110,21 +169,41 @@ impl<'a, E: Entity> Context<'a, E> {
         name
     }
 
-    /// Calls this entity after `delay`, replacing any timer with this name.
+    /// Calls this entity after `delay`, and cancels the timer, send or task that had this name.
     pub fn set_timer(&mut self, name: &str, delay: Duration, call: E::Call) {
+        self.timer(name, Ok(Due::After(delay)), &call);
+        self.exact_delays.push(delay);
+    }
+
+    /// Like [`Context::set_timer`], for a date. An outage before the date does not delay it.
+    pub fn at(&mut self, name: &str, date: SystemTime, call: E::Call) {
+        self.timer(name, Ok(Due::At(schedule::to_millis(date))), &call);
+    }
+
+    /// Like [`Context::at`], for each date of a schedule until it is cancelled. Dates missed in an
+    /// outage fire once. The same schedule and call under the same name change nothing.
+    pub fn every(&mut self, name: &str, schedule: impl Into<Schedule>, call: E::Call) {
+        self.timer(
+            name,
+            schedule.into().checked(self.date).map(Due::Every),
+            &call,
+        );
+    }
+
+    fn timer(&mut self, name: &str, due: Result<Due<'_>>, call: &E::Call) {
         let call = if self.deletions > 0 {
             Err(Error::failed(
                 "expected no timer after ctx.delete(), which would discard it",
             ))
         } else {
-            Call::encode_checked::<E>(&call)
+            Call::encode_checked::<E>(call)
         };
         self.effects
-            .push(call.and_then(|call| effect::timer(name, delay, &call)));
-        self.exact_delays.push(delay);
+            .push(call.and_then(|call| effect::timer(name, due?, &call)));
     }
 
-    /// Cancels the timer with this name, if there is one, even if it is already due.
+    /// Cancels the timer, send or task with this name, if there is one, even if it is already due.
+    /// Its callback gets [`ErrorKind::Cancelled`](crate::ErrorKind::Cancelled).
     pub fn cancel(&mut self, name: &str) {
         self.effects.push(effect::cancel(name));
     }
@@ -136,8 +215,23 @@ impl<'a, E: Entity> Context<'a, E> {
             .push(event.and_then(|event| effect::event(&event)));
     }
 
-    /// Removes this entity's state and timers when the call ends, and fails the deferred calls
-    /// that have no reply by then.
+    /// Returns up to `limit` of this entity's retained events above the number `after`, each with
+    /// its number. Those of this call are not among them.
+    ///
+    /// # Errors
+    /// The server does not answer, or an event is not a `T`.
+    pub fn events<T: DeserializeOwned>(&self, after: u64, limit: usize) -> Result<Vec<(u64, T)>> {
+        self.reader.events(after, limit)
+    }
+
+    /// Like [`Context::events`], for the latest events, of which the oldest comes first.
+    pub fn last_events<T: DeserializeOwned>(&self, limit: usize) -> Result<Vec<(u64, T)>> {
+        let after = self.reader.last_event()?.saturating_sub(limit as u64);
+        self.events(after, limit)
+    }
+
+    /// Removes this entity's state, maps and timers when the call ends, and fails the deferred
+    /// calls that have no reply by then. Its sends and tasks go on.
     ///
     /// Setting a timer afterwards fails the call. Changing the state afterwards fails it in tests,
     /// which find that by running the handler again. Under a server, the worker logs a warning.
@@ -191,18 +285,32 @@ impl<'a, E: Entity> Context<'a, E> {
     fn sent(&mut self, effect: Result<String>) -> Sent<'_, E> {
         let index = self.effects.len();
         self.effects.push(effect);
-        Sent {
-            effect: &mut self.effects[index],
-            entity: PhantomData,
-        }
+        Sent::new(&mut self.effects[index])
     }
 
-    /// Returns all effects of a successful handler. `save` gives the state if it has changed.
-    pub(crate) fn finish(
+    /// Returns the reply of a query as its only effect, or fails if it has done more.
+    pub(crate) fn finish_query(
         self,
         reply: &Reply,
-        save: impl FnOnce() -> Result<Option<Json>>,
+        original: &Original,
+        entity: &E,
     ) -> Result<Effects> {
+        let done = if !self.effects.is_empty() || self.deferred || self.deletions > 0 {
+            "has an effect".to_owned()
+        } else if let Some(field) = original.changed_field(entity)? {
+            format!("has changed `{field}`")
+        } else {
+            return Effects::of_value(&reply.0);
+        };
+        Err(Error::failed(format!(
+            "the query {}.{} {done}: expected it only to read",
+            E::NAME,
+            self.task.invocation.handler
+        )))
+    }
+
+    /// Returns all effects of a successful handler.
+    pub(crate) fn finish(self, reply: &Reply, original: Original, entity: &E) -> Result<Effects> {
         let ending = if !self.deferred {
             effect::ending(&reply.0)
         } else if reply.0 == NULL || reply.0 == Json::SomeNull {
@@ -212,57 +320,26 @@ impl<'a, E: Entity> Context<'a, E> {
                 "a handler that calls `defer` must end with `reply(())`",
             ));
         };
-        let state = if self.deletions > 0 {
-            Some(Ok(Effect::Delete.to_string()))
+        let (maps, state) = if self.deletions > 0 {
+            (Vec::new(), Some(Ok(Effect::Delete.to_string())))
         } else {
-            save()?.map(|state| effect::state(&state))
+            let Changes { maps, state } = original.save(entity)?;
+            (maps, state.map(|state| effect::state(&state)))
         };
-        let effects = [ending].into_iter().chain(self.effects).chain(state);
+        let effects = [ending]
+            .into_iter()
+            .chain(self.trace.map(Ok))
+            .chain(
+                self.effects
+                    .into_iter()
+                    .map(|it| it.and_then(effect::complete)),
+            )
+            .chain(maps.into_iter().map(Ok))
+            .chain(state);
         Ok(Effects {
             text: effect::join(&effects.collect::<Result<Vec<_>>>()?)?,
             exact_delays: self.exact_delays,
+            functions: self.functions,
         })
     }
-}
-
-/// A message from an entity of type `E`. Its result is discarded unless you call [`Sent::then`].
-pub struct Sent<'a, E> {
-    effect: &'a mut Result<String>,
-    entity: PhantomData<fn(E)>,
-}
-
-impl<E: Entity> Sent<'_, E> {
-    /// Delivers the result to a handler of the sender: `.then(|result| Call::Paid { result, amount })`.
-    ///
-    /// The handler must be listed in [`Entity::INTERNAL`] and have a field named `result`. The
-    /// closure runs at once with a placeholder, so it should only build the variant. The variant's
-    /// other fields, up to 4 KiB of JSON, are stored until the result arrives.
-    pub fn then<T>(self, callback: impl FnOnce(Result<T>) -> E::Call) {
-        let call = callback(Err(Error::failed("the result has not arrived yet")));
-        if let Ok(message) = self.effect {
-            *self.effect =
-                encode_callback::<E>(&call).and_then(|call| effect::with_callback(message, &call));
-        }
-    }
-}
-
-fn encode_callback<E: Entity>(call: &E::Call) -> Result<Call> {
-    let mut call = Call::encode_checked::<E>(call)?;
-    let has_result = if let Json::Object(fields) = &mut call.arguments {
-        fields.shift_remove(RESULT).is_some()
-    } else {
-        false
-    };
-    let requirement = if !has_result {
-        "have a field named `result`"
-    } else if !call.is_internal::<E>() {
-        "be listed in INTERNAL, or clients could forge its result"
-    } else {
-        return Ok(call);
-    };
-    Err(Error::failed(format!(
-        "the callback {}.{} must {requirement}",
-        E::NAME,
-        call.handler
-    )))
 }

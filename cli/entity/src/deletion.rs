@@ -35,14 +35,15 @@ pub(crate) fn check<E: Entity>(
     is_test: bool,
 ) -> Result<()> {
     // A state that is never stored need not have a JSON form.
-    let Ok(last) = state::to_object(entity) else {
+    let Ok(last) = state::snapshot(entity) else {
         return Ok(());
     };
-    let default = state::to_object(&E::default())?;
+    let default = state::snapshot(&E::default())?;
+    let original = original.snapshot();
     let mut discarded = Vec::from_iter(last.keys().filter(|name| {
         // A field that is back at its default loses nothing.
         let value = last.get(*name);
-        value != default.get(*name) && value != original.known().get(*name)
+        value != default.get(*name) && value != original.get(*name)
     }));
     if is_test
         && !discarded.is_empty()
@@ -75,7 +76,7 @@ fn rerun<E: Entity>(attempt: Attempt<'_>, until: Rerun) -> Option<Object> {
         return None;
     }
     let call = task::call::<E>(attempt.task).ok()?;
-    let (mut entity, _) = state::load::<E>(attempt.task.state).ok()?;
+    let (mut entity, _) = state::load::<E>(attempt.task.state, Some(attempt.reader)).ok()?;
     let mut context = Context::new(attempt, None);
     context.rerun = Some(until);
     let has_ended = panics::catch(|| entity.handle(&mut context, call)).is_ok();
@@ -83,7 +84,7 @@ fn rerun<E: Entity>(attempt: Attempt<'_>, until: Rerun) -> Option<Object> {
         Rerun::UntilDelete(deletions) => !has_ended && context.deletions == deletions,
         Rerun::UntilEnd => has_ended && context.deletions > 0,
     };
-    state::to_object(&entity).ok().filter(|_| has_arrived)
+    state::snapshot(&entity).ok().filter(|_| has_arrived)
 }
 
 fn warn(task: &Task<'_>, field: &str) {

@@ -3,12 +3,13 @@
 //! Servers check the limits too. Checking them here lets unit tests and the log name the cause.
 
 use crate::call::Call;
+use crate::job::Function;
 use crate::json::Json;
 use crate::{Error, Result};
-use chatroom_entity_protocol::limits::{
-    MAX_CONTEXT, MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON, MAX_REPORT,
-};
-use chatroom_entity_protocol::{Code, Effect, Fields, Invocation, Outcome, is_name};
+use chatroom_entity_protocol::dates::Schedule;
+use chatroom_entity_protocol::job::Policy;
+use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON, MAX_REPORT};
+use chatroom_entity_protocol::{Code, Effect, EffectKind, Fields, Invocation, Outcome, is_name};
 use std::time::Duration;
 
 /// What a successful handler has done.
@@ -17,6 +18,19 @@ pub(crate) struct Effects {
     pub(crate) text: String,
     /// The delay of each timer before it was rounded. A test may advance its clock by just that.
     pub(crate) exact_delays: Vec<Duration>,
+    /// The function of each job, which a harness runs.
+    pub(crate) functions: Vec<Function>,
+}
+
+impl Effects {
+    /// Returns those of a run that only has a result.
+    pub(crate) fn of_value(value: &Json) -> Result<Self> {
+        Ok(Self {
+            text: ending(value)?,
+            exact_delays: Vec::new(),
+            functions: Vec::new(),
+        })
+    }
 }
 
 pub(crate) fn join(effects: &[String]) -> Result<String> {
@@ -26,13 +40,13 @@ pub(crate) fn join(effects: &[String]) -> Result<String> {
 }
 
 pub(crate) fn ending(value: &Json) -> Result<String> {
-    let value = json("the reply", value, MAX_PAYLOAD)?;
+    let value = payload("the reply", value)?;
     Ok(Effect::Return(Outcome::Ok(&value)).to_string())
 }
 
 pub(crate) fn reply(token: &str, value: &Json) -> Result<String> {
     let id = name("the token", token)?;
-    let value = json("the reply", value, MAX_PAYLOAD)?;
+    let value = payload("the reply", value)?;
     let result = Outcome::Ok(&value);
     Ok(Effect::Reply { id, result }.to_string())
 }
@@ -45,7 +59,7 @@ pub(crate) fn refusal(token: &str, reason: &str) -> Result<String> {
 }
 
 pub(crate) fn state(state: &Json) -> Result<String> {
-    Ok(Effect::State(&json("the state", state, MAX_PAYLOAD)?).to_string())
+    Ok(Effect::State(&payload("the state", state)?).to_string())
 }
 
 pub(crate) fn send(entity_type: &str, key: &str, call: &Call) -> Result<String> {
@@ -77,32 +91,130 @@ pub(crate) fn ask(route: &str, message: &str) -> Result<String> {
     Ok(effect.to_string())
 }
 
-/// Adds a callback to what [`send`] or [`ask`] has returned.
-pub(crate) fn with_callback(message: &str, call: &Call) -> Result<String> {
-    let invocation = Invocation {
-        handler: name("the handler", &call.handler)?,
-        arguments: &arguments(call, MAX_CONTEXT)?,
+pub(crate) fn start(policy: Policy, call: &Call) -> Result<String> {
+    let effect = Effect::Start {
+        name: "",
+        delay: 0,
+        policy,
+        invocation: Invocation {
+            handler: &call.handler,
+            arguments: &arguments(call, MAX_PAYLOAD)?,
+        },
+        callback: None,
     };
-    let mut effect = Effect::parse(&mut Fields::new(message)).expect("it was encoded here");
-    let (Effect::Send { callback, .. } | Effect::Ask { callback, .. }) = &mut effect else {
-        unreachable!("only a message has a callback");
-    };
-    *callback = Some(invocation);
     Ok(effect.to_string())
 }
 
-pub(crate) fn timer(timer: &str, delay: Duration, call: &Call) -> Result<String> {
-    // Rounding up keeps a timer from firing early.
-    let millis = delay.as_nanos().div_ceil(1_000_000);
-    let effect = Effect::Timer {
-        name: name("the timer", timer)?,
-        millis: millis.try_into().unwrap_or(u64::MAX),
-        invocation: Invocation {
-            handler: name("the handler", &call.handler)?,
-            arguments: &arguments(call, MAX_PAYLOAD)?,
+/// An addition to what [`send`], [`ask`] or [`start`] has returned. Times are in milliseconds.
+#[derive(Clone, Copy)]
+pub(crate) enum Amendment<'a> {
+    Name(&'a str),
+    Delay(u64),
+    Timeout(u64),
+    Callback(Invocation<'a>),
+}
+
+pub(crate) fn amend(encoded: &str, amendment: Amendment<'_>) -> Result<String> {
+    use Effect::{Ask, Post, Send, Start};
+    let mut effect = parse(encoded);
+    // A plain send stays one, which servers of version 0.1.0 take too.
+    if let Send {
+        route,
+        key,
+        invocation,
+        callback,
+    } = effect
+        && !matches!(amendment, Amendment::Callback(_))
+    {
+        effect = Post {
+            name: "",
+            delay: 0,
+            timeout: None,
+            route,
+            key,
+            invocation,
+            callback,
+        };
+    }
+    match (&mut effect, amendment) {
+        (Post { name, .. } | Start { name, .. }, Amendment::Name(new)) => *name = new,
+        (Post { delay, .. } | Start { delay, .. }, Amendment::Delay(new)) => *delay = new,
+        (Post { timeout, .. }, Amendment::Timeout(new)) => *timeout = Some(new),
+        (
+            Send { callback, .. }
+            | Ask { callback, .. }
+            | Post { callback, .. }
+            | Start { callback, .. },
+            Amendment::Callback(new),
+        ) => *callback = Some(new),
+        _ => {
+            return Err(Error::failed(
+                "ctx.ask(): expected no name, delay or timeout for a message to an agent",
+            ));
+        }
+    }
+    Ok(effect.to_string())
+}
+
+/// Checks an effect that can no longer be amended.
+pub(crate) fn complete(encoded: String) -> Result<String> {
+    if Fields::new(&encoded).text() == EffectKind::Post.name()
+        && let Effect::Post {
+            route,
+            timeout: Some(_),
+            callback: None,
+            ..
+        } = parse(&encoded)
+    {
+        return Err(Error::failed(format!(
+            "a send to {route} has a timeout: expected a callback, which would be told of it"
+        )));
+    }
+    Ok(encoded)
+}
+
+fn parse(encoded: &str) -> Effect<'_> {
+    Effect::parse(&mut Fields::new(encoded)).expect("it was encoded here")
+}
+
+/// When a timer fires.
+pub(crate) enum Due<'a> {
+    After(Duration),
+    At(u64),
+    Every(Schedule<'a>),
+}
+
+pub(crate) fn timer(timer: &str, due: Due<'_>, call: &Call) -> Result<String> {
+    let timer = name("the timer", timer)?;
+    let invocation = Invocation {
+        handler: name("the handler", &call.handler)?,
+        arguments: &arguments(call, MAX_PAYLOAD)?,
+    };
+    let name = timer;
+    let effect = match due {
+        Due::After(delay) => Effect::Timer {
+            name,
+            millis: millis(delay),
+            invocation,
+        },
+        Due::At(date) => Effect::At {
+            name,
+            date,
+            invocation,
+        },
+        Due::Every(schedule) => Effect::Every {
+            name,
+            schedule,
+            invocation,
         },
     };
     Ok(effect.to_string())
+}
+
+/// Rounds up, which keeps a timer from firing early.
+pub(crate) fn millis(time: Duration) -> u64 {
+    let millis = time.as_nanos().div_ceil(1_000_000);
+    millis.try_into().unwrap_or(u64::MAX)
 }
 
 pub(crate) fn cancel(timer: &str) -> Result<String> {
@@ -110,7 +222,7 @@ pub(crate) fn cancel(timer: &str) -> Result<String> {
 }
 
 pub(crate) fn event(event: &Json) -> Result<String> {
-    Ok(Effect::Event(&json("the event", event, MAX_PAYLOAD)?).to_string())
+    Ok(Effect::Event(&payload("the event", event)?).to_string())
 }
 
 /// Makes any text fit into one field.
@@ -119,7 +231,7 @@ pub(crate) fn plain(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn name<'a>(what: &str, name: &'a str) -> Result<&'a str> {
+pub(crate) fn name<'a>(what: &str, name: &'a str) -> Result<&'a str> {
     check_size(what, name, MAX_NAME)?;
     if !is_name(name) {
         return Err(Error::failed(format!(
@@ -129,7 +241,11 @@ fn name<'a>(what: &str, name: &'a str) -> Result<&'a str> {
     Ok(name)
 }
 
-fn arguments(call: &Call, limit: usize) -> Result<String> {
+pub(crate) fn payload(what: &str, value: &Json) -> Result<String> {
+    json(what, value, MAX_PAYLOAD)
+}
+
+pub(crate) fn arguments(call: &Call, limit: usize) -> Result<String> {
     let what = format!("the call of `{}`", call.handler);
     json(&what, &call.arguments, limit)
 }

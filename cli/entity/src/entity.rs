@@ -1,7 +1,7 @@
 //! The trait that an application implements.
 
 use crate::json::{Json, to_json};
-use crate::{Context, Map, Result, Value};
+use crate::{Context, Index, Map, Result, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,6 +17,14 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// The handlers that clients may not call, under their serialized names. Every callback must
     /// be listed, since a client could otherwise forge its result.
     const INTERNAL: &'static [&'static str] = &[];
+
+    /// The handlers that only read, under their serialized names. A client's call of one is not
+    /// logged, and does not wait for the entity's other calls. Any change or effect fails it.
+    const QUERIES: &'static [&'static str] = &[];
+
+    /// The fields by which clients can find entities of this type. With an index, the HTTP gateway
+    /// also lists the type's keys.
+    const INDEXES: &'static [Index] = &[];
 
     /// The version of the state's format. Raise it and implement [`Entity::upgrade`] when older
     /// code would misread the state. Calls wait while only older code is running.

@@ -8,7 +8,8 @@ use std::fmt::{self, Display};
 /// The result of a handler, which is also what a callback receives.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed. It had no effect, unless its handler committed and deferred its reply.
+/// Why a call failed. It had no effect, unless its handler committed and deferred its reply. A
+/// failed task may have had its effect, as may whatever was cancelled or has timed out.
 ///
 /// `?` turns any standard error into one of the kind [`ErrorKind::Failed`]. To allow that
 /// conversion, this type does not implement [`std::error::Error`] itself.
@@ -16,6 +17,22 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Error {
     kind: ErrorKind,
     reason: String,
+}
+
+/// Lets an enum with callbacks derive its schema. No client sees this one.
+#[cfg(feature = "schemars")]
+impl schemars::JsonSchema for Error {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "Error".into()
+    }
+
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        true.into()
+    }
 }
 
 /// The category of an [`Error`].
@@ -33,6 +50,10 @@ pub enum ErrorKind {
     NotFound,
     /// The call can't run now and will be retried. Callers never receive this kind.
     Retry,
+    /// The entity has cancelled its send or task, or has used its name again.
+    Cancelled,
+    /// A send, or the last attempt of a task, has taken too long.
+    Timeout,
 }
 
 impl ErrorKind {
@@ -43,16 +64,28 @@ impl ErrorKind {
             Self::Failed => Some(Code::Failed),
             Self::Invalid => Some(Code::Invalid),
             Self::NotFound => Some(Code::NotFound),
+            Self::Cancelled => Some(Code::Cancelled),
+            Self::Timeout => Some(Code::Timeout),
             Self::Retry => None,
         }
     }
 
-    /// Counts the codes that no handler returns as failures.
+    pub(crate) fn name(self) -> &'static str {
+        self.code().map_or("retry", Code::name)
+    }
+
+    /// Counts the codes that no callback gets as failures.
     pub(crate) fn from_code(code: Code) -> Self {
-        [Self::Refused, Self::Invalid, Self::NotFound]
-            .into_iter()
-            .find(|kind| kind.code() == Some(code))
-            .unwrap_or(Self::Failed)
+        [
+            Self::Refused,
+            Self::Invalid,
+            Self::NotFound,
+            Self::Cancelled,
+            Self::Timeout,
+        ]
+        .into_iter()
+        .find(|kind| kind.code() == Some(code))
+        .unwrap_or(Self::Failed)
     }
 }
 
@@ -107,8 +140,7 @@ impl Error {
 
 impl Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let code = self.kind.code().map_or("retry", Code::name);
-        write!(formatter, "{code}: {}", self.reason)
+        write!(formatter, "{}: {}", self.kind.name(), self.reason)
     }
 }
 

@@ -15,6 +15,9 @@ use std::fmt;
 /// The name of the struct in which serde_json passes a number under `arbitrary_precision`.
 const NUMBER: &str = "$serde_json::private::Number";
 
+/// The name of the struct in which a `LazyMap` passes the number for [`Json::Map`].
+pub(crate) const MAP: &str = "$chatroom::Map";
+
 pub(crate) static NULL: Json = Json::Scalar(Value::Null);
 
 pub(crate) type Object = IndexMap<String, Json>;
@@ -30,6 +33,8 @@ pub(crate) enum Json {
     NotFinite(String),
     /// A `Some` that is written as `null`, such as `Some(None)`.
     SomeNull,
+    /// The place of the n-th `LazyMap` in a state, until that is taken out.
+    Map(usize),
 }
 
 /// Encodes a reply or an event, whose reader's type is unknown.
@@ -77,6 +82,20 @@ impl Json {
         })
     }
 
+    /// Fails unless a `T` is read from this, and no part turns into another value.
+    pub(crate) fn check_readable<T: Serialize + DeserializeOwned>(&self, what: &str) -> Result<()> {
+        let read_back = self.read::<T>(|_| {}).map_err(Error::failed);
+        let read_back = read_back.and_then(|value| Self::of(what, value));
+        let problem = match (self.loss(read_back.as_ref().ok()), read_back) {
+            (Some(loss), _) => loss.to_string(),
+            (None, Err(error)) => error.reason().to_owned(),
+            (None, Ok(_)) => return Ok(()),
+        };
+        Err(Error::failed(format!(
+            "{what} could not be read back: {problem}"
+        )))
+    }
+
     pub(crate) fn to_value(&self) -> Value {
         serde_json::to_value(self).expect("all keys are strings")
     }
@@ -122,7 +141,7 @@ impl Json {
             Self::SomeNull if read_back.is_some_and(|json| json != self) => {
                 "expected a `Some` whose content is not null, since it becomes `None`".to_owned()
             }
-            Self::Scalar(_) | Self::NotFinite(_) | Self::SomeNull => return None,
+            Self::Scalar(_) | Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => return None,
             Self::Array(elements) => {
                 return elements.iter().enumerate().find_map(|(index, element)| {
                     let back = read_back.map(|json| json.as_array().get(index).unwrap_or(&NULL));
@@ -226,7 +245,7 @@ impl Serialize for Json {
             Self::Scalar(value) => value.serialize(serializer),
             Self::Array(elements) => serializer.collect_seq(elements),
             Self::Object(fields) => serializer.collect_map(fields),
-            Self::NotFinite(_) | Self::SomeNull => serializer.serialize_unit(),
+            Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => serializer.serialize_unit(),
         }
     }
 }

@@ -36,8 +36,14 @@
 //! App::new().entity::<Counter>().run()
 //! ```
 //!
-//! [`testing`] has unit tests and simulations. The default feature `client` adds the module
-//! `client`, through which other programs call entities.
+//! A [`Task`] is slow outside work, and a [`LazyMap`] a field with many items. [`testing`] has unit
+//! tests and simulations.
+//!
+//! | feature | adds |
+//! | --- | --- |
+//! | `client` (default) | the module `client`, through which other programs call entities |
+//! | `cron` (default) | `Schedule::cron` |
+//! | `schemars` | `App::schemas` |
 
 mod aliases;
 mod app;
@@ -50,17 +56,31 @@ mod deletion;
 mod effect;
 mod entity;
 mod error;
+mod hook;
+mod index;
+mod job;
 mod json;
+mod lazy_map;
+mod manifest;
 mod names;
 mod panics;
 mod pool;
+mod reader;
+mod schedule;
+mod sent;
 mod state;
 mod task;
 pub mod testing;
 mod worker;
 
 pub use app::App;
-pub use context::{Context, Sent, Service};
+pub use context::{Context, Service};
 pub use entity::{Entity, Reply, reply};
 pub use error::{Error, ErrorKind, Result};
+pub use hook::{Action, Request};
+pub use index::Index;
+pub use job::{Task, TaskContext};
+pub use lazy_map::LazyMap;
+pub use schedule::Schedule;
+pub use sent::{Sent, Started};
 pub use serde_json::{Map, Value, json};

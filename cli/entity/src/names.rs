@@ -1,6 +1,9 @@
 //! Finds the names of a type's variants or fields, which derived code passes to a deserializer.
 
-use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor, value::Error};
+use serde::de::value::{Error, StrDeserializer};
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, VariantAccess, Visitor,
+};
 
 type Names = &'static [&'static str];
 
@@ -9,6 +12,9 @@ type Names = &'static [&'static str];
 pub(crate) struct TypeNames {
     pub(crate) variants: Names,
     pub(crate) fields: Names,
+    /// The variant to look into.
+    variant: Option<&'static str>,
+    has_fields: bool,
 }
 
 pub(crate) fn of<T: DeserializeOwned>() -> TypeNames {
@@ -16,6 +22,16 @@ pub(crate) fn of<T: DeserializeOwned>() -> TypeNames {
     // This always fails, after it has recorded the names.
     let _ = T::deserialize(&mut names);
     names
+}
+
+/// Returns the fields of an enum's variant, unless they are hidden, as by `serde(flatten)`.
+pub(crate) fn arguments<T: DeserializeOwned>(variant: &'static str) -> Option<Names> {
+    let mut names = TypeNames {
+        variant: Some(variant),
+        ..TypeNames::default()
+    };
+    let _ = T::deserialize(&mut names);
+    names.has_fields.then_some(names.fields)
 }
 
 impl<'de> Deserializer<'de> for &mut TypeNames {
@@ -32,6 +48,9 @@ impl<'de> Deserializer<'de> for &mut TypeNames {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.variants = variants;
+        if self.variant.is_some() {
+            return visitor.visit_enum(self);
+        }
         self.deserialize_any(visitor)
     }
 
@@ -42,11 +61,43 @@ impl<'de> Deserializer<'de> for &mut TypeNames {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.fields = fields;
+        self.has_fields = true;
         self.deserialize_any(visitor)
     }
 
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
         unit_struct newtype_struct seq tuple tuple_struct map identifier ignored_any
+    }
+}
+
+impl<'de> EnumAccess<'de> for &mut TypeNames {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        let name = StrDeserializer::new(self.variant.take().unwrap_or_default());
+        Ok((seed.deserialize(name)?, self))
+    }
+}
+
+impl<'de> VariantAccess<'de> for &mut TypeNames {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        self.has_fields = true;
+        Ok(())
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_any(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_struct("", fields, visitor)
     }
 }

@@ -4,8 +4,11 @@
 //! Such fields are copied into the new state.
 
 use crate::json::{self, Json, Object};
+use crate::lazy_map::field::{self, Maps};
+use crate::reader::Reader;
 use crate::{Entity, Error, Map, Result, Value, aliases, defaults, names};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 const VERSION: &str = "$version";
 
@@ -15,24 +18,41 @@ pub(crate) struct Original {
     stored: Object,
     /// The part of `stored` that this code knows, with defaults.
     known: Object,
+    maps: Maps,
     is_new: bool,
+    /// Whether it had an older version, or an object in the place of a map.
     upgraded: bool,
 }
 
-/// Reads a stored state, which is empty for a new key.
-pub(crate) fn load<E: Entity>(text: &str) -> Result<(E, Original)> {
-    let (entity, stored, upgraded) = if text.is_empty() {
+/// What a call has changed.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// The effects on its maps.
+    pub(crate) maps: Vec<String>,
+    /// The state to store, or `None` if the next call would see it anyway.
+    pub(crate) state: Option<Json>,
+}
+
+/// Reads a stored state, which is empty for a new key. Without a reader, it has each of its maps as
+/// an object.
+pub(crate) fn load<E: Entity>(text: &str, reader: Option<&Arc<Reader>>) -> Result<(E, Original)> {
+    let (entity, mut stored, mut upgraded) = if text.is_empty() {
         (E::default(), Object::new(), false)
     } else {
         let Json::Object(mut stored) = serde_json::from_str(text)? else {
             return Err(Error::failed("expected a JSON object"));
         };
         let upgraded = upgrade::<E>(&mut stored)?;
-        (read(&stored)?, stored, upgraded)
+        (read(&stored, reader)?, stored, upgraded)
     };
+    let (known, maps) = split(&entity)?;
+    for name in maps.keys() {
+        upgraded |= stored.shift_remove(name).is_some();
+    }
     let original = Original {
         stored,
-        known: to_object(&entity)?,
+        known,
+        maps,
         is_new: text.is_empty(),
         upgraded,
     };
@@ -40,16 +60,49 @@ pub(crate) fn load<E: Entity>(text: &str) -> Result<(E, Original)> {
 }
 
 impl Original {
-    pub(crate) fn known(&self) -> &Object {
-        &self.known
+    /// Like [`snapshot`], before the handler ran.
+    pub(crate) fn snapshot(&self) -> Object {
+        with_put_items(self.known.clone(), &self.maps)
     }
 
-    /// Returns the state to store, or `None` if the next call would see it anyway.
-    pub(crate) fn save<E: Entity>(mut self, entity: &E) -> Result<Option<Json>> {
-        let mut new = to_object(entity)?;
-        if json::are_identical(&new, &self.known) && !self.upgraded && self.is_repeatable::<E>()? {
-            return Ok(None);
+    /// Returns a field that the handler has changed, if there is one.
+    pub(crate) fn changed_field<E: Entity>(&self, entity: &E) -> Result<Option<String>> {
+        let (new, maps) = split(entity)?;
+        let is_changed = |name: &&String| {
+            new.get(*name) != self.known.get(*name) || maps.get(*name) != self.maps.get(*name)
+        };
+        let mut names = new.keys().chain(self.known.keys()).chain(maps.keys());
+        Ok(names.find(is_changed).cloned())
+    }
+
+    pub(crate) fn save<E: Entity>(self, entity: &E) -> Result<Changes> {
+        let (new, maps) = split(entity)?;
+        if !maps.keys().eq(self.maps.keys()) {
+            return Err(Error::failed(
+                "a `LazyMap` has come or gone: expected it in every state, and not in an `Option`",
+            ));
         }
+        // Only a key with a state is listed, and has its maps read.
+        let has_first_items = self.is_new && maps != self.maps;
+        let is_same = json::are_identical(&new, &self.known)
+            && !self.upgraded
+            && !has_first_items
+            && self.is_repeatable::<E>()?;
+        let mut changes = Changes::default();
+        if is_same && self.is_new {
+            return Ok(changes);
+        }
+        for (name, items) in &maps {
+            changes.maps.extend(items.effects(name, self.is_new)?);
+        }
+        if !is_same {
+            changes.state = Some(self.merge::<E>(new)?);
+        }
+        Ok(changes)
+    }
+
+    /// Adds the unknown fields to a new state.
+    fn merge<E: Entity>(mut self, mut new: Object) -> Result<Json> {
         check_readable::<E>(&new)?;
         // A field's alias looks unknown, but can't be stored beside the field's current name.
         let fields = names::of::<E>().fields;
@@ -62,11 +115,11 @@ impl Original {
             let mut merged = new.clone();
             keep_field(name, stored, &self.known, &mut merged);
             // The aliases of nested structs can only be found by trying.
-            if read::<E>(&merged).is_ok() {
+            if read::<E>(&merged, None).is_ok() {
                 new = merged;
             }
         }
-        Ok(Some(with_version::<E>(new)))
+        Ok(with_version::<E>(new))
     }
 
     /// Returns whether reading the state again gives the same value. It does not if a missing
@@ -78,7 +131,7 @@ impl Original {
         let again = if self.is_new {
             E::default()
         } else {
-            read(&self.stored)?
+            read(&self.stored, None)?
         };
         let generated = defaults::generated::<E>()?;
         Ok(to_object(&again)? == self.known
@@ -93,14 +146,30 @@ pub(crate) fn with_version<E: Entity>(mut state: Object) -> Json {
     Json::Object(state)
 }
 
+/// Returns the fields that are stored together, which are all but the maps.
 pub(crate) fn to_object<E: Entity>(entity: &E) -> Result<Object> {
-    let Json::Object(object) = Json::of("the state", entity)? else {
+    Ok(split(entity)?.0)
+}
+
+/// Returns all fields, with the items that the call has put in the place of each map.
+pub(crate) fn snapshot<E: Entity>(entity: &E) -> Result<Object> {
+    let (object, maps) = split(entity)?;
+    Ok(with_put_items(object, &maps))
+}
+
+fn with_put_items(mut object: Object, maps: &Maps) -> Object {
+    object.extend(maps.iter().map(|(name, items)| (name.clone(), items.put())));
+    object
+}
+
+pub(crate) fn split<E: Entity>(entity: &E) -> Result<(Object, Maps)> {
+    let (Json::Object(object), maps) = field::split(entity)? else {
         let name = E::NAME;
         return Err(Error::failed(format!(
             "{name} must be a struct with named fields; without any, write `struct {name} {{}}`"
         )));
     };
-    Ok(object)
+    Ok((object, maps))
 }
 
 /// Brings a state to the current version, and returns whether it was older.
@@ -134,8 +203,12 @@ fn upgrade<E: Entity>(state: &mut Object) -> Result<bool> {
     Ok(true)
 }
 
-fn read<E: Entity>(stored: &Object) -> Result<E> {
-    let mut defaults = to_object(&E::default())?;
+pub(crate) fn read<E: Entity>(stored: &Object, reader: Option<&Arc<Reader>>) -> Result<E> {
+    let (defaults, maps) = split(&E::default())?;
+    field::join(stored, &maps, reader, |stored| read_with(stored, defaults))
+}
+
+fn read_with<E: Entity>(stored: &Object, mut defaults: Object) -> Result<E> {
     defaults.retain(|name, _| !stored.contains_key(name));
     loop {
         let state = Json::Object(stored.clone().into_iter().chain(defaults.clone()).collect());
@@ -159,7 +232,7 @@ fn read<E: Entity>(stored: &Object) -> Result<E> {
 fn check_readable<E: Entity>(state: &Object) -> Result<()> {
     let unreadable =
         |reason: &str| Error::failed(format!("the new state could not be read back: {reason}"));
-    let read_back = read::<E>(state).and_then(|entity| to_object(&entity));
+    let read_back = read::<E>(state, None).and_then(|entity| to_object(&entity));
     if let Some(loss) = json::loss(state, read_back.as_ref().ok()) {
         return Err(unreadable(&loss.to_string()));
     }

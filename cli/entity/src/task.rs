@@ -3,23 +3,55 @@
 use crate::call::Call;
 use crate::effect::{Effects, plain};
 use crate::error::from_outcome;
+use crate::hook::{self, Hook};
+use crate::job::{self, Function};
+use crate::json::NULL;
+use crate::reader::Reader;
+use crate::state::Original;
 use crate::testing::mocks::Mocks;
-use crate::{Context, Entity, Error, Result, deletion, panics, state};
-use chatroom_entity_protocol::{Assignment, Code, Effect, FromWorker, Origin, Outcome, Task};
+use crate::worker::link::Link;
+use crate::{Context, Entity, Error, Reply, Result, TaskContext, Value};
+use crate::{deletion, manifest, panics, schedule, state};
+use chatroom_entity_protocol::{
+    Assignment, Code, Effect, FromWorker, Origin, Outcome, Task, UPGRADE,
+};
 use std::any::{TypeId, type_name};
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-/// An application's entity types, by name.
-pub(crate) type Types = BTreeMap<&'static str, Type>;
+/// The code that an application has declared.
+#[derive(Default)]
+pub(crate) struct Registry {
+    pub(crate) types: BTreeMap<&'static str, Type>,
+    pub(crate) functions: BTreeMap<&'static str, Function>,
+    pub(crate) hook: Option<Hook>,
+    /// A harness has no list of functions, and runs whichever are started.
+    pub(crate) takes_any_function: bool,
+}
+
+impl Registry {
+    /// Fails for a task that would wait for a worker forever, or that another type would run.
+    pub(crate) fn function<T: job::Task>(&self) -> Result<Function> {
+        match self.functions.get(T::NAME) {
+            Some(function) if function.id == TypeId::of::<T>() => Ok(*function),
+            _ if self.takes_any_function => Function::of::<T>(),
+            _ => Err(Error::failed(format!(
+                "the application has no task {}: add it with `App::task`",
+                type_name::<T>()
+            ))),
+        }
+    }
+}
 
 type Run = fn(Attempt<'_>, Option<&mut Mocks>) -> Result<Effects>;
 
 pub(crate) struct Type {
     id: TypeId,
     pub(crate) rust_name: &'static str,
-    run: Run,
+    pub(crate) run: Run,
+    pub(crate) describe: fn() -> Result<Value>,
 }
 
 impl Type {
@@ -28,6 +60,7 @@ impl Type {
             id: TypeId::of::<E>(),
             rust_name: type_name::<E>(),
             run: run::<E>,
+            describe: manifest::describe::<E>,
         }
     }
 
@@ -42,7 +75,9 @@ pub(crate) struct Attempt<'a> {
     pub(crate) task: &'a Task<'a>,
     /// The task's time, which a unit test may set more finely than in milliseconds.
     pub(crate) now: Duration,
-    pub(crate) types: &'a Types,
+    pub(crate) date: u64,
+    pub(crate) registry: &'a Registry,
+    pub(crate) reader: &'a Arc<Reader>,
 }
 
 /// A panic or unexpected error, which the application's developer needs to see.
@@ -57,7 +92,8 @@ pub(crate) struct Failure {
 /// The task is malformed.
 pub(crate) fn answer(
     assignment: Assignment<&str>,
-    types: &Types,
+    registry: &Registry,
+    link: &Arc<Link>,
     mocks: Option<&mut Mocks>,
 ) -> Result<(String, Option<Failure>)> {
     let task = &Task::parse(assignment.task)
@@ -65,17 +101,23 @@ pub(crate) fn answer(
     let Task {
         entity_type, key, ..
     } = task;
-    let now = Duration::from_millis(task.time);
+    let attempt = Attempt {
+        task,
+        now: Duration::from_millis(task.time),
+        date: (task.date).unwrap_or_else(|| schedule::to_millis(SystemTime::now())),
+        registry,
+        reader: &Reader::new(link.clone()),
+    };
     let done = |effects: &str| {
         let task = assignment.id;
         FromWorker::Done { task, effects }.to_string()
     };
-    let result = panics::catch(|| match types.get(entity_type) {
-        Some(Type { run, .. }) => run(Attempt { task, now, types }, mocks),
-        None => Err(Error::retry(format!(
-            "this worker has no type {entity_type}"
-        ))),
-    });
+    let is_test = mocks.is_some();
+    let result = panics::catch(|| dispatch(attempt, link, mocks));
+    let result = attempt
+        .reader
+        .check()
+        .map_or_else(|error| Ok(Err(error)), |()| result);
     let (error, location, backtrace) = match result {
         Ok(Ok(effects)) => return Ok((done(&effects.text), None)),
         Ok(Err(error)) => (error, String::new(), None),
@@ -91,12 +133,56 @@ pub(crate) fn answer(
         return Ok((FromWorker::Again { task, reason }.to_string(), None));
     };
     let handler = task.invocation.handler;
-    let failure = (code == Code::Failed).then(|| Failure {
-        summary: format!("{entity_type}({key:?}).{handler} failed{location}: {reason}"),
-        backtrace,
+    let is_job = matches!(task.origin, Origin::Job(_));
+    // A callback may pass on a code that no call can end with.
+    let is_allowed = Code::OF_HANDLERS.contains(&code) || is_job && code == Code::Cancelled;
+    let code = if is_allowed { code } else { Code::Failed };
+    // Jobs have attempts because those fail, so only a panic is a test's finding.
+    let is_expected = is_test && is_job && backtrace.is_none();
+    let failure = (code == Code::Failed && !is_expected).then(|| {
+        let subject = if let Origin::Job(attempt) = task.origin {
+            format!(
+                "attempt {} of the task {handler} of {:?}",
+                attempt.number, attempt.owner
+            )
+        } else if task.origin == Origin::Authorize {
+            "the hook".to_owned()
+        } else {
+            format!("{entity_type}({key:?}).{handler}")
+        };
+        let summary = format!("{subject} failed{location}: {reason}");
+        Failure { summary, backtrace }
     });
     let ending = Effect::Return(Outcome::Error(code, reason));
     Ok((done(&ending.to_string()), failure))
+}
+
+fn dispatch(attempt: Attempt<'_>, link: &Link, mocks: Option<&mut Mocks>) -> Result<Effects> {
+    let Attempt { task, registry, .. } = attempt;
+    let lacks = |what, name| Error::retry(format!("this worker has no {what} {name}"));
+    if let Origin::Job(job) = task.origin {
+        let name = task.invocation.handler;
+        let function = registry
+            .functions
+            .get(name)
+            .ok_or_else(|| lacks("task", name))?;
+        Effects::of_value(&(function.run)(&mut TaskContext::new(
+            task, job, link, mocks,
+        ))?)
+    } else if task.origin == Origin::Authorize {
+        let hook = registry
+            .hook
+            .as_ref()
+            .ok_or_else(|| lacks("hook", "to ask"))?;
+        Effects::of_value(&hook::run(hook, task.invocation.arguments)?)
+    } else {
+        let name = task.entity_type;
+        let entity_type = registry
+            .types
+            .get(name)
+            .ok_or_else(|| lacks("type", name))?;
+        (entity_type.run)(attempt, mocks)
+    }
 }
 
 /// Decodes a task's call, if its origin may make it.
@@ -105,34 +191,61 @@ pub(crate) fn call<E: Entity>(task: &Task<'_>) -> Result<E::Call> {
     match task.origin {
         Origin::Entity | Origin::Timer => call.decode::<E>(),
         Origin::Callback(result) => call.decode_callback::<E>(&from_outcome(result)?),
-        Origin::Query | Origin::Job(_) | Origin::Authorize => todo!(),
-        Origin::Client | Origin::Unknown => call.decode_public::<E>(),
+        Origin::Client | Origin::Query | Origin::Job(_) | Origin::Authorize | Origin::Unknown => {
+            call.decode_public::<E>()
+        }
     }
 }
 
-pub(crate) fn run<E: Entity>(attempt: Attempt<'_>, mocks: Option<&mut Mocks>) -> Result<Effects> {
+fn run<E: Entity>(attempt: Attempt<'_>, mocks: Option<&mut Mocks>) -> Result<Effects> {
     let task = attempt.task;
-    let call = call::<E>(task).map_err(|error| match task.origin {
-        Origin::Client => error,
-        Origin::Query | Origin::Job(_) | Origin::Authorize => todo!(),
-        // Newer code may have sent this call, and nobody could repeat it.
-        Origin::Entity | Origin::Timer | Origin::Callback(_) | Origin::Unknown => {
-            Error::retry(error.reason())
+    let handler = task.invocation.handler;
+    let is_query = E::QUERIES.contains(&handler);
+    if task.origin == Origin::Query && !is_query {
+        return Err(Error::retry(format!(
+            "{}.{handler} is no query in this worker's code",
+            E::NAME
+        )));
+    }
+    if handler == UPGRADE {
+        return upgrade::<E>(attempt);
+    }
+    let call = call::<E>(task).map_err(|error| {
+        if matches!(task.origin, Origin::Client | Origin::Query) {
+            return error;
         }
+        // Newer code may have sent this call, and nobody could repeat it.
+        Error::retry(error.reason())
     })?;
-    let (mut entity, original) = panics::catch(|| state::load::<E>(task.state))
+    let (mut entity, original) = load::<E>(attempt)?;
+    let is_test = mocks.is_some();
+    let mut context = Context::new(attempt, mocks);
+    let reply = entity.handle(&mut context, call)?;
+    if is_query {
+        return context.finish_query(&reply, &original, &entity);
+    }
+    if context.deletions > 0 {
+        deletion::check(attempt, context.deletions, &original, &entity, is_test)?;
+    }
+    context.finish(&reply, original, &entity)
+}
+
+/// Stores a state in this code's version, unless it has been deleted meanwhile.
+fn upgrade<E: Entity>(attempt: Attempt<'_>) -> Result<Effects> {
+    if attempt.task.state.is_empty() {
+        return Effects::of_value(&NULL);
+    }
+    let (entity, original) = load::<E>(attempt)?;
+    Context::new(attempt, None).finish(&Reply(NULL.clone()), original, &entity)
+}
+
+fn load<E: Entity>(attempt: Attempt<'_>) -> Result<(E, Original)> {
+    panics::catch(|| state::load::<E>(attempt.task.state, Some(attempt.reader)))
         .unwrap_or_else(|panic| {
             Err(Error::failed(format!(
                 "panic{}: {}",
                 panic.location, panic.message
             )))
         })
-        .map_err(|error| Error::retry(format!("can't read the state: {}", error.reason())))?;
-    let is_test = mocks.is_some();
-    let mut context = Context::new(attempt, mocks);
-    let reply = entity.handle(&mut context, call)?;
-    if context.deletions > 0 {
-        deletion::check(attempt, context.deletions, &original, &entity, is_test)?;
-    }
-    context.finish(&reply, || original.save(&entity))
+        .map_err(|error| Error::retry(format!("can't read the state: {}", error.reason())))
 }

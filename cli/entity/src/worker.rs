@@ -1,18 +1,25 @@
 //! The connection to `chatroom run` or `chatroom test`, which started this process.
 
+pub(crate) mod link;
+
 use crate::pool::Pool;
-use crate::task::{self, Failure, Types};
+use crate::task::{self, Failure, Registry};
 use crate::testing::simulation::Simulation;
-use crate::{Error, Result, panics};
+use crate::{Error, Result, Value, manifest, panics};
 use chatroom_entity_protocol::limits::MAX_WINDOW;
-use chatroom_entity_protocol::{Assignment, Fields, FromWorker, Hello, ToWorker, WORKER_VERSION};
+use chatroom_entity_protocol::{
+    Assignment, Fields, FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, TaskId, ToWorker,
+    WORKER_VERSION,
+};
+use link::Link;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{env, process};
 
 /// Answers messages until the socket closes.
-pub(crate) fn run(types: Types, mut simulation: Simulation) -> Result<()> {
+pub(crate) fn run(registry: Registry, manifest: &Value, simulation: Simulation) -> Result<()> {
     let mode = env::var("CHATROOM_WORKER").unwrap_or_default();
     if mode != "serve" && mode != "test" {
         let program = env::args_os().next().unwrap_or_default();
@@ -23,18 +30,24 @@ pub(crate) fn run(types: Types, mut simulation: Simulation) -> Result<()> {
     }
     let socket = take_socket()?;
     let output = Arc::new(Output(Mutex::new(socket.try_clone()?)));
+    let input = Arc::new(Input(Mutex::new(BufReader::new(socket))));
     panics::install_hook();
+    let version = env::var(PROTOCOL_VARIABLE).unwrap_or_default();
+    if version.parse().is_ok_and(|version: u32| version >= 2) {
+        output.send(format!("{MANIFEST}{manifest}"));
+    } else if let Some(feature) = manifest::needs_supervisor(manifest) {
+        return Err(Error::failed(format!(
+            "this application has {feature}: expected version 0.1.1 or later of the program `chatroom`"
+        )));
+    }
     let hello = Hello {
-        types: types.keys().copied().collect(),
+        types: registry.types.keys().copied().collect(),
     };
     output.send(hello.to_string());
     if mode == "serve" {
-        return serve(types, lines(socket), &output);
+        return serve(registry, &input, &output);
     }
-    for line in lines(socket) {
-        output.send(simulation.answer(&types, &line)?);
-    }
-    Ok(())
+    simulate(&registry, simulation, &input, &output)
 }
 
 pub(crate) fn exit(result: Result<()>) -> ! {
@@ -45,11 +58,49 @@ pub(crate) fn exit(result: Result<()>) -> ! {
     process::exit(0)
 }
 
-fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>) -> Result<()> {
-    let answers = Arc::clone(output);
+fn simulate(
+    registry: &Registry,
+    mut simulation: Simulation,
+    input: &Arc<Input>,
+    output: &Arc<Output>,
+) -> Result<()> {
+    while let Some(line) = input.line() {
+        match ToWorker::parse(&line) {
+            Some(ToWorker::Ping) => output.send(FromWorker::Pong.to_string()),
+            // Each task has its answer before the next message is read.
+            Some(ToWorker::Data(_) | ToWorker::Cancel(_)) => {}
+            Some(ToWorker::Task(assignment)) => {
+                let link = Link::new(assignment.id, output, Some(input));
+                link.end(simulation.run(assignment, registry, &link)?);
+            }
+            None => output.send(simulation.answer(&line)?),
+        }
+    }
+    Ok(())
+}
+
+/// The tasks that have no answer yet.
+#[derive(Default)]
+struct Running(Mutex<BTreeMap<TaskId, Arc<Link>>>);
+
+impl Running {
+    fn links(&self) -> MutexGuard<'_, BTreeMap<TaskId, Arc<Link>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn end(&self, link: &Link, answer: String) {
+        self.links().remove(&link.task);
+        link.end(answer);
+    }
+}
+
+fn serve(registry: Registry, input: &Input, output: &Arc<Output>) -> Result<()> {
+    let running = Arc::new(Running::default());
+    let answered = Arc::clone(&running);
     let worker = process::id();
-    let run = move |Assignment { id, task }: Assignment<String>| {
-        let answer = task::answer(Assignment { id, task: &task }, &types, None);
+    let run = move |(link, task): (Arc<Link>, String)| {
+        let id = link.task;
+        let answer = task::answer(Assignment { id, task: &task }, &registry, &link, None);
         let (answer, failure) = answer.unwrap_or_else(|error| exit(Err(error)));
         let has_failed = failure.is_some();
         if let Some(Failure { summary, backtrace }) = failure {
@@ -60,21 +111,32 @@ fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>
         if process::id() != worker {
             process::exit(has_failed.into());
         }
-        answers.send(answer);
+        answered.end(&link, answer);
     };
-    let refusals = Arc::clone(output);
-    let decline = move |Assignment { id: task, .. }| {
+    let declined = Arc::clone(&running);
+    let decline = move |(link, _): (Arc<Link>, String)| {
+        let task = link.task;
         let reason = "the worker can start no further thread";
-        refusals.send(FromWorker::Declined { task, reason }.to_string());
+        declined.end(&link, FromWorker::Declined { task, reason }.to_string());
     };
     let pool = Pool::start(thread_limit(), run, decline)?;
-    for line in lines {
+    while let Some(line) = input.line() {
         match ToWorker::parse(&line).ok_or_else(|| unknown_message(&line))? {
-            ToWorker::Data(_) | ToWorker::Cancel(_) => todo!(),
             ToWorker::Ping => output.send(FromWorker::Pong.to_string()),
             ToWorker::Task(Assignment { id, task }) => {
-                let task = task.to_owned();
-                pool.submit(Assignment { id, task });
+                let link = Link::new(id, output, None);
+                running.links().insert(id, Arc::clone(&link));
+                pool.submit((link, task.to_owned()));
+            }
+            ToWorker::Data(data) => {
+                if let Some(link) = running.links().get(&data.task) {
+                    link.deliver(data.result);
+                }
+            }
+            ToWorker::Cancel(task) => {
+                if let Some(link) = running.links().get(&task) {
+                    link.cancel();
+                }
             }
         }
     }
@@ -114,16 +176,6 @@ fn log(message: &str) {
     let _ = io::stderr().write_all(format!("error: {message}\n").as_bytes());
 }
 
-/// Yields only complete lines: a task that is cut off before its state would look like a new key.
-fn lines(socket: File) -> impl Iterator<Item = String> {
-    let mut reader = BufReader::new(socket);
-    std::iter::from_fn(move || {
-        let mut line = String::new();
-        reader.read_line(&mut line).ok()?;
-        (line.pop() == Some('\n')).then_some(line)
-    })
-}
-
 /// Takes the socket away from the standard input, where a handler's subprocess could read tasks.
 #[cfg(unix)]
 fn take_socket() -> io::Result<File> {
@@ -135,6 +187,18 @@ fn take_socket() -> io::Result<File> {
 #[cfg(not(unix))]
 fn take_socket() -> io::Result<File> {
     Err(io::Error::other("workers need Unix sockets"))
+}
+
+struct Input(Mutex<BufReader<File>>);
+
+impl Input {
+    /// Returns only complete lines: a task that is cut off before its state would look like a new key.
+    fn line(&self) -> Option<String> {
+        let mut socket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut line = String::new();
+        socket.read_line(&mut line).ok()?;
+        (line.pop() == Some('\n')).then_some(line)
+    }
 }
 
 struct Output(Mutex<File>);

@@ -4,7 +4,7 @@
 //! collections are sorted, so that equal values have the same text in every process: that is how a
 //! server recognizes a repeated call.
 
-use super::{Json, NULL, NUMBER, Object};
+use super::{Json, MAP, NULL, NUMBER, Object};
 use crate::Value;
 use serde::Serialize;
 use serde::ser::{self, SerializeMap as _};
@@ -81,7 +81,14 @@ impl ser::Serializer for Serializer {
         self.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result<Json> {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        name: &str,
+        value: &T,
+    ) -> Result<Json> {
+        if name == MAP {
+            return serde_json::from_value(value.serialize(ToValue)?).map(Json::Map);
+        }
         value.serialize(self)
     }
 

@@ -4,10 +4,12 @@ use super::mocks::Mocks;
 use super::{Random, Workload, World};
 use crate::effect::plain;
 use crate::json::Json;
-use crate::task::{self, Types};
+use crate::task::{self, Registry};
+use crate::worker::link::Link;
 use crate::{Entity, Error, Result, json, panics, state, worker};
+use chatroom_entity_protocol::Assignment;
 use chatroom_entity_protocol::testing::{Answer, Question};
-use chatroom_entity_protocol::{FromWorker, ToWorker};
+use std::sync::Arc;
 
 /// A workload ends early after this many steps that add no call.
 const MAX_EMPTY_STEPS: usize = 10_000;
@@ -70,7 +72,7 @@ impl Simulation {
         check: impl Fn(&str, &E) + 'static,
     ) {
         let check: EntityCheck = Box::new(move |key, text| {
-            check(key, &state::load(text).expect("unreadable state").0);
+            check(key, &state::load(text, None).expect("unreadable state").0);
         });
         self.invariants.push((E::NAME, Invariant::new(name, check)));
     }
@@ -85,25 +87,22 @@ impl Simulation {
         }
     }
 
-    pub(crate) fn answer(&mut self, types: &Types, line: &str) -> Result<String> {
-        match ToWorker::parse(line) {
-            Some(ToWorker::Data(_) | ToWorker::Cancel(_)) => todo!(),
-            Some(ToWorker::Ping) => Ok(FromWorker::Pong.to_string()),
-            Some(ToWorker::Task(assignment)) => {
-                let (answer, failure) = task::answer(assignment, types, Some(&mut self.mocks))?;
-                if let Some(failure) = failure {
-                    self.failure.get_or_insert(failure.summary);
-                }
-                Ok(answer)
-            }
-            None => {
-                let question = Question::parse(line).ok_or_else(|| worker::unknown_message(line));
-                self.answer_question(question?)
-            }
+    /// Runs a task, and returns its answer.
+    pub(crate) fn run(
+        &mut self,
+        assignment: Assignment<&str>,
+        registry: &Registry,
+        link: &Arc<Link>,
+    ) -> Result<String> {
+        let (answer, failure) = task::answer(assignment, registry, link, Some(&mut self.mocks))?;
+        if let Some(failure) = failure {
+            self.failure.get_or_insert(failure.summary);
         }
+        Ok(answer)
     }
 
-    fn answer_question(&mut self, question: Question<'_>) -> Result<String> {
+    pub(crate) fn answer(&mut self, line: &str) -> Result<String> {
+        let question = Question::parse(line).ok_or_else(|| worker::unknown_message(line))?;
         Ok(match (question, &self.failure) {
             (Question::Reset { seed }, _) => {
                 self.reset(seed);
@@ -140,10 +139,14 @@ impl Simulation {
 
     fn calls(&self, seed: &str, count: usize) -> Result<String> {
         let mut random = Random::new(seed);
-        let mut workload = Workload { calls: Vec::new() };
+        let mut workload = Workload {
+            calls: Vec::new(),
+            caller: String::new(),
+        };
         let mut empty_steps = 0;
         while workload.count() < count && empty_steps < MAX_EMPTY_STEPS {
             let before = workload.count();
+            workload.caller.clear();
             panics::catch(|| match &self.workload {
                 Some(step) => step(&mut workload, &mut random),
                 None => random.choose(&self.generators)(&mut workload, &mut random),

@@ -13,18 +13,26 @@ const ATTEMPTS: usize = 200;
 #[derive(Debug)]
 pub struct Workload {
     pub(super) calls: Vec<Planned>,
+    pub(super) caller: String,
 }
 
 /// An element of the `calls` message.
 #[derive(Debug, Serialize)]
 pub(super) struct Planned {
     arguments: Json,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    caller: String,
     handler: String,
     key: String,
     r#type: &'static str,
 }
 
 impl Workload {
+    /// Sets the [caller](crate::Context::caller) of the further calls of this step.
+    pub fn set_caller(&mut self, caller: &str) {
+        caller.clone_into(&mut self.caller);
+    }
+
     /// Adds a call.
     ///
     /// # Panics
@@ -40,6 +48,7 @@ impl Workload {
         );
         self.calls.push(Planned {
             arguments: call.arguments,
+            caller: self.caller.clone(),
             handler: call.handler,
             key: key.to_owned(),
             r#type: E::NAME,

@@ -28,13 +28,19 @@ pub struct Completed<E: Entity> {
     pub call: E::Call,
     /// What the client received.
     pub result: Result<Value>,
+    /// Its [caller](crate::Context::caller).
+    pub caller: String,
 }
 
 impl World<'_> {
     /// Returns the entities of type `E` that have a stored state, by key.
     #[must_use]
     pub fn entities<E: Entity>(&self) -> BTreeMap<String, E> {
-        let read = |json: &Json| state::load(&json.to_string()).expect("unreadable state").0;
+        let read = |json: &Json| {
+            state::load(&json.to_string(), None)
+                .expect("unreadable state")
+                .0
+        };
         let states = self
             .json
             .field("entities")
@@ -83,6 +89,7 @@ fn completed<E: Entity>(json: &Json) -> Completed<E> {
     };
     Completed {
         key: text("key").to_owned(),
+        caller: text("caller").to_owned(),
         call: call.decode::<E>().expect("unreadable call"),
         result: match text("code") {
             OK => Ok(json["value"].clone()),

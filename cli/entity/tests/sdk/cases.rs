@@ -2,15 +2,18 @@
 //! [`Harness`].
 
 use crate::fixture::Worker;
-use crate::puppet::{Call, Other, Puppet, expand, first_word};
+use crate::puppet::{self, Call, Other, Puppet, expand, first_word};
 use chatroom_entity::testing::Harness;
-use chatroom_entity::{App, Error, ErrorKind, Result, Value, json};
+use chatroom_entity::{Error, ErrorKind, Result, Value, json};
+use chatroom_entity_protocol::read::{Direction, History, Items, Read};
 use chatroom_entity_protocol::{EffectKind, limits};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::ops::RangeBounds;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, mem};
 
 const CASES: &str = include_str!("../cases.txt");
+const FIRST_DATE: u64 = 1_000_000_000_000;
 const RUNNERS: [&str; 7] = [
     "python",
     "rust",
@@ -73,38 +76,131 @@ fn check(found: &[String], expected: &[String]) {
     );
 }
 
+/// What a server would have stored of the expected answers.
+#[derive(Default)]
+struct Stored {
+    state: String,
+    notes: BTreeMap<String, String>,
+    events: Vec<String>,
+}
+
+impl Stored {
+    fn apply(&mut self, effect: &[String]) {
+        match Vec::from_iter(effect.iter().map(String::as_str))[..] {
+            ["state", state] => state.clone_into(&mut self.state),
+            ["delete"] => {
+                self.state.clear();
+                self.notes.clear();
+            }
+            ["put", "notes", key, value] => drop(self.notes.insert(key.into(), value.into())),
+            ["remove", "notes", key] => drop(self.notes.remove(key)),
+            ["clear", "notes"] => self.notes.clear(),
+            ["event" | "emit", event] => self.events.push(event.into()),
+            _ => {}
+        }
+    }
+
+    fn read(&self, read: &str) -> String {
+        match Read::parse(&read.replace('|', "\t")).unwrap() {
+            Read::Items {
+                map,
+                from,
+                to,
+                direction,
+                limit,
+            } => {
+                assert_eq!(map, "notes");
+                let items = self
+                    .notes
+                    .iter()
+                    .map(|(key, value)| (key.as_str(), value.as_str()));
+                let mut page = Vec::from_iter(items.filter(|(key, _)| (from, to).contains(key)));
+                if direction == Direction::Descending {
+                    page.reverse();
+                }
+                let count = page.len() as u64;
+                page.truncate(limit.min(2) as usize);
+                Items { count, page }.encode()
+            }
+            Read::Events { after, limit } => {
+                let events = self.events.iter().map(String::as_str).skip(after as usize);
+                let events = events.take(limit.min(2) as usize).collect();
+                History {
+                    newest: self.events.len() as u64,
+                    first: after + 1,
+                    events,
+                }
+                .encode()
+            }
+        }
+    }
+}
+
 fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
-    let mut state = String::new();
-    let mut time = "0";
+    let mut stored = Stored::default();
+    let mut time = 0;
+    let mut lineage = "|".to_owned();
+    let mut unreadable = None;
     let mut number = 0;
-    let mut answer = String::new();
+    let mut answers = Vec::new();
     for &(word, rest) in lines {
         match word {
-            "stored" => state = rest.to_owned(),
-            "at" => time = rest,
-            "answered" => {}
+            "stored" => rest.clone_into(&mut stored.state),
+            "at" => time = rest.parse().unwrap(),
+            "from" if rest.contains('|') => lineage = rest.to_owned(),
+            "from" => lineage = format!("{rest}|"),
+            "unreadable" => unreadable = Some(rest.to_owned()),
+            "answered" | "sent" => {}
             "=>" => {
-                let expected = match rest.strip_prefix("again|") {
-                    Some(reason) => format!("again|{number}|{reason}"),
-                    None => format!("done|{number}|{}", rest.replace(", ", "|")),
-                };
-                let found = Vec::from_iter(answer.split('|').map(str::to_owned));
-                check(&found, &fields(&expected));
-                match &fields(rest.rsplit(", ").next().unwrap())[..] {
-                    [verb, new] if verb == "state" => state.clone_from(new),
-                    [verb] if verb == "delete" => state.clear(),
-                    _ => {}
-                }
+                let found = mem::take(&mut answers).join("|");
+                let found = Vec::from_iter(found.split('|').map(str::to_owned));
+                let expected = rest.split(", ").map(|effect| match effect.split_once('|') {
+                    Some((verb @ ("emit" | "again"), text)) => format!("{verb}|{number}|{text}"),
+                    Some(("return", _)) => format!("done|{number}|{effect}"),
+                    None if effect == "defer" => format!("done|{number}|{effect}"),
+                    _ => effect.to_owned(),
+                });
+                check(&found, &fields(&Vec::from_iter(expected).join("|")));
+                rest.split(", ").for_each(|it| stored.apply(&fields(it)));
             }
             _ => {
                 number += 1;
-                let task = task_of(word, rest);
-                let call = task[1..4].join("|");
-                let result = task[4..].join("|");
-                answer = worker.ask(&format!(
-                    "task|{number}|{}|ann|call-{number}|{time}|0|{call}|{state}|{result}",
-                    task[0]
-                ));
+                let inherited = format!("{lineage}|{}", FIRST_DATE + time);
+                let task = if word == "attempt" {
+                    let [id, attempt, steps] = Vec::from_iter(rest.split('|'))[..] else {
+                        panic!("attempt {rest}");
+                    };
+                    let call = format!("task|work|{}", json!({ "steps": steps }));
+                    format!(
+                        "task-work|work|{id}|{time}|0|{call}||||{inherited}|1|1|{attempt}|60000|ann"
+                    )
+                } else {
+                    let mut task = task_of(word, rest);
+                    if task.len() <= 6 {
+                        task.resize(6, String::new());
+                        task.push(inherited);
+                    }
+                    let call = task[1..4].join("|");
+                    let further = task[4..].join("|");
+                    format!(
+                        "{}|ann|call-{number}|{time}|0|{call}|{}|{further}",
+                        task[0], stored.state
+                    )
+                };
+                worker.send(&format!("task|{number}|{task}"));
+                loop {
+                    let message = worker.receive();
+                    if let Some(read) = message.strip_prefix(&format!("read|{number}|")) {
+                        let data = unreadable.clone().unwrap_or_else(|| stored.read(read));
+                        worker.send(&format!("data|{number}|{data}"));
+                        continue;
+                    }
+                    let is_last = !message.starts_with("emit|");
+                    answers.push(message);
+                    if is_last {
+                        break;
+                    }
+                }
             }
         }
     }
@@ -115,8 +211,12 @@ fn task_of(word: &str, rest: &str) -> Vec<String> {
     let arguments = |steps| json!({ "steps": steps });
     let task = match (word, &Vec::from_iter(rest.split('|'))[..]) {
         ("client" | "timer", [steps]) => format!("Puppet|{word}|run|{}", arguments(steps)),
-        ("callback", [code, result, steps]) => {
-            format!("Puppet|{word}|resume|{}|{code}|{result}", arguments(steps))
+        ("query", [steps]) => format!("Puppet|query|look|{}", arguments(steps)),
+        ("callback" | "result", [code, result, steps]) => {
+            format!(
+                "Puppet|callback|resume|{}|{code}|{result}",
+                arguments(steps)
+            )
         }
         ("task", _) => expand(rest),
         _ => panic!("a worker can't play the line `{word} {rest}`"),
@@ -155,9 +255,11 @@ impl Observations {
 struct HarnessRun {
     harness: Harness<Puppet>,
     time: Duration,
-    /// Whether the last task is a timer's.
-    is_timer: bool,
+    /// The first word of the last task's line.
+    task: &'static str,
     state: Option<Value>,
+    /// `None` while a stored state may have items that have not been moved.
+    notes: Option<Stored>,
     expected: Observations,
     found: Observations,
 }
@@ -165,10 +267,11 @@ struct HarnessRun {
 impl HarnessRun {
     fn play(lines: &[Line]) {
         let mut run = Self {
-            harness: Harness::new("ann"),
+            harness: Harness::new("ann").with_date(UNIX_EPOCH + Duration::from_millis(FIRST_DATE)),
             time: Duration::ZERO,
-            is_timer: false,
+            task: "",
             state: None,
+            notes: Some(Stored::default()),
             expected: Observations::default(),
             found: Observations::default(),
         };
@@ -179,17 +282,28 @@ impl HarnessRun {
         run.compare();
     }
 
-    fn play_line(mut self, word: &str, rest: &str) -> Self {
+    fn play_line(mut self, word: &'static str, rest: &str) -> Self {
         match (word, &Vec::from_iter(rest.split('|'))[..]) {
             ("stored", _) => {
                 let state: Value = rest.parse().unwrap();
                 self.state = Some(state.clone());
+                self.notes = None;
                 self.harness = self.harness.with_stored(state);
             }
             ("at", _) => self.advance(Duration::from_millis(rest.parse().unwrap())),
             ("client", [steps]) => {
                 let steps = (*steps).to_owned();
                 self.call(Call::Run { steps });
+            }
+            ("query", [steps]) => {
+                let steps = (*steps).to_owned();
+                self.call(Call::Look { steps });
+            }
+            ("from", [caller]) => self.harness.set_caller(caller),
+            ("sent", [key, steps]) => {
+                let arguments = json!({ "steps": steps }).to_string();
+                self.expected
+                    .add(Subject::Sends, ["Other", key, "run", &arguments]);
             }
             ("callback", [code @ ("ok" | "refused"), result, steps]) => {
                 let result = match *code {
@@ -199,7 +313,7 @@ impl HarnessRun {
                 let steps = (*steps).to_owned();
                 self.call(Call::Resume { result, steps });
             }
-            ("timer", _) => self.is_timer = true,
+            ("timer" | "result" | "attempt", _) => self.task = word,
             ("=>", ["again", reason]) => self.expected.add(Subject::Results, ["retry", reason]),
             ("=>", _) => rest.split(", ").for_each(|it| self.expect(&fields(it))),
             ("answered", _) => self.expected.add(Subject::Answered, fields(rest)),
@@ -210,7 +324,7 @@ impl HarnessRun {
 
     fn call(&mut self, call: Call) {
         self.compare();
-        self.is_timer = false;
+        self.task = "client";
         let result = self.harness.call(call);
         self.found.add_result(Subject::Results, result);
     }
@@ -228,16 +342,15 @@ impl HarnessRun {
 
     fn expect(&mut self, effect: &[String]) {
         let (verb, values) = effect.split_first().unwrap();
+        if let Some(notes) = &mut self.notes {
+            notes.apply(effect);
+        }
+        if verb == "emit" {
+            return self.expected.add(Subject::Events, values);
+        }
         match EffectKind::parse(verb).expect(verb) {
-            EffectKind::At
-            | EffectKind::Every
-            | EffectKind::Post
-            | EffectKind::Start
-            | EffectKind::Put
-            | EffectKind::Remove
-            | EffectKind::Clear
-            | EffectKind::Trace => todo!(),
-            EffectKind::Return if self.is_timer && values[0] == "ok" => {}
+            EffectKind::Return if self.task == "attempt" => {}
+            EffectKind::Return if self.task != "client" && values[0] == "ok" => {}
             EffectKind::Return => self.expected.add(Subject::Results, values),
             EffectKind::Defer => self.expected.add(Subject::Results, ["ok", "null"]),
             EffectKind::State => self.state = Some(values[0].parse().unwrap()),
@@ -247,6 +360,8 @@ impl HarnessRun {
             EffectKind::Event => self.expected.add(Subject::Events, values),
             // What these bring about has lines of its own.
             EffectKind::Timer | EffectKind::Cancel | EffectKind::Reply => {}
+            EffectKind::At | EffectKind::Every | EffectKind::Post | EffectKind::Start => {}
+            EffectKind::Put | EffectKind::Remove | EffectKind::Clear | EffectKind::Trace => {}
         }
     }
 
@@ -264,6 +379,14 @@ impl HarnessRun {
             found.add(Subject::Asks, [route, message]);
         }
         assert!(harness.stored() == self.state, "another state is stored");
+        if let Some(Stored { notes, .. }) = &self.notes {
+            let items = harness.state().notes;
+            let items = items.iter().map(Result::unwrap);
+            assert_eq!(
+                *notes,
+                items.map(|(key, value)| (key, value.to_string())).collect()
+            );
+        }
         let mut expected = mem::take(&mut self.expected.0);
         for (subject, found) in mem::take(&mut found.0) {
             check(&found, &expected.remove(&subject).unwrap_or_default());
@@ -272,12 +395,23 @@ impl HarnessRun {
     }
 }
 
-fn run_worker(mode: &str, name: &str) {
+/// Starts the puppet's worker, for a supervisor with this version of the protocol.
+pub(crate) fn spawn_puppet(mode: &str, version: &str) -> Worker {
     if env::var_os("CHATROOM_WORKER").is_some() {
-        App::new().entity::<Puppet>().run();
+        puppet::app().run();
     }
-    let mut worker = Worker::spawn("cases::on_a_worker_of_chatroom_run", mode);
+    Worker::spawn_for("cases::on_a_worker_of_chatroom_run", mode, version)
+}
+
+pub(crate) fn start_puppet(mode: &str) -> Worker {
+    let mut worker = spawn_puppet(mode, "2");
+    assert!(worker.receive().starts_with("manifest|"));
     assert_eq!(worker.receive(), "hello|1|Puppet");
+    worker
+}
+
+fn run_worker(mode: &str, name: &str) {
+    let mut worker = start_puppet(mode);
     for lines in cases_for(["rust", "workers", name]) {
         play_on_worker(&mut worker, &lines);
     }
@@ -310,7 +444,11 @@ fn each_effect_has_a_case_for_all_runners() {
         .filter_map(|line| line.strip_prefix("=> "));
     let effects = answers.flat_map(|answer| answer.split(", "));
     let verbs = Vec::from_iter(effects.filter_map(|effect| effect.split('|').next()));
-    for kind in EffectKind::ALL {
+    // A harness has no traces.
+    for kind in EffectKind::ALL
+        .iter()
+        .filter(|it| **it != EffectKind::Trace)
+    {
         assert!(
             verbs.contains(&kind.name()),
             "tests/cases.txt has no case with the effect `{kind}`"
@@ -333,6 +471,9 @@ fn the_limits_are_those_of_the_protocol() {
             "MAX_MAILBOX" => limits::MAX_MAILBOX.to_string(),
             "MAX_WINDOW" => limits::MAX_WINDOW.to_string(),
             "MAX_DELAY" => limits::MAX_DELAY.to_string(),
+            "MAX_PAGE" => limits::MAX_PAGE.to_string(),
+            "MAX_INDEXES" => limits::MAX_INDEXES.to_string(),
+            "MAX_JOB_BACKOFF" => limits::MAX_JOB_BACKOFF.as_millis().to_string(),
             "MIN_BACKOFF" => limits::MIN_BACKOFF.as_millis().to_string(),
             "MAX_BACKOFF" => limits::MAX_BACKOFF.as_millis().to_string(),
             _ => panic!("the protocol has no limit {name}"),

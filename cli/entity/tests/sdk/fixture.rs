@@ -176,10 +176,16 @@ impl Worker {
 
     /// Starts this executable again, with a test that becomes a worker if `CHATROOM_WORKER` is set.
     pub(crate) fn spawn(test: &str, mode: &str) -> Self {
+        Self::spawn_for(test, mode, "")
+    }
+
+    /// The same, for a supervisor with this version of the protocol.
+    pub(crate) fn spawn_for(test: &str, mode: &str, version: &str) -> Self {
         let (ours, theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(SECOND * 120)).unwrap();
         let child = rerun(test)
             .env("CHATROOM_WORKER", mode)
+            .env("CHATROOM_WORKER_PROTOCOL", version)
             .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -212,6 +218,13 @@ impl Worker {
 
     pub(crate) fn act(&mut self, action: &str) -> String {
         self.task(&format!(r#"client|do|{{"action":"{action}"}}"#))
+    }
+
+    /// Checks that the worker exits with an error, and returns its log.
+    pub(crate) fn failure(self) -> String {
+        let output = self.child.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
     }
 
     /// Disconnects, checks that the worker exits, and returns its log.

@@ -4,8 +4,11 @@
 mod cases;
 mod fixture;
 mod harness;
+mod manifest;
+mod maps;
 mod puppet;
 mod serving;
 mod simulation;
 mod states;
+mod tasks;
 mod values;

@@ -1,12 +1,19 @@
 //! The application of tests/cases.txt, whose handlers do what their arguments say.
 
-use chatroom_entity::{Context, Entity, Error, Reply, Result, Value, reply};
+use chatroom_entity::{App, Context, Entity, Error, LazyMap, Reply, Request, Result};
+use chatroom_entity::{Schedule, Task, TaskContext, Value, json, reply};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::time::{Duration, UNIX_EPOCH};
+
+pub(crate) fn app() -> App {
+    App::new().entity::<Puppet>().task::<Work>().authorize(hook)
+}
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Puppet<const IS_OTHER: bool = false> {
     value: Value,
+    pub(crate) notes: LazyMap<Value>,
 }
 
 /// The receiver of all sends.
@@ -16,6 +23,9 @@ pub(crate) type Other = Puppet<true>;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Call {
     Run {
+        steps: String,
+    },
+    Look {
         steps: String,
     },
     Hidden {
@@ -30,11 +40,12 @@ pub(crate) enum Call {
 impl<const IS_OTHER: bool> Entity for Puppet<IS_OTHER> {
     const NAME: &str = if IS_OTHER { "Other" } else { "Puppet" };
     const INTERNAL: &[&str] = &["hidden", "resume"];
+    const QUERIES: &[&str] = &["look"];
     type Call = Call;
 
     fn handle(&mut self, ctx: &mut Context<Self>, call: Call) -> Result<Reply> {
         let steps = match call {
-            Call::Run { steps } | Call::Hidden { steps } => steps,
+            Call::Run { steps } | Call::Look { steps } | Call::Hidden { steps } => steps,
             Call::Resume { result, steps } => {
                 match result {
                     Ok(value) => ctx.publish(format!("ok: {value}")),
@@ -48,6 +59,18 @@ impl<const IS_OTHER: bool> Entity for Puppet<IS_OTHER> {
                 ("return", value) => return reply(json(value)?),
                 ("get", _) => return reply(&self.value),
                 ("identify", _) => return reply([ctx.key(), ctx.id()]),
+                ("date", _) => return reply(ctx.date().duration_since(UNIX_EPOCH)?.as_millis()),
+                ("caller", _) => return reply(ctx.caller()),
+                ("traceparent", _) => return reply(ctx.traceparent()),
+                ("item", key) => return reply(self.notes.get(&expand(key))?),
+                ("count", _) => return reply(self.notes.len()?),
+                ("items", rest) => return reply(self.items(rest)?),
+                ("events", rest) => {
+                    let [after, limit] = words(rest);
+                    let limit = given(limit).map_or(Ok(usize::MAX), str::parse)?;
+                    return reply(values(ctx.events(after.parse()?, limit)?));
+                }
+                ("last", count) => return reply(values(ctx.last_events(count.parse()?)?)),
                 (verb, rest) => self.act(ctx, verb, rest)?,
             }
         }
@@ -56,14 +79,24 @@ impl<const IS_OTHER: bool> Entity for Puppet<IS_OTHER> {
 }
 
 impl<const IS_OTHER: bool> Puppet<IS_OTHER> {
+    fn items(&self, arguments: &str) -> Result<Vec<(String, Value)>> {
+        let [start, stop, direction, limit] = words(arguments);
+        let start = given(start).map_or(Unbounded, Included);
+        let items = self
+            .notes
+            .range((start, given(stop).map_or(Unbounded, Excluded)));
+        let limit = given(limit).map_or(Ok(usize::MAX), str::parse)?;
+        match direction {
+            "desc" => items.rev().take(limit).collect(),
+            _ => items.take(limit).collect(),
+        }
+    }
+
     fn act(&mut self, ctx: &mut Context<Self>, verb: &str, rest: &str) -> Result<()> {
         let (first, others) = first_word(rest);
         let first = &expand(first);
         match verb {
             "set" => self.value = json(rest)?,
-            "refuse" => return Err(Error::refused(expand(rest))),
-            "retry" => return Err(Error::retry(expand(rest))),
-            "fail" => return Err(Error::failed("out of paper")),
             "publish" => ctx.publish(json(rest)?),
             "tick" => ctx.publish(format!("{rest} at {}", ctx.now().as_millis())),
             "delete" => ctx.delete(),
@@ -87,11 +120,151 @@ impl<const IS_OTHER: bool> Puppet<IS_OTHER> {
             }
             "after" => _ = ctx.after(delay(first)?, run(others)),
             "cancel" => ctx.cancel(first),
-            // No case expects this refusal, whereas many expect a failure.
-            _ => return Err(Error::refused(format!("the puppet has no step {verb}"))),
+            "trace" => ctx.set_traceparent(first),
+            "at" => {
+                let [date, step] = words(others);
+                ctx.at(
+                    first,
+                    UNIX_EPOCH + Duration::from_millis(date.parse()?),
+                    run(step),
+                );
+            }
+            "every" => {
+                let [rule, zone, step] = words(others);
+                let schedule = match rule.parse() {
+                    Ok(millis) => Duration::from_millis(millis).into(),
+                    Err(_) => Schedule::cron(&rule.replace('_', " "), zone),
+                };
+                ctx.every(first, schedule, run(step));
+            }
+            "post" => post(ctx, rest)?,
+            "start" => start(ctx, rest)?,
+            "put" => self.notes.insert(first, json(others)?)?,
+            "remove" => self.notes.remove(first),
+            "clear" => self.notes.clear(),
+            _ => return Err(error(verb, rest)),
         }
         Ok(())
     }
+}
+
+fn post<const IS_OTHER: bool>(ctx: &mut Context<Puppet<IS_OTHER>>, arguments: &str) -> Result<()> {
+    let (arguments, then) = arguments.split_once(" then ").unwrap_or((arguments, ""));
+    let [name, wait, timeout, key, step] = words(arguments);
+    let mut sent = ctx.send::<Other>(key, run(step));
+    if let Some(name) = given(name) {
+        sent = sent.name(name);
+    }
+    if let Some(wait) = given(wait) {
+        sent = sent.delay(delay(wait)?);
+    }
+    if let Some(timeout) = given(timeout) {
+        sent = sent.timeout(delay(timeout)?);
+    }
+    if !then.is_empty() {
+        let steps = expand(then);
+        sent.then(|result| Call::Resume { result, steps });
+    }
+    Ok(())
+}
+
+fn start<const IS_OTHER: bool>(ctx: &mut Context<Puppet<IS_OTHER>>, arguments: &str) -> Result<()> {
+    let (arguments, then) = arguments.split_once(" then ").unwrap_or((arguments, ""));
+    let [name, wait, step] = words(arguments);
+    let mut started = ctx.start(Work {
+        steps: expand(step),
+    });
+    if let Some(name) = given(name) {
+        started = started.name(name);
+    }
+    if let Some(wait) = given(wait) {
+        started = started.delay(delay(wait)?);
+    }
+    let id = started.id().to_owned();
+    if !then.is_empty() {
+        started.then(|result| Call::Resume {
+            result: result.map(|value| value.to_string()),
+            steps: expand(then),
+        });
+    }
+    ctx.publish(id);
+    Ok(())
+}
+
+#[derive(Serialize, Deserialize)]
+struct Work {
+    steps: String,
+}
+
+impl Task for Work {
+    const NAME: &str = "work";
+    const ATTEMPTS: u32 = 2;
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    const CONCURRENCY: u32 = 3;
+    type Output = Value;
+
+    fn run(self, task: &mut TaskContext<'_>) -> Result<Value> {
+        for step in self.steps.split("; ") {
+            match first_word(step) {
+                ("return", value) => return json(value),
+                ("identify", _) => {
+                    let attempt = task.attempt().to_string();
+                    return Ok([task.key(), task.id(), &attempt, task.caller()]
+                        .join(" ")
+                        .into());
+                }
+                ("emit", event) => task.emit(json(event)?)?,
+                ("sleep", time) => task.sleep(delay(time)?)?,
+                ("panic", _) => panic!("out of ink"),
+                ("flaky", _) if task.attempt() > 1 => {}
+                ("flaky", _) => return Err(error("fail", "")),
+                (verb, rest) => return Err(error(verb, rest)),
+            }
+        }
+        Ok(Value::Null)
+    }
+}
+
+fn hook(request: &Request) -> Result<String> {
+    match first_word(request.header("Step").unwrap_or_default()) {
+        ("return", caller) => Ok(serde_json::from_str(caller)?),
+        ("cookie", name) => Ok(request.cookie(name).unwrap_or_default().to_owned()),
+        ("identify", _) => Ok(format!(
+            "{} {} {} {} {} {}",
+            format!("{:?}", request.action).to_lowercase(),
+            request.entity_type,
+            request.key,
+            request.handler,
+            json!(request.arguments),
+            json!(request.conditions)
+        )),
+        (verb, rest) => Err(error(verb, rest)),
+    }
+}
+
+fn error(verb: &str, rest: &str) -> Error {
+    match verb {
+        "refuse" => Error::refused(expand(rest)),
+        "retry" => Error::retry(expand(rest)),
+        "fail" => Error::failed("out of paper"),
+        // No case expects this refusal, whereas many expect a failure.
+        _ => Error::refused(format!("the puppet has no step {verb}")),
+    }
+}
+
+/// The last one has the rest of the text.
+fn words<const COUNT: usize>(text: &str) -> [&str; COUNT] {
+    Vec::from_iter(text.splitn(COUNT, ' '))
+        .try_into()
+        .expect(text)
+}
+
+fn given(word: &str) -> Option<&str> {
+    (word != "-").then_some(word)
+}
+
+fn values(events: Vec<(u64, Value)>) -> Vec<Value> {
+    events.into_iter().map(|(_, event)| event).collect()
 }
 
 fn run(step: &str) -> Call {

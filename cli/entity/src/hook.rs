@@ -1,0 +1,98 @@
+//! The hook that decides about each request to the HTTP gateway.
+
+use crate::call::Call;
+use crate::json::Json;
+use crate::{Entity, Error, ErrorKind, Map, Result, Value, effect};
+use serde::{Deserialize, Deserializer};
+use std::collections::BTreeMap;
+
+pub(crate) type Hook = Box<dyn Fn(&Request) -> Result<String> + Send + Sync>;
+
+/// A request to the HTTP gateway, as [the hook](crate::App::authorize) sees it. What does not
+/// apply to its action is empty. To test a hook, fill in the fields of the default.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Request {
+    /// What the client asks for.
+    pub action: Action,
+    /// The entity's type.
+    #[serde(rename = "type")]
+    pub entity_type: String,
+    /// The entity's key.
+    #[serde(deserialize_with = "or_empty")]
+    pub key: String,
+    /// The handler as the client has spelled it, which may be a `serde(alias)`.
+    #[serde(deserialize_with = "or_empty")]
+    pub handler: String,
+    /// A call's arguments, which have not been checked.
+    #[serde(deserialize_with = "or_empty")]
+    pub arguments: Map<String, Value>,
+    /// The value of each field that a `find` compares with exactly one.
+    #[serde(rename = "where", deserialize_with = "or_empty")]
+    pub conditions: Map<String, Value>,
+    /// The HTTP headers, with names in lower case.
+    pub headers: BTreeMap<String, String>,
+}
+
+/// What a [`Request`] asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Action {
+    /// To call a handler.
+    #[default]
+    Call,
+    /// To fetch the result of a call that it has started.
+    Result,
+    /// To follow an entity's events.
+    Events,
+    /// To find keys by their indexes.
+    Find,
+}
+
+fn or_empty<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+impl Request {
+    /// Returns the header with this name, in any case.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let value = self.headers.get(&name.to_ascii_lowercase());
+        value.map(String::as_str)
+    }
+
+    /// Returns the first cookie with this name.
+    #[must_use]
+    pub fn cookie(&self, name: &str) -> Option<&str> {
+        let mut cookies = self.header("cookie")?.split(';');
+        cookies.find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// Returns the call, if this is a valid one of a public handler of `E`.
+    #[must_use]
+    pub fn call<E: Entity>(&self) -> Option<E::Call> {
+        if self.action != Action::Call || self.entity_type != E::NAME {
+            return None;
+        }
+        let call = Call {
+            handler: self.handler.clone(),
+            arguments: Json::of("the arguments", &self.arguments).ok()?,
+        };
+        call.decode_public::<E>().ok()
+    }
+}
+
+/// Returns the caller.
+pub(crate) fn run(hook: &Hook, request: &str) -> Result<Json> {
+    let caller = hook(&serde_json::from_str(request)?).map_err(|error| {
+        if error.kind() == ErrorKind::Refused {
+            return error;
+        }
+        Error::failed(error.reason())
+    })?;
+    Ok(Json::Scalar(effect::name("the caller", &caller)?.into()))
+}

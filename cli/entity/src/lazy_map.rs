@@ -1,0 +1,123 @@
+//! A field of a state whose items are stored one by one.
+
+pub(crate) mod field;
+pub(crate) mod items;
+mod range;
+
+use crate::json::Json;
+use crate::{Error, Result, effect};
+use items::Items;
+use range::Range;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::RangeBounds;
+
+/// An ordered map that does not count towards the size of its entity's state. A call reads only
+/// the items that it asks for, sees its own changes, and commits them with its other effects.
+///
+/// It must be a field of the entity itself, and its items are stored under that field's name. A
+/// key has 1 to 256 bytes without control characters. Keys are in the order of [`str`].
+///
+/// A method that reads fails with [`Error::retry`] if the server does not answer, or if an item is
+/// not a `V`. Pass that on with `?`. Serializing the map, as in a reply, reads all of it.
+pub struct LazyMap<V> {
+    items: Items,
+    value: PhantomData<fn() -> V>,
+}
+
+impl<V: Serialize + DeserializeOwned> LazyMap<V> {
+    /// Returns a copy of an item's value. To change the item, insert the changed copy.
+    pub fn get(&self, key: &str) -> Result<Option<V>> {
+        let text = self.items.get(key)?;
+        text.map(|text| decode(key, &text)).transpose()
+    }
+
+    /// Adds or replaces an item, without reading it.
+    ///
+    /// # Errors
+    /// The key is invalid, or the value has no JSON form of at most 256 KiB.
+    pub fn insert(&mut self, key: &str, value: V) -> Result<()> {
+        let key = effect::name("the item's key", key)?;
+        let what = format!("the item {key:?}");
+        let json = Json::of(&what, &value)?;
+        json.check_readable::<V>(&what)?;
+        let text = effect::payload(&what, &json)?;
+        self.items.changes.insert(key.to_owned(), Some(text));
+        Ok(())
+    }
+
+    /// Removes an item if there is one, without reading it.
+    pub fn remove(&mut self, key: &str) {
+        self.items.remove(key);
+    }
+
+    /// Removes all items, without reading them. So does assigning the default.
+    pub fn clear(&mut self) {
+        self.items = Items::default();
+    }
+
+    /// Returns the number of items. It reads those that this call has changed, and no others.
+    pub fn len(&self) -> Result<u64> {
+        self.items.count()
+    }
+
+    /// Returns whether the map has no item.
+    pub fn is_empty(&self) -> Result<bool> {
+        Ok(self.len()? == 0)
+    }
+
+    /// Returns all items in order, reading them page by page. It ends after a failed read.
+    #[must_use]
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(String, V)>> {
+        self.range(..)
+    }
+
+    /// Like [`LazyMap::iter`], for a range of keys such as `"2030-01".."2030-02"`.
+    pub fn range<'a, R: RangeBounds<&'a str>>(
+        &self,
+        keys: R,
+    ) -> impl DoubleEndedIterator<Item = Result<(String, V)>> + use<'_, V, R> {
+        let from = keys.start_bound().map(|key| (*key).to_owned());
+        let to = keys.end_bound().map(|key| (*key).to_owned());
+        Range::new(&self.items, from, to).map(|item| {
+            let (key, text) = item?;
+            let value = decode(&key, &text)?;
+            Ok((key, value))
+        })
+    }
+}
+
+/// Like a state, an item may have been written by newer code.
+fn decode<V: DeserializeOwned>(key: &str, text: &str) -> Result<V> {
+    serde_json::from_str(text)
+        .map_err(|error| Error::retry(format!("can't read the item {key:?}: {error}")))
+}
+
+impl<V> Default for LazyMap<V> {
+    fn default() -> Self {
+        Self {
+            items: Items::default(),
+            value: PhantomData,
+        }
+    }
+}
+
+impl<V> Clone for LazyMap<V> {
+    fn clone(&self) -> Self {
+        Self {
+            items: self.items.clone(),
+            value: PhantomData,
+        }
+    }
+}
+
+impl<V> fmt::Debug for LazyMap<V> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("LazyMap")
+            .field("changes", &self.items.changes)
+            .finish_non_exhaustive()
+    }
+}

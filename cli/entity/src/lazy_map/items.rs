@@ -1,0 +1,147 @@
+//! The items of a map as JSON: a call's changes on top of what the server has.
+
+use crate::json::{Json, NULL};
+use crate::reader::Reader;
+use crate::{Error, Result, effect};
+use chatroom_entity_protocol::read::{self, Direction, Read};
+use chatroom_entity_protocol::{Effect, is_name};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
+
+#[derive(Clone, Default)]
+pub(crate) struct Items {
+    /// `None` if the changes are all that there is, as after `clear`.
+    pub(super) stored: Option<Arc<Stored>>,
+    /// A removed item has no value.
+    pub(super) changes: BTreeMap<String, Option<String>>,
+}
+
+/// The committed items of one map.
+pub(super) struct Stored {
+    field: String,
+    reader: Arc<Reader>,
+    /// The keys that have been asked for one by one.
+    known: Mutex<BTreeMap<String, Option<String>>>,
+}
+
+pub(super) struct Page {
+    /// Of the whole range.
+    pub(super) count: u64,
+    pub(super) items: Vec<(String, String)>,
+}
+
+impl Stored {
+    pub(super) fn new(field: String, reader: Arc<Reader>) -> Self {
+        Self {
+            field,
+            reader,
+            known: Mutex::default(),
+        }
+    }
+
+    pub(super) fn page(
+        &self,
+        (from, to): (Bound<&str>, Bound<&str>),
+        direction: Direction,
+        limit: u64,
+    ) -> Result<Page> {
+        let read = Read::Items {
+            map: &self.field,
+            from,
+            to,
+            direction,
+            limit,
+        };
+        self.reader.read(read, |fields| {
+            let read::Items { count, page } = read::Items::parse(fields)?;
+            let owned = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
+            let items = page.into_iter().map(owned).collect();
+            Ok(Page { count, items })
+        })
+    }
+
+    fn get(&self, key: &str) -> Result<Option<String>> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(value) = known.get(key) {
+            return Ok(value.clone());
+        }
+        let only = Bound::Included(key);
+        let mut page = self.page((only, only), Direction::Ascending, 1)?;
+        let value = page.items.pop().map(|(_, value)| value);
+        known.insert(key.to_owned(), value.clone());
+        Ok(value)
+    }
+}
+
+impl Items {
+    pub(super) fn get(&self, key: &str) -> Result<Option<String>> {
+        match (self.changes.get(key), &self.stored) {
+            (Some(value), _) => Ok(value.clone()),
+            (None, Some(stored)) if is_name(key) => stored.get(key),
+            (None, _) => Ok(None),
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &str) {
+        if self.stored.is_some() && is_name(key) {
+            self.changes.insert(key.to_owned(), None);
+        } else {
+            self.changes.remove(key);
+        }
+    }
+
+    pub(super) fn count(&self) -> Result<u64> {
+        let put = self.changes.values().flatten().count() as u64;
+        let Some(stored) = &self.stored else {
+            return Ok(put);
+        };
+        let all = (Bound::Unbounded, Bound::Unbounded);
+        let mut count = put + stored.page(all, Direction::Ascending, 0)?.count;
+        for key in self.changes.keys() {
+            count = count.saturating_sub(stored.get(key)?.is_some().into());
+        }
+        Ok(count)
+    }
+
+    /// Returns the items that the call has put, as an object.
+    pub(crate) fn put(&self) -> Json {
+        let put = self.changes.iter().filter_map(|(key, value)| {
+            let value = serde_json::from_str(value.as_ref()?).unwrap_or_else(|_| NULL.clone());
+            Some((key.clone(), value))
+        });
+        Json::Object(put.collect())
+    }
+
+    /// Returns the effects that make this the map of a field. A new entity has nothing to clear.
+    pub(crate) fn effects(&self, map: &str, is_new: bool) -> Result<Vec<String>> {
+        let mut effects = Vec::new();
+        match self.field() {
+            Some(field) if field != map => {
+                return Err(Error::failed(format!(
+                    "the map `{field}` was moved to `{map}`: expected it to stay in its field"
+                )));
+            }
+            None if !is_new => effects.push(Effect::Clear(map).to_string()),
+            _ => {}
+        }
+        for (key, value) in &self.changes {
+            let key = effect::name("the item's key", key)?;
+            effects.push(match value {
+                Some(value) => Effect::Put { map, key, value }.to_string(),
+                None => Effect::Remove { map, key }.to_string(),
+            });
+        }
+        Ok(effects)
+    }
+
+    fn field(&self) -> Option<&str> {
+        self.stored.as_ref().map(|stored| stored.field.as_str())
+    }
+}
+
+impl PartialEq for Items {
+    fn eq(&self, other: &Self) -> bool {
+        self.field() == other.field() && self.changes == other.changes
+    }
+}

@@ -1,0 +1,91 @@
+//! Describes an application to its supervisor.
+//!
+//! The crate with the manifest's types also brings a calendar, which a program without schedules
+//! should not have to build. So this writes plain JSON, and a test reads it into those types.
+
+#[cfg(feature = "schemars")]
+pub(crate) mod schemas;
+
+use crate::call::public_handlers;
+use crate::json::Json;
+use crate::task::Registry;
+use crate::{Entity, Index, Map, Result, Value, defaults, json, names, state};
+
+/// Returns the manifest's member for one type.
+pub(crate) fn describe<E: Entity>() -> Result<Value> {
+    let (default, maps) = state::split(&E::default())?;
+    let generated = defaults::generated::<E>()?;
+    let index = |&Index { field, collation }| {
+        let value = default.get(field).map(Json::to_value).unwrap_or_default();
+        let schema = field_schema::<E>(field, &value);
+        // Workers that declared different defaults would have the index built again and again.
+        let value = (!generated.iter().any(|name| name == field)).then_some(value);
+        json!({ "field": field, "collation": collation.name(), "default": value, "schema": schema })
+    };
+    let handler = |name: &'static str| {
+        let arguments = names::arguments::<E::Call>(name).map(|fields| {
+            let fields = Map::from_iter(fields.iter().map(|&field| (field.to_owned(), json!({}))));
+            json!({ "type": "object", "properties": fields, "additionalProperties": false })
+        });
+        let handler = json!({ "query": E::QUERIES.contains(&name), "arguments": arguments });
+        (name.to_owned(), handler)
+    };
+    Ok(json!({
+        "upgrades_to": (E::VERSION > 1).then_some(E::VERSION),
+        "indexes": Vec::from_iter(E::INDEXES.iter().map(index)),
+        "maps": Vec::from_iter(maps.keys()),
+        "handlers": Map::from_iter(public_handlers::<E>().into_iter().map(handler)),
+    }))
+}
+
+/// Tells the gateway whether `?field=5` means a number or a string. The default shows that, unless
+/// it is null; then this tries which values the field takes.
+fn field_schema<E: Entity>(field: &str, default: &Value) -> Value {
+    let takes = |value: &Value| {
+        let state = [(field.to_owned(), Json::Scalar(value.clone()))].into();
+        state::read::<E>(&state, None).is_ok()
+    };
+    let examples = [json!(true), json!(0.5), json!(1)];
+    let example = if default.is_null() && !takes(&json!("1")) {
+        examples.iter().find(|it| takes(it))
+    } else {
+        Some(default)
+    };
+    let name = match example {
+        Some(Value::Bool(_)) => "boolean",
+        Some(Value::Number(number)) if number.is_f64() => "number",
+        Some(Value::Number(_)) => "integer",
+        _ => "string",
+    };
+    if takes(&Value::Null) {
+        return json!({ "type": [name, "null"] });
+    }
+    json!({ "type": name })
+}
+
+pub(crate) fn of(registry: &Registry) -> Result<Value> {
+    let mut types = Map::new();
+    for (name, entity_type) in &registry.types {
+        types.insert((*name).to_owned(), (entity_type.describe)()?);
+    }
+    Ok(json!({
+        "types": types,
+        "tasks": Vec::from_iter(registry.functions.keys()),
+        "authorizes": registry.hook.is_some(),
+    }))
+}
+
+/// Names something that an application can't do without, and that a supervisor of version 0.1.0
+/// would ignore. It would admit everybody despite a hook, for example.
+pub(crate) fn needs_supervisor(manifest: &Value) -> Option<&'static str> {
+    let types = manifest["types"].as_object()?;
+    let any = |member: &str| types.values().any(|it| it[member] != json!([]));
+    let needs = [
+        ("a hook", manifest["authorizes"] == true),
+        ("tasks", manifest["tasks"] != json!([])),
+        ("indexes", any("indexes")),
+        ("maps", any("maps")),
+    ];
+    let need = needs.into_iter().find(|(_, is_needed)| *is_needed);
+    need.map(|(name, _)| name)
+}

@@ -1,0 +1,215 @@
+//! The timers, sends and jobs that an entity in a harness waits for, under a server's rules.
+
+use crate::call::{Call, RESULT};
+use crate::job::Function;
+use crate::json::Json;
+use crate::{Error, ErrorKind, Result};
+use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_JOB_BACKOFF, MIN_BACKOFF};
+use std::time::Duration;
+
+/// In the order in which they are due, and then in which they were added.
+#[derive(Default)]
+pub(super) struct Agenda(Vec<Entry>);
+
+#[derive(Clone)]
+pub(super) struct Entry {
+    /// Empty if it has none.
+    pub(super) name: String,
+    /// `None` while it waits for something other than time.
+    pub(super) due: Option<Duration>,
+    pub(super) caller: String,
+    pub(super) callback: Option<Call>,
+    pub(super) work: Work,
+}
+
+#[derive(Clone)]
+pub(super) enum Work {
+    Timer(Timer),
+    /// A send that leaves when it is due.
+    Send(Send),
+    /// A send that has left, and times out when it is due.
+    Reply,
+    Job(Job),
+    /// The result for the callback.
+    Ended(Result<Json>),
+}
+
+#[derive(Clone)]
+pub(super) struct Timer {
+    pub(super) call: Call,
+    /// The date that its call is told, if it was set for one.
+    pub(super) date: Option<u64>,
+    /// An encoded schedule.
+    pub(super) schedule: Option<String>,
+}
+
+#[derive(Clone)]
+pub(super) struct Send {
+    pub(super) route: String,
+    pub(super) key: String,
+    pub(super) call: Call,
+    pub(super) timeout: Option<Duration>,
+}
+
+#[derive(Clone)]
+pub(super) struct Job {
+    pub(super) id: String,
+    pub(super) function: Function,
+    pub(super) call: Call,
+    /// The attempts that have failed.
+    pub(super) failures: u32,
+    /// Those that have asked for a retry.
+    pub(super) retries: u32,
+    /// Whether an attempt is held. It times out when it is due.
+    pub(super) is_running: bool,
+}
+
+impl Job {
+    /// Counts an attempt that has ended in an error, and returns the pause before the next one.
+    /// Fails with the job's own error if there is none.
+    pub(super) fn back_off(&mut self, error: Error) -> Result<Duration> {
+        let doubled =
+            |first: Duration, count: u32| first.saturating_mul(2_u32.saturating_pow(count - 1));
+        let policy = self.function.policy;
+        let kind = match error.kind() {
+            ErrorKind::Refused => return Err(error),
+            ErrorKind::Retry => {
+                self.retries += 1;
+                return Ok(doubled(MIN_BACKOFF, self.retries).min(MAX_BACKOFF));
+            }
+            ErrorKind::Timeout => ErrorKind::Timeout,
+            ErrorKind::Failed | ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Cancelled => {
+                ErrorKind::Failed
+            }
+        };
+        self.failures += 1;
+        let attempts = policy.attempts;
+        if u64::from(self.failures) >= attempts {
+            let reason = error.reason();
+            let reason =
+                format!("attempt {attempts} of {attempts} may have had its effect: {reason}");
+            return Err(Error::new(kind, reason));
+        }
+        let first = Duration::from_millis(policy.backoff);
+        Ok(doubled(first, self.failures).min(MAX_JOB_BACKOFF.max(first)))
+    }
+}
+
+impl Entry {
+    pub(super) fn timer(&self) -> Option<&Timer> {
+        let Work::Timer(timer) = &self.work else {
+            return None;
+        };
+        Some(timer)
+    }
+
+    pub(super) fn job(&self) -> Option<&Job> {
+        let Work::Job(job) = &self.work else {
+            return None;
+        };
+        Some(job)
+    }
+}
+
+impl Agenda {
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.0.iter()
+    }
+
+    pub(super) fn add(&mut self, entry: Entry) {
+        let order = |entry: &Entry| (entry.due.is_none(), entry.due);
+        let position = self.0.partition_point(|it| order(it) <= order(&entry));
+        self.0.insert(position, entry);
+    }
+
+    /// Puts back what [`Self::take_due`] has returned, in place of a schedule's next date.
+    pub(super) fn put_back(&mut self, entry: Entry) {
+        self.take_named(&entry.name);
+        self.0.insert(0, entry);
+    }
+
+    pub(super) fn take_due(&mut self, until: Duration) -> Option<(Duration, Entry)> {
+        let due = self.0.first()?.due.filter(|due| *due <= until)?;
+        Some((due, self.0.remove(0)))
+    }
+
+    fn take_named(&mut self, name: &str) -> Option<Entry> {
+        let is_named = |entry: &Entry| !name.is_empty() && entry.name == name;
+        Some(self.0.remove(self.0.iter().position(is_named)?))
+    }
+
+    pub(super) fn cancel(&mut self, name: &str, now: Duration) {
+        let Some(entry) = self.take_named(name) else {
+            return;
+        };
+        let reason = match &entry.work {
+            Work::Timer(_) => return,
+            Work::Send(_) => "before it began".to_owned(),
+            Work::Job(job) if !job.is_running && job.failures + job.retries == 0 => {
+                "before it began".to_owned()
+            }
+            Work::Reply | Work::Job(_) => {
+                "after it had begun, so it may have had its effect".to_owned()
+            }
+            Work::Ended(Ok(_)) => "after it had ended with ok".to_owned(),
+            Work::Ended(Err(error)) => format!("after it had ended with {}", error.kind().name()),
+        };
+        self.wake_jobs(now);
+        if entry.callback.is_some() {
+            self.add(Entry {
+                name: String::new(),
+                due: Some(now),
+                work: Work::Ended(Err(Error::new(
+                    ErrorKind::Cancelled,
+                    format!("cancelled {reason}"),
+                ))),
+                ..entry
+            });
+        }
+    }
+
+    pub(super) fn cancel_timers(&mut self) {
+        self.0.retain(|entry| entry.timer().is_none());
+    }
+
+    /// Removes the send whose callback a test has called, so that it gets no second result.
+    pub(super) fn take_answered(&mut self, call: &Call) -> Option<Entry> {
+        let mut context = call.arguments.as_object()?.clone();
+        context.shift_remove(RESULT);
+        let is_answered = |entry: &Entry| {
+            matches!(entry.work, Work::Reply)
+                && entry.callback.as_ref().is_some_and(|callback| {
+                    callback.handler == call.handler
+                        && callback.arguments.as_object() == Some(&context)
+                })
+        };
+        Some(self.0.remove(self.0.iter().position(is_answered)?))
+    }
+
+    /// Returns whether the function of a job that is not in the agenda may run once more.
+    pub(super) fn has_room_for(&self, job: &Job) -> bool {
+        let jobs = self.entries().filter_map(Entry::job);
+        let running = jobs.filter(|it| it.is_running && it.function.id == job.function.id);
+        (running.count() as u64) < job.function.policy.concurrency
+    }
+
+    /// Lets the jobs that wait for room try again.
+    pub(super) fn wake_jobs(&mut self, now: Duration) {
+        self.make_due(now, |entry| entry.due.is_none() && entry.job().is_some());
+    }
+
+    /// Lets the held attempts run.
+    pub(super) fn release_jobs(&mut self, now: Duration) {
+        self.make_due(now, |entry| entry.job().is_some_and(|job| job.is_running));
+    }
+
+    fn make_due(&mut self, now: Duration, is_chosen: impl Fn(&Entry) -> bool) {
+        for mut entry in Vec::from_iter(self.0.extract_if(.., |entry| is_chosen(entry))) {
+            entry.due = Some(now);
+            if let Work::Job(job) = &mut entry.work {
+                job.is_running = false;
+            }
+            self.add(entry);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! What a server keeps of an entity beside its state, and answers a handler's reads from.
+
+use crate::reader::Source;
+use chatroom_entity_protocol::read::{Direction, History, Items, Read};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Default)]
+pub(super) struct Store {
+    pub(super) maps: BTreeMap<String, BTreeMap<String, String>>,
+    pub(super) events: Vec<String>,
+}
+
+impl Source for Store {
+    fn read(&self, read: Read<'_>) -> String {
+        match read {
+            Read::Items {
+                map,
+                from,
+                to,
+                direction,
+                limit,
+            } => {
+                let items = self
+                    .maps
+                    .get(map)
+                    .map(|map| map.range::<str, _>((from, to)));
+                let items = items.unwrap_or_default();
+                let items = items.map(|(key, value)| (key.as_str(), value.as_str()));
+                let count = items.clone().count() as u64;
+                let page = match direction {
+                    Direction::Ascending => items.take(limit as usize).collect(),
+                    Direction::Descending => items.rev().take(limit as usize).collect(),
+                };
+                Items { count, page }.encode()
+            }
+            Read::Events { after, limit } => {
+                let newest = self.events.len() as u64;
+                let after = after.min(newest);
+                let events = self.events[after as usize..].iter().take(limit as usize);
+                let events = events.map(String::as_str).collect();
+                History {
+                    newest,
+                    first: after + 1,
+                    events,
+                }
+                .encode()
+            }
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! What an application declares, and what follows from it for a supervisor.
+
+use crate::cases::spawn_puppet;
+use crate::fixture::{Worker, assert_contains};
+use crate::tasks::Game;
+use chatroom_entity::{App, Context, Entity, Index, LazyMap, Map, Reply, Request, Result, Value};
+use chatroom_entity::{json, reply};
+use chatroom_manifest::Manifest;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::env;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Order<const INDEXES_A_MAP: bool = false> {
+    owner: String,
+    count: Option<u32>,
+    placed: Option<String>,
+    lines: LazyMap<u32>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum Call {
+    /// Tells the owner.
+    Get,
+    Add(Line),
+    Replace {
+        lines: Vec<Line>,
+    },
+    Paid {
+        result: Result<()>,
+    },
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+struct Line {
+    item: String,
+}
+
+impl<const INDEXES_A_MAP: bool> Entity for Order<INDEXES_A_MAP> {
+    const NAME: &str = "Order";
+    const INTERNAL: &[&str] = &["paid"];
+    const QUERIES: &[&str] = &["get"];
+    const VERSION: u32 = 2;
+    const INDEXES: &[Index] = &[
+        Index::plain(if INDEXES_A_MAP { "lines" } else { "owner" }),
+        Index::plain("count"),
+        Index::instant("placed"),
+    ];
+    type Call = Call;
+
+    fn handle(&mut self, _: &mut Context<Self>, call: Call) -> Result<Reply> {
+        if let Call::Paid { result } = call {
+            result?;
+        }
+        reply(&self.owner)
+    }
+
+    fn upgrade(state: &mut Map<String, Value>, _: u32) -> Result<()> {
+        let owner = state.remove("user").unwrap_or_default();
+        state.insert("owner".to_owned(), owner);
+        Ok(())
+    }
+}
+
+fn start() -> (Worker, Manifest) {
+    if env::var_os("CHATROOM_WORKER").is_some() {
+        let app = App::new().entity::<Order>().schemas::<Order>();
+        app.entity::<Game>().run();
+    }
+    let mut worker = Worker::spawn_for("manifest::types_are_described", "serve", "2");
+    let manifest = serde_json::from_str(&worker.receive()["manifest|".len()..]).unwrap();
+    assert_eq!(worker.receive(), "hello|1|Game|Order");
+    (worker, manifest)
+}
+
+#[test]
+fn types_are_described() {
+    let (worker, manifest) = start();
+    let order = &manifest.types["Order"];
+    assert_eq!(
+        (order.upgrades_to, &order.maps[..]),
+        (Some(2), &["lines".to_owned()][..])
+    );
+    let index = |field, collation, default: Value, kind: Value| json!({"field": field, "collation": collation, "default": default, "schema": {"type": kind}});
+    let indexes = [
+        index("owner", "plain", json!(""), json!("string")),
+        index("count", "plain", Value::Null, json!(["integer", "null"])),
+        index("placed", "instant", Value::Null, json!(["string", "null"])),
+    ];
+    assert_eq!(json!(order.indexes), json!(indexes));
+    assert_eq!(
+        Vec::from_iter(order.handlers.keys()),
+        ["add", "get", "replace"]
+    );
+    let get = &order.handlers["get"];
+    assert_eq!(
+        (get.query, get.description.as_str()),
+        (true, "Tells the owner.")
+    );
+    let add = json!(order.handlers["add"].arguments);
+    assert_eq!(add["properties"], json!({"item": {"type": "string"}}));
+    assert_eq!(add["additionalProperties"], false);
+    let replace = json!(order.handlers["replace"].arguments);
+    assert_eq!(
+        replace["properties"]["lines"]["items"]["$ref"],
+        "#/components/schemas/Line"
+    );
+    assert_eq!(manifest.schemas["Line"]["required"], json!(["item"]));
+    let nothing = json!({"type": "object", "properties": {}, "additionalProperties": false});
+    assert_eq!(
+        manifest.types["Game"].handlers["Play"].arguments,
+        Some(nothing)
+    );
+    assert!(manifest.tasks.is_empty() && !manifest.authorizes);
+    worker.finish();
+}
+
+#[test]
+fn so_are_tasks_the_hook_and_the_names_of_arguments() {
+    let mut worker = spawn_puppet("serve", "2");
+    let manifest: Manifest = serde_json::from_str(&worker.receive()["manifest|".len()..]).unwrap();
+    assert!(manifest.authorizes && manifest.tasks == ["work"]);
+    let arguments = json!(manifest.types["Puppet"].handlers["run"].arguments);
+    assert_eq!(arguments["properties"], json!({"steps": {}}));
+    assert_eq!(worker.receive(), "hello|1|Puppet");
+    worker.finish();
+}
+
+#[test]
+fn a_supervisor_that_would_ignore_the_hook_gets_no_worker() {
+    let log = spawn_puppet("serve", "").failure();
+    assert_contains(log, "this application has a hook: expected version 0.1.1");
+}
+
+#[test]
+fn an_upgrade_stores_an_older_state_and_a_query_does_not() {
+    let (mut worker, _) = start();
+    let mut ask = |call| {
+        worker.ask(&format!(
+            r#"task|1|Order|k|id|0|0|{call}|{{}}|{{"user":"ann"}}"#
+        ))
+    };
+    assert_eq!(ask("query|get"), r#"done|1|return|ok|"ann""#);
+    let state = r#"{"$version":2,"count":null,"owner":"ann","placed":null}"#;
+    assert_eq!(
+        ask("client|$upgrade"),
+        format!("done|1|return|ok|null|state|{state}")
+    );
+    worker.finish();
+}
+
+#[test]
+fn a_task_must_be_listed_and_no_call_ends_with_a_code_of_callbacks() {
+    let (mut worker, _) = start();
+    let answer = worker.ask("task|1|Game|k|id|0|0|client|Play|{}");
+    assert_contains(
+        answer,
+        "failed|the application has no task sdk::tasks::Throw",
+    );
+    let answer = worker.ask("task|1|Order|k|id|0|0|callback|paid|{}||timeout|late");
+    assert_eq!(answer, "done|1|return|failed|late");
+    worker.finish();
+}
+
+#[test]
+fn the_hook_can_read_a_public_call() {
+    let mut request = Request::default();
+    request.entity_type = "Order".to_owned();
+    request.handler = "get".to_owned();
+    assert_eq!(request.call::<Order>(), Some(Call::Get));
+    request.handler = "paid".to_owned();
+    request
+        .arguments
+        .insert("result".to_owned(), json!({"Ok": null}));
+    assert_eq!(request.call::<Order>(), None);
+}
+
+#[test]
+#[should_panic = "Order::INDEXES has \"lines\": expected a field that is null, a boolean"]
+fn an_index_needs_a_field_with_a_plain_value() {
+    let _ = App::new().entity::<Order<true>>();
+}
