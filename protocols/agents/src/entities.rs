@@ -6,35 +6,46 @@
 //! 3. A server sends the call and the key's state to a worker, and logs the result with the ticket.
 //! 4. The result applies only if the ticket is still valid. So one of a handler's runs takes effect.
 //!
-//! States, arguments and results are opaque text, and [`chatroom_entity_protocol`] parses the messages
+//! States, arguments and results are opaque text, except to [`indexes`], and [`chatroom_entity_protocol`] parses the messages
 //! that carry them. Servers validate a request before they log it. Logs are replayed, so a change to
 //! what a message does here needs a new [`Format`](crate::format::Format).
 
+mod chores;
+mod collation;
 mod dead_letters;
 mod effects;
 mod events;
+mod findings;
 mod fingerprint;
 #[cfg(not(feature = "_server-only"))]
 mod flawed;
 mod idempotency;
+mod indexes;
 mod injected_bugs;
 mod inspect;
+mod json;
 mod mailbox;
+mod maps;
 mod ports;
 pub(crate) mod quota;
+mod reads;
 mod records;
 mod repair;
 mod retries;
+mod search;
 mod sends;
 mod sizes;
 #[cfg(test)]
 mod tests;
 mod timers;
 
+pub(crate) use findings::Findings;
 #[cfg(not(feature = "_server-only"))]
 pub use flawed::ENTITY_BUGS;
 pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
+pub(crate) use indexes::Definition;
 pub(crate) use inspect::list_prefix;
+pub(crate) use search::{search, still_building};
 
 use crate::agent::{Agent, Key, Origin, Turn};
 use crate::agent_type::AgentType;
@@ -129,6 +140,8 @@ impl Entities {
                 Report::Crashed { reason } => self.back_off(turn, key, Setback::Crashed, reason),
             },
             Command::NoRoom { key, reason, .. } => self.hold_off(turn, key, reason),
+            Command::Index(index) => self.add_index(turn, index),
+            Command::Unindex { field } => self.drop_index(turn, field),
             Command::Forget { client } => self.forget_client(client),
         }
         turn.reply(reply::OK);

@@ -12,6 +12,8 @@
 //! 4. The log applies it, and replies to the request of step 1. [`connections`] sends that with the
 //!    request's *tag*, so replies leave in any order and a slow entity holds up no other.
 //!
+//! A call of a handler that only reads takes a shorter way, through [`queries`].
+//!
 //! Nothing here must survive a crash. Clients repeat their requests, and a ticket stays valid until
 //! one report is applied, so a lost task only runs again.
 //!
@@ -19,11 +21,15 @@
 
 mod calls;
 mod connections;
+mod declarations;
 mod dispatch;
 mod executors;
+mod finds;
 mod gauges;
 mod goodbyes;
+mod indexer;
 mod listings;
+mod queries;
 mod reports;
 mod server;
 mod supervisors;
@@ -38,32 +44,42 @@ use crate::format::Format;
 use crate::keys::GroupId;
 use crate::query::QueryResult;
 use crate::reply::Reply;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use calls::{Calls, EntityRequest};
 use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
     Access, Code, Failure, Inbound, RawRequest, Report, Request, TaskId,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
-use connections::Connections;
+use connections::{Connections, send};
+use declarations::Declarations;
 use dispatch::Dispatcher;
 use executors::Executors;
+use finds::Finding;
+use indexer::Indexer;
 use listings::Listings;
+use queries::Queries;
 use reports::Checker;
 use supervisors::Supervisors;
 
 /// The interval of the *sweep*, which looks for timeouts. Timeouts count sweeps instead of time, so
 /// that a server which was paused does not blame others.
 const SWEEP: Duration = Duration::from_millis(1_000);
+/// The size in bytes at which the answer to a handler's read takes no more items or events.
+const READ_PAGE: usize = 128 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct EntityHost {
     connections: Connections,
     calls: Calls,
     listings: Listings,
+    queries: Queries,
     supervisors: Supervisors,
+    declarations: Declarations,
+    indexer: Indexer,
     executors: Executors,
     dispatcher: Dispatcher,
     sweeps_at: Option<Instant>,
@@ -96,6 +112,7 @@ impl EntityHost {
     /// Takes the tasks of a supervisor that will send no more, so that they are handed out again.
     pub(crate) fn dismiss(&mut self, client: Conn) {
         self.dispatcher.release(self.supervisors.dismiss(client));
+        self.declarations.forget(client);
     }
 
     pub(crate) fn disconnect(&mut self, client: Conn) {
@@ -128,7 +145,11 @@ impl EntityHost {
             Ok(Inbound::Report { task, report }) => {
                 self.handle_report(cx, server, client, task?, report)
             }
-            Ok(Inbound::Read { .. }) => todo!(),
+            Ok(Inbound::Read { task, read }) => {
+                let result = read.and_then(|read| self.read(cx, server, client, task, read));
+                let result = &result.unwrap_or_else(|failure| failure.to_result());
+                send(cx, client, Data { task, result }.to_string().into());
+            }
             Err(failure) => cx.refuse_with(client, ErrorCode::Invalid, &failure.reason),
         }
         None
@@ -159,15 +180,29 @@ impl EntityHost {
                     operation,
                     command: raw.to_command(),
                 };
-                self.calls
-                    .submit(cx, server, connections, waiter, &request)?;
+                if Queries::can_run(server, &self.supervisors, &self.declarations, &request) {
+                    self.queries.start(cx, server, waiter, request)?;
+                } else {
+                    self.calls
+                        .submit(cx, server, connections, waiter, &request)?;
+                }
             }
             Request::Keys { filter, after, .. } => {
                 self.listings
-                    .start(cx, server, waiter, agent(), filter, after)?;
+                    .list(cx, server, waiter, agent(), filter, after)?;
             }
             Request::Types => connections.answer(cx, waiter, encode_types(entity_types(directory))),
-            Request::Find { .. } | Request::Declare(_) => todo!(),
+            Request::Find { entity_type, find } => {
+                let declared = self.declarations.indexes(entity_type);
+                let fields = declared.map(|all| all.into_keys().map(String::from).collect());
+                let finding = Finding::new(&find, fields)?;
+                self.listings.find(cx, server, waiter, agent(), finding)?;
+            }
+            Request::Declare(declaration) => {
+                self.declarations.replace(waiter.client, &declaration);
+                self.indexer.note_declaration();
+                connections.answer(cx, waiter, OK);
+            }
             Request::Recent { .. } | Request::Next { .. } => todo!(),
             Request::Ping { .. } => connections.answer(cx, waiter, OK),
             Request::Bye => {
@@ -182,6 +217,35 @@ impl EntityHost {
         Ok(None)
     }
 
+    /// Returns the result of a running handler's read. Only the call that has the ticket changes an
+    /// entity's maps, so any replica at which the ticket is valid has them as the task's state did.
+    fn read(
+        &mut self,
+        cx: &Cx<'_>,
+        server: &impl Server,
+        client: Conn,
+        id: TaskId,
+        read: Read<'_>,
+    ) -> Result<String, Failure> {
+        let size = if cx.is_backpressured(client) {
+            0
+        } else {
+            READ_PAGE
+        };
+        let result = if self.supervisors.has_query(client, id) {
+            self.queries.read(server, id, read, size)
+        } else {
+            self.supervisors.run(client, id).and_then(|run| {
+                let shard = server.local_shard(run.address)?;
+                let epoch = shard.state.buckets[&run.address.bucket].epoch;
+                (epoch == run.ticket.epoch && shard.entities.is_valid(run.ticket.number))
+                    .then(|| shard.entities.read(epoch, &run.key, read, size))
+            })
+        };
+        let reason = "the task is over, or this server lacks the entity as the task has seen it";
+        result.ok_or_else(|| Failure::new(Code::Unavailable, reason))
+    }
+
     /// Ignores the report if the supervisor does not have the task, which may have been taken from
     /// it.
     fn handle_report(
@@ -192,6 +256,11 @@ impl EntityHost {
         id: TaskId,
         report: Result<Report<'_>, Failure>,
     ) {
+        if self.supervisors.take_query(client, id) {
+            return self
+                .queries
+                .handle_report(cx, &mut self.connections, id, report);
+        }
         let Some((run, supervisor)) = self.supervisors.take_run(client, id) else {
             return;
         };
@@ -219,6 +288,7 @@ impl EntityHost {
         request: u64,
         reply: Reply,
     ) {
+        self.indexer.end_logging(request);
         if !self.dispatcher.end_logging(server, request) {
             self.calls.finish(cx, &mut self.connections, request, reply);
         }
@@ -228,6 +298,8 @@ impl EntityHost {
     pub(crate) fn handle_page(&mut self, cx: &mut Cx<'_>, batch: u64, result: &QueryResult) {
         self.listings
             .handle_page(cx, &mut self.connections, batch, result);
+        self.queries
+            .handle_sighting(cx, &mut self.connections, batch, result);
     }
 
     /// Tells a client that an [`UnknownType`] does not exist.
@@ -273,8 +345,28 @@ impl EntityHost {
         self.supervisors.types().contains(entity_type)
     }
 
-    /// Hands out the calls that are ready to run.
+    /// Hands out the queries and calls that are ready to run. New indexes go first, so that a bucket
+    /// has them before the result of its first call.
     pub(crate) fn dispatch(&mut self, cx: &mut Cx<'_>, server: &mut impl Server) {
+        let Self {
+            connections,
+            supervisors,
+            declarations,
+            ..
+        } = self;
+        self.indexer
+            .review(cx, server, &self.executors, supervisors, declarations);
+        self.queries
+            .dispatch(cx, server, connections, supervisors, declarations);
+        for open in self.queries.take_diverted() {
+            let submitted = open.request(server).and_then(|request| {
+                self.calls
+                    .submit(cx, server, connections, &open.waiter, &request)
+            });
+            if let Err(failure) = submitted {
+                connections.fail(cx, &open.waiter, &failure);
+            }
+        }
         self.dispatcher
             .dispatch(cx, server, &self.executors, &mut self.supervisors);
     }
@@ -291,6 +383,8 @@ impl EntityHost {
         self.calls
             .sweep(cx, server, &mut self.connections, &self.executors);
         self.listings.sweep(cx, &mut self.connections);
+        self.queries.sweep(cx, &mut self.connections);
+        self.indexer.sweep(server, &self.executors);
         self.dispatcher.release(self.supervisors.sweep());
         self.dispatcher.release_unsettled();
         let is_needed = self.connections.have_open() || self.supervisors.are_present();

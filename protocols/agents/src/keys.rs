@@ -30,6 +30,12 @@ pub(crate) fn entity_bucket_of(key: &[u8]) -> u16 {
     bucket_of(key) % ENTITY_BUCKETS * (BUCKETS / ENTITY_BUCKETS)
 }
 
+/// Returns the buckets that an entity type uses.
+pub(crate) fn entity_buckets(is_sharded: bool) -> impl Iterator<Item = u16> {
+    let count = if is_sharded { ENTITY_BUCKETS } else { 1 };
+    (0..count).map(|number| number * (BUCKETS / ENTITY_BUCKETS))
+}
+
 /// The id of a replica group. Ids are never reused.
 pub(crate) type GroupId = u64;
 

@@ -4,7 +4,9 @@
 //! state that the group holds. A *store* is an agent of the key-value type.
 
 use crate::codec::{Read, Write};
+use crate::entities::Findings;
 use crate::keys::GroupId;
+use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 use chatroom_replica::watches::Watch;
@@ -34,6 +36,15 @@ pub(crate) enum Query {
     },
     /// A scan of some buckets of a sharded store or an entity type.
     Scan { scan: Scan, buckets: Vec<u16> },
+    /// An encoded `find` in all buckets of entities, beyond the position `after`. Needs format 3.
+    Find { request: String, after: Vec<u8> },
+    /// A look at an entity for the call `number` of a client. Needs format 3.
+    Entity {
+        bucket: u16,
+        key: String,
+        client: String,
+        number: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,10 +65,37 @@ pub(crate) enum QueryResult {
     Changes(Vec<u8>),
     /// No watched key has changed up to `revision`. If a read index has confirmed that, the
     /// revision is current; otherwise the replica has lost touch with its group.
-    Quiet { revision: u64, is_confirmed: bool },
+    Quiet {
+        revision: u64,
+        is_confirmed: bool,
+    },
     /// One page of a scan. It covers `buckets`: those of the requested buckets that the group
     /// holds.
-    Pairs { page: ScanPage, buckets: Vec<u16> },
+    Pairs {
+        page: ScanPage,
+        buckets: Vec<u16>,
+    },
+    /// What a `find` has found in `buckets`, which are those that the group holds, and how many
+    /// lookups that took.
+    Found {
+        findings: Findings,
+        buckets: Vec<u16>,
+        work: usize,
+    },
+    Entity(Sighting),
+}
+
+/// An entity as a query has seen it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Sighting {
+    pub(crate) state: String,
+    /// Whether the log has had the call, and so must answer it. The state is then left out.
+    pub(crate) is_logged: bool,
+    /// The history of the entity's bucket, and how many messages it had handled.
+    pub(crate) epoch: u64,
+    pub(crate) handled: u64,
+    /// The bucket's log time in microseconds.
+    pub(crate) now: u64,
 }
 
 /// A handler's reply, and the state that it read. The fields are those of
@@ -99,6 +137,8 @@ impl Query {
                 Self::Scan { scan, buckets } => {
                     scan.prefix.len() + scan.after.len() + size_of_val(&**buckets)
                 }
+                Self::Find { request, after } => request.len() + after.len(),
+                Self::Entity { key, client, .. } => key.len() + client.len(),
             }
     }
 
@@ -109,7 +149,9 @@ impl Query {
                 revision: watch.after,
                 is_confirmed: false,
             },
-            Self::Messages(_) | Self::Scan { .. } => QueryResult::Declined,
+            Self::Messages(_) | Self::Scan { .. } | Self::Find { .. } | Self::Entity { .. } => {
+                QueryResult::Declined
+            }
         }
     }
 
@@ -139,6 +181,23 @@ impl Query {
                 out.bytes(&scan.after);
                 out.numbers(buckets);
             }
+            Self::Find { request, after } => {
+                out.push(3);
+                out.bytes(request.as_bytes());
+                out.bytes(after);
+            }
+            Self::Entity {
+                bucket,
+                key,
+                client,
+                number,
+            } => {
+                out.push(4);
+                out.number((*bucket).into());
+                out.bytes(key.as_bytes());
+                out.bytes(client.as_bytes());
+                out.number(*number);
+            }
         }
     }
 
@@ -160,6 +219,16 @@ impl Query {
                 },
                 buckets: from.numbers()?,
             },
+            3 => Self::Find {
+                request: from.text()?.into(),
+                after: from.bytes()?.into(),
+            },
+            4 => Self::Entity {
+                bucket: from.small()?,
+                key: from.text()?.into(),
+                client: from.text()?.into(),
+                number: from.number()?,
+            },
             _ => return None,
         })
     }
@@ -172,7 +241,17 @@ impl QueryResult {
             Self::Replies(replies) => replies.iter().map(|reply| reply.text.len()).sum(),
             Self::Changes(page) => page.len(),
             Self::Pairs { page, buckets } => page.size() + buckets.len() * OVERHEAD,
+            Self::Found { findings, .. } => findings.size(),
+            Self::Entity(sighting) => sighting.state.len(),
         }
+    }
+
+    /// Returns how long it took to compute, in bytes of a plain result.
+    pub(crate) fn cost(&self) -> usize {
+        if let Self::Found { work, .. } = self {
+            return self.size() + work * OVERHEAD;
+        }
+        self.size()
     }
 }
 
@@ -217,6 +296,24 @@ impl Response {
                 });
                 out.numbers(buckets);
             }
+            QueryResult::Found {
+                findings,
+                buckets,
+                work,
+            } => {
+                out.push(5);
+                findings.write(out);
+                out.numbers(buckets);
+                out.number(*work as u64);
+            }
+            QueryResult::Entity(sighting) => {
+                out.push(6);
+                out.bytes(sighting.state.as_bytes());
+                out.push(sighting.is_logged.into());
+                for number in [sighting.epoch, sighting.handled, sighting.now] {
+                    out.number(number);
+                }
+            }
         }
     }
 
@@ -247,6 +344,18 @@ impl Response {
                     buckets: from.numbers()?,
                 }
             }
+            5 => QueryResult::Found {
+                findings: Findings::read(from)?,
+                buckets: from.numbers()?,
+                work: from.small()?,
+            },
+            6 => QueryResult::Entity(Sighting {
+                state: from.text()?.into(),
+                is_logged: from.flag()?,
+                epoch: from.number()?,
+                handled: from.number()?,
+                now: from.number()?,
+            }),
             _ => return None,
         };
         Some(Self { id, group, result })

@@ -1,7 +1,8 @@
 //! The messages in the log of a shard of entities. The second field of each is the key by which it
-//! is routed.
+//! is routed, unless its server logs it for a bucket of its own choice.
 
 use crate::fields::{Fields, Invocation};
+use crate::find::Index;
 use crate::operation::{Operation, OperationKind, Syntax};
 use crate::outcome::Failure;
 use crate::report::{Report, ReportKind};
@@ -9,6 +10,8 @@ use core::fmt;
 
 const NO_ROOM: &str = "full";
 const FORGET: &str = "forget";
+const INDEX: &str = "index";
+const UNINDEX: &str = "unindex";
 
 /// Identifies one attempt at a call. A report applies only while its ticket is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +65,13 @@ pub enum Command<'a> {
         /// What is full, for people.
         reason: &'a str,
     },
+    /// Builds an index in a bucket, in place of another one of the same field.
+    Index(Index<'a>),
+    /// Drops an index of a bucket.
+    Unindex {
+        /// The indexed field.
+        field: &'a str,
+    },
     /// Drops the results that a bucket keeps for a client, which has said goodbye.
     Forget {
         /// The name under which it has numbered its calls.
@@ -97,6 +107,8 @@ impl<'a> Command<'a> {
                 ticket: Ticket::parse(&mut fields)?,
                 reason: fields.text(),
             }),
+            INDEX if syntax >= Syntax::V3 => Index::parse(key, &mut fields).map(Self::Index),
+            UNINDEX if syntax >= Syntax::V3 => Ok(Self::Unindex { field: key }),
             FORGET if syntax >= Syntax::V3 => Ok(Self::Forget { client: key }),
             _ => Err(Failure::unexpected("request", word, "one for entities")),
         }
@@ -127,6 +139,8 @@ impl fmt::Display for Command<'_> {
                 ticket,
                 reason,
             } => write!(f, "{NO_ROOM}\t{key}\t{ticket}\t{reason}"),
+            Self::Index(index) => write!(f, "{INDEX}\t{index}"),
+            Self::Unindex { field } => write!(f, "{UNINDEX}\t{field}"),
             Self::Forget { client } => write!(f, "{FORGET}\t{client}"),
         }
     }

@@ -5,6 +5,7 @@ use crate::limits::{MAX_CONDITIONS, MAX_CONTEXT, MAX_INDEXES, MAX_PAGE};
 use crate::outcome::{Failure, OK};
 use crate::read::Direction;
 use crate::words::{one_of, words};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -44,18 +45,23 @@ impl<'a> Index<'a> {
                 let expected = format!("at most {MAX_INDEXES} indexes");
                 return Err(Failure::unexpected("index", field, &expected));
             }
-            let word = fields.text();
-            let Some(collation) = Collation::parse(word) else {
-                let expected = one_of(Collation::ALL.iter().map(|kind| kind.name()));
-                return Err(Failure::unexpected("collation", word, &expected));
-            };
-            indexes.push(Self {
-                field,
-                collation,
-                default: fields.bounded("an index's default", MAX_CONTEXT)?,
-            });
+            indexes.push(Self::parse(field, &mut fields)?);
         }
         Ok(indexes)
+    }
+
+    /// Reads what follows the `field`.
+    pub(crate) fn parse(field: &'a str, fields: &mut Fields<'a>) -> Result<Self, Failure> {
+        let word = fields.text();
+        let Some(collation) = Collation::parse(word) else {
+            let expected = one_of(Collation::ALL.iter().map(|kind| kind.name()));
+            return Err(Failure::unexpected("collation", word, &expected));
+        };
+        Ok(Self {
+            field,
+            collation,
+            default: fields.bounded("an index's default", MAX_CONTEXT)?,
+        })
     }
 }
 
@@ -163,6 +169,13 @@ impl<'a> Find<'a> {
             });
         }
         Ok(find)
+    }
+
+    /// Returns each field that must have an index, once.
+    pub fn fields(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        let mut fields = BTreeSet::from_iter(self.conditions.iter().map(|each| each.field));
+        fields.extend(Some(self.order).filter(|order| !order.is_empty()));
+        fields.into_iter()
     }
 }
 

@@ -37,6 +37,8 @@ pub const MAX_OPEN: usize = 1 << 16;
 pub const EVENTS_WAIT: Duration = Duration::from_secs(30);
 /// How many keys, items or events a page may be asked for.
 pub const MAX_PAGE: u64 = 1_000;
+/// How many maps with items an entity may have.
+pub const MAX_MAPS: usize = 256;
 /// How many indexes a type may have.
 pub const MAX_INDEXES: usize = 16;
 /// How many conditions one `find` may have.

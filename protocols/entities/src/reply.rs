@@ -138,7 +138,7 @@ words! {
 }
 
 /// The result of `show`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary<'a> {
     /// The state, or empty if the entity has none.
     pub state: &'a str,
@@ -158,6 +158,8 @@ pub struct Summary<'a> {
     pub reason: &'a str,
     /// The number of dead letters.
     pub dead_letters: u64,
+    /// Each map that has items, with their number.
+    pub maps: Vec<(&'a str, u64)>,
 }
 
 impl<'a> Summary<'a> {
@@ -180,6 +182,9 @@ impl<'a> Summary<'a> {
                 "" => 0,
                 count => Fields::new(count).number("dead letters")?,
             },
+            maps: parse_keys(fields.rest())
+                .map(|(map, count)| Ok((map, Fields::new(count).number("items")?)))
+                .collect::<Result<_, Failure>>()?,
         })
     }
 
@@ -196,14 +201,16 @@ impl<'a> Summary<'a> {
             oldest,
             reason,
             dead_letters,
+            maps,
         } = self;
         let oldest = oldest.map_or_else(|| "\t".into(), |call| call.to_string());
         let mut result = format!(
             "{OK}\t{state}\t{status}\t{calls}\t{timers}\t{deferred}\t{last_event}\t{oldest}\t{reason}"
         );
-        if *dead_letters > 0 {
+        if *dead_letters > 0 || !maps.is_empty() {
             result += &format!("\t{dead_letters}");
         }
+        result.extend(maps.iter().map(|(map, count)| format!("\t{map}\t{count}")));
         result
     }
 }

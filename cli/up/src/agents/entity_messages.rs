@@ -8,7 +8,7 @@ use chatroom_entity_protocol::{
 /// Returns the readable form of a message to an entity type, such as `ann.deposit({"amount":5})`.
 ///
 /// Returns `None` for what would bury the calls: subscribers' long polls, the web UI's own
-/// inspections, and the timer that all keys of a bucket share.
+/// inspections, and the timer and the indexes that all keys of a bucket share.
 pub(super) fn readable(message: &[u8]) -> Option<String> {
     let message = String::from_utf8_lossy(message);
     // A client's call begins like an agent's, and the rest is bookkeeping.
@@ -25,6 +25,7 @@ pub(super) fn readable(message: &[u8]) -> Option<String> {
             Report::Again { reason } => format!("{key} will retry: {reason}"),
             Report::Crashed { reason } => format!("{key} crashed: {reason}"),
         },
+        Ok(Command::Index(_) | Command::Unindex { .. }) => return None,
         Err(_) if message == Wakeup::Alarm.to_string() => return None,
         Ok(Command::Client { .. } | Command::NoRoom { .. } | Command::Forget { .. }) | Err(_) => {
             spaced(&message)

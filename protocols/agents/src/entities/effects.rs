@@ -52,9 +52,10 @@ impl Entities {
         }
     }
 
-    /// Checks the numbers of timers and deferred replies that the oldest call of `key` would leave
+    /// Checks the numbers of maps, timers and deferred replies that the oldest call of `key` would leave
     /// with these effects. Only that call can change them, so this may precede the log.
     pub(crate) fn check_limits(&self, key: &str, effects: &[Effect<'_>]) -> Result<(), Failure> {
+        self.check_maps(key, effects)?;
         let grows = effects
             .iter()
             .any(|effect| matches!(effect, Effect::Timer { .. } | Effect::Defer));
@@ -85,7 +86,7 @@ impl Entities {
             | Effect::Post { .. }
             | Effect::Start { .. }
             | Effect::Trace(_) => todo!(),
-            Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
+            Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => None,
         }));
         for (what, kind) in [
             ("timers", Kind::Timer),
@@ -121,8 +122,7 @@ impl Entities {
                     self.answer_deferred(turn, &Kind::Deferred.with(key, id), result);
                     self.finish_unheard(turn, key, &Kind::Unheard.with(key, id), result);
                 }
-                Effect::State("") => self.records.remove(&Kind::State.key(key)),
-                Effect::State(state) => self.records.put(&Kind::State.key(key), state.as_bytes()),
+                Effect::State(state) => self.set_state(key, state),
                 Effect::Delete => is_deleted = true,
                 Effect::Send {
                     route,
@@ -158,7 +158,13 @@ impl Entities {
                 | Effect::Post { .. }
                 | Effect::Start { .. }
                 | Effect::Trace(_) => todo!(),
-                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
+                Effect::Put {
+                    map,
+                    key: item,
+                    value,
+                } => self.set_item(key, map, item, Some(value)),
+                Effect::Remove { map, key: item } => self.set_item(key, map, item, None),
+                Effect::Clear(map) => self.clear_map(turn, key, map),
             }
         }
         if !events.is_empty() {
@@ -216,7 +222,8 @@ impl Entities {
     }
 
     fn delete(&mut self, turn: &mut Turn<'_>, key: &str) {
-        self.records.remove(&Kind::State.key(key));
+        self.set_state(key, "");
+        self.clear_maps(turn, key);
         while let Some(timer) = self.records.first(&Kind::Timer.key(key)) {
             self.cancel_timer(&Vec::from(timer.key));
         }

@@ -21,6 +21,7 @@ use crate::format::Format;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::read::History;
 use chatroom_entity_protocol::reply::Events;
 use chatroom_entity_protocol::{After, Code, Failure, Position};
 use chatroom_machine::Duration;
@@ -182,6 +183,27 @@ impl Entities {
             history: None,
             events,
         })
+    }
+
+    /// Returns the retained events above the number `after`, as long as `has_room` takes their sizes.
+    pub(super) fn history(
+        &self,
+        epoch: u64,
+        key: &str,
+        after: u64,
+        mut has_room: impl FnMut(usize) -> bool,
+    ) -> History<'_> {
+        let base = event_base(epoch);
+        let (trimmed, last) = (self.stream(key)).map_or((0, 0), |kept| (kept.trimmed, kept.last));
+        let first = after.saturating_sub(base).clamp(trimmed, last) + 1;
+        let events = self.records.numbered(Kind::Event, key, first..=last);
+        History {
+            newest: self.last_event(epoch, key),
+            first: base + first,
+            events: (events.map(|(_, event)| text(event)))
+                .take_while(|event| has_room(event.len()))
+                .collect(),
+        }
     }
 
     /// Returns the reply to a poll, if a replica that may lag can give it.

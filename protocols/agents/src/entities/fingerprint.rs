@@ -1,8 +1,8 @@
 //! A hash of a call's arguments that is the same however a client has spelled their JSON: with its
 //! fields in any order, any white space and escapes, and `5.0` for `5`.
 
+use super::json::{Number, skip, take_string};
 use crate::keys::{hash, mix};
-use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::MAX_DEPTH;
 
@@ -12,13 +12,6 @@ pub(super) fn hash_json(text: &str) -> u64 {
     value(&mut rest, 0)
         .filter(|_| rest.trim_ascii().is_empty())
         .unwrap_or_else(|| hash(text.as_bytes()))
-}
-
-/// Skips white space and `symbol`, if that comes next.
-fn skip(rest: &mut &str, symbol: char) -> bool {
-    let after = rest.trim_ascii_start().strip_prefix(symbol);
-    *rest = after.unwrap_or(rest.trim_ascii_start());
-    after.is_some()
 }
 
 fn value(rest: &mut &str, depth: usize) -> Option<u64> {
@@ -65,50 +58,20 @@ fn items(
     Some(hashes)
 }
 
-/// Reads the rest of a string. It is hashed as UTF-16, which is how its escapes spell it.
+/// Reads the rest of a string.
 fn string(rest: &mut &str) -> Option<u64> {
-    let mut bytes = Vec::new();
-    loop {
-        let (plain, special) = rest.split_at(rest.find(['"', '\\'])?);
-        bytes.extend(plain.encode_utf16().flat_map(u16::to_be_bytes));
-        if let Some(after) = special.strip_prefix('"') {
-            *rest = after;
-            return Some(mix('"'.into(), hash(&bytes)));
-        }
-        let (unit, length) = match *special.as_bytes().get(1)? {
-            b'u' => (u16::from_str_radix(special.get(2..6)?, 16).ok()?, 6),
-            b'b' => (0x8, 2),
-            b't' => (0x9, 2),
-            b'n' => (0xa, 2),
-            b'f' => (0xc, 2),
-            b'r' => (0xd, 2),
-            symbol @ (b'"' | b'\\' | b'/') => (symbol.into(), 2),
-            _ => return None,
-        };
-        bytes.extend(u16::to_be_bytes(unit));
-        *rest = &special[length..];
-    }
+    let bytes = Vec::from_iter(take_string(rest)?.into_iter().flat_map(u16::to_be_bytes));
+    Some(mix('"'.into(), hash(&bytes)))
 }
 
 /// Hashes a number as its sign, its significant digits and their power of ten.
 fn number(word: &str) -> Option<u64> {
-    let (decimal, exponent) = word.split_once(['e', 'E']).unwrap_or((word, "0"));
-    let unsigned = decimal.strip_prefix('-');
-    let decimal = unsigned.unwrap_or(decimal);
-    let (whole, fraction) = decimal.split_once('.').unwrap_or((decimal, ""));
-    let digits = String::from_iter([whole, fraction]);
-    if whole.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let exponent: i32 = exponent.parse().ok()?;
-    let significant = digits.trim_matches('0');
-    if significant.is_empty() {
+    let number = Number::parse(word)?;
+    if number.digits.is_empty() {
         return Some(0);
     }
-    let zeros = digits.len() - digits.trim_end_matches('0').len();
-    let power = i64::from(exponent) + zeros as i64 - fraction.len() as i64;
-    let magnitude = mix(hash(significant.as_bytes()), power.cast_unsigned());
-    Some(mix(unsigned.is_some().into(), magnitude))
+    let magnitude = mix(hash(number.digits.as_bytes()), number.power.cast_unsigned());
+    Some(mix(number.is_negative.into(), magnitude))
 }
 
 #[cfg(test)]

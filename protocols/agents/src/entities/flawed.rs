@@ -34,6 +34,21 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         "skips-first-event",
         created_by(|| with(Bug::SkipsFirstEvent)),
     ),
+    (
+        "stale-index-entry",
+        created_by(|| with(Bug::StaleIndexEntry)),
+    ),
+    (
+        "backfill-misses-key",
+        created_by(|| with(Bug::BackfillMissesKey)),
+    ),
+    ("page-skips-key", created_by(|| with(Bug::PageSkipsKey))),
+    ("map-survives", created_by(|| with(Bug::MapSurvives))),
+    ("stale-query", created_by(|| with(Bug::StaleQuery))),
+    (
+        "query-reads-later",
+        created_by(|| with(Bug::QueryReadsLater)),
+    ),
 ];
 
 const fn created_by(new: fn() -> Box<dyn AnyAgent>) -> AgentType {

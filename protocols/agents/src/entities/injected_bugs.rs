@@ -23,9 +23,29 @@ pub(super) enum Bug {
     FullRefusesReads,
     /// A subscriber that began before the first event continues at the oldest retained one.
     SkipsFirstEvent,
+    /// A state that changes keeps its old entries in the indexes.
+    StaleIndexEntry,
+    /// Each step of a backfill leaves out its last state.
+    BackfillMissesKey,
+    /// Each page of `find` but the first lacks a key.
+    PageSkipsKey,
+    /// Items outlive `clear` and `delete`.
+    MapSurvives,
+    /// A query reads the local replica without a read index.
+    StaleQuery,
+    /// A query reads items and events that were committed after its state.
+    QueryReadsLater,
 }
 
 impl Entities {
+    pub(crate) fn injects_stale_queries(&self) -> bool {
+        self.injected_bug == Some(Bug::StaleQuery)
+    }
+
+    pub(crate) fn injects_late_reads(&self) -> bool {
+        self.injected_bug == Some(Bug::QueryReadsLater)
+    }
+
     pub(super) fn inject_lost_mailboxes(&mut self) {
         if self.injected_bug == Some(Bug::SnapshotLosesMailboxes) {
             for kind in [Kind::Call, Kind::Head, Kind::Stuck, Kind::Ready] {

@@ -34,6 +34,7 @@ impl Entities {
             oldest: self.oldest_call(key).map(|call| call.invocation),
             reason: head.as_ref().map_or("", |head| &head.reason),
             dead_letters: count(Kind::Dead),
+            maps: self.map_sizes(key),
         };
         summary.encode()
     }

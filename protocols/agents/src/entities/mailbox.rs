@@ -198,7 +198,7 @@ impl Entities {
         ))
     }
 
-    pub(super) fn state(&self, key: &str) -> &str {
+    pub(crate) fn state(&self, key: &str) -> &str {
         self.records.get(&Kind::State.key(key)).map_or("", text)
     }
 

@@ -137,8 +137,8 @@ impl Entities {
         let allowance = self.allowance(&call, deletes, quota)?;
         let old_state = self.state(key);
         let mut new_state = old_state;
-        let mut freed = allowance.freed + old_state.len();
-        let mut added = 0;
+        let (mut added, mut freed) = self.item_growth(key, effects);
+        freed += allowance.freed + old_state.len();
         let mut sends = false;
         for effect in effects {
             match *effect {
@@ -177,7 +177,7 @@ impl Entities {
                 | Effect::Post { .. }
                 | Effect::Start { .. }
                 | Effect::Trace(_) => todo!(),
-                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
+                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => {}
             }
         }
         if !deletes {

@@ -6,11 +6,13 @@
 
 use crate::codec::{Read, Write};
 use alloc::vec::Vec;
+use chatroom_entity_protocol::read::Direction;
 use chatroom_store::{Pair, Pairs};
-use core::ops::RangeInclusive;
+use core::ops::{Range, RangeInclusive};
 
 /// The bytes that a record counts towards the quota, in addition to its key and value.
-const OVERHEAD: usize = 16;
+pub(super) const OVERHEAD: usize = 16;
+const BACKWARD_RUN: usize = 8;
 
 /// The kinds of records. A record's key is its kind's byte, an owner, a zero byte and a suffix. The
 /// owner is an entity's key, unless stated otherwise.
@@ -57,6 +59,18 @@ pub(super) enum Kind {
     Erasure = b'g',
     /// A request that waits for the next event, by its server. It expires at its deadline.
     Poll = b'p',
+    /// The generation and the size of a map, by its name.
+    Map = b'M',
+    /// An item of a map, by the map's generation and the item's key. It has no owner.
+    Item = b'I',
+    /// The definition of an index, by its field. It has no owner.
+    Index = b'N',
+    /// An entry of an index. It has no owner; see `indexes.rs`.
+    Entry = b'X',
+    /// The prefix of records that are to be removed. It has no owner.
+    Garbage = b'G',
+    /// Has the deadline of the next step of the bucket's chores. It has no owner.
+    Chore = b'C',
     /// The index of deadlines. It has no owner; the suffix is a deadline and its record's key.
     Deadline = b'd',
 }
@@ -198,6 +212,33 @@ impl Records {
     /// Returns the records in order, from the key `start` on.
     pub(super) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = Pair<'_>> + use<'_> {
         self.pairs.skip(self.pairs.rank(start))
+    }
+
+    /// Returns how many records are below a key.
+    pub(super) fn rank(&self, key: &[u8]) -> usize {
+        self.pairs.rank(key)
+    }
+
+    /// Returns the records whose ranks are in a range.
+    pub(super) fn ranked(
+        &self,
+        mut ranks: Range<usize>,
+        direction: Direction,
+    ) -> impl Iterator<Item = Pair<'_>> + use<'_> {
+        let mut ascending = self.pairs.skip(ranks.start).take(ranks.len());
+        // The tree only iterates upwards, so it is read backwards in short runs.
+        let mut run = Vec::new();
+        core::iter::from_fn(move || {
+            if direction == Direction::Ascending {
+                return ascending.next();
+            }
+            if run.is_empty() {
+                let count = ranks.len().min(BACKWARD_RUN);
+                ranks.end -= count;
+                run.extend(self.pairs.skip(ranks.end).take(count));
+            }
+            run.pop()
+        })
     }
 
     pub(super) fn first(&self, prefix: &[u8]) -> Option<Pair<'_>> {

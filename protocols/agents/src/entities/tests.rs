@@ -1,6 +1,8 @@
 //! The limits and expiry of entities' records, with `|` in place of tabs.
 
 mod dead_letters;
+mod find;
+mod maps;
 mod quota;
 
 use super::Entities;

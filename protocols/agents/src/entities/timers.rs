@@ -85,7 +85,7 @@ impl Entities {
         Some(())
     }
 
-    pub(super) fn handle_alarm(&mut self, turn: &Turn<'_>) {
+    pub(super) fn handle_alarm(&mut self, turn: &mut Turn<'_>) {
         self.alarms.pop();
         for _ in 0..MAX_DUE {
             let record = match self.records.next_deadline() {
@@ -100,6 +100,8 @@ impl Entities {
                 self.issue_ticket(owner, self.head(owner).expect("it has a deadline"));
             } else if Kind::Stream.is_kind_of(&record) {
                 self.remove_stream(owner);
+            } else if Kind::Chore.is_kind_of(&record) {
+                self.do_chores(turn);
             } else if Kind::Erasure.is_kind_of(&record) {
                 self.erase_events(&record);
             } else if Kind::Idempotent.is_kind_of(&record) {

@@ -1,11 +1,12 @@
-//! Lists the keys of an entity type, by asking each shard for a page and merging the pages.
+//! Lists or finds the keys of an entity type, by asking each shard for a page and merging the pages.
 
 use super::Waiter;
 use super::connections::Connections;
+use super::finds::Finding;
 use super::server::Server;
 use crate::entities::list_prefix;
 use crate::event::Cx;
-use crate::keys::BUCKETS;
+use crate::keys::{BUCKETS, entity_buckets};
 use crate::query::{Query, QueryResult};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -26,7 +27,7 @@ pub(super) struct Listings(BTreeMap<u64, Listing>);
 #[derive(Debug)]
 struct Listing {
     waiter: Waiter,
-    page: ScanPage,
+    pages: Pages,
     /// The key buckets that no shard has covered yet. One that is moving may stay uncovered.
     missing: BTreeSet<u16>,
     /// How many shards have yet to answer.
@@ -34,8 +35,27 @@ struct Listing {
     sweeps: u32,
 }
 
+impl Listing {
+    fn new(waiter: &Waiter, pages: Pages, buckets: impl Iterator<Item = u16>) -> Self {
+        Self {
+            waiter: waiter.clone(),
+            pages,
+            missing: buckets.collect(),
+            awaited: 0,
+            sweeps: 0,
+        }
+    }
+}
+
+/// What the shards have answered so far.
+#[derive(Debug)]
+enum Pages {
+    Keys(ScanPage),
+    Found(Finding),
+}
+
 impl Listings {
-    pub(super) fn start(
+    pub(super) fn list(
         &mut self,
         cx: &mut Cx<'_>,
         server: &mut impl Server,
@@ -44,28 +64,49 @@ impl Listings {
         filter: Filter,
         after: &str,
     ) -> Result<(), Failure> {
-        if self.0.len() == MAX_LISTINGS {
-            let reason = format!("the server already lists keys for {MAX_LISTINGS} requests");
-            return Err(Failure::new(Code::Unavailable, reason));
-        }
-        let agent = &server.directory().agents[agent];
-        let buckets = 0..if agent.is_sharded { BUCKETS } else { 1 };
-        let groups = server.directory().groups_of(agent.id);
-        let listing = Listing {
-            waiter: waiter.clone(),
-            page: ScanPage::default(),
-            missing: buckets.clone().collect(),
-            awaited: groups.len(),
-            sweeps: 0,
-        };
+        let is_sharded = server.directory().agents[agent].is_sharded;
+        let buckets = 0..if is_sharded { BUCKETS } else { 1 };
         let query = Query::Scan {
             scan: Scan {
                 prefix: [list_prefix(filter)].into(),
                 after: after.into(),
             },
-            buckets: buckets.collect(),
+            buckets: buckets.clone().collect(),
         };
-        self.0.insert(server.query(cx, groups, &query), listing);
+        let listing = Listing::new(waiter, Pages::Keys(ScanPage::default()), buckets);
+        self.start(cx, server, agent, listing, &query)
+    }
+
+    pub(super) fn find(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        waiter: &Waiter,
+        agent: usize,
+        finding: Finding,
+    ) -> Result<(), Failure> {
+        let buckets = entity_buckets(server.directory().agents[agent].is_sharded);
+        let query = finding.query();
+        let listing = Listing::new(waiter, Pages::Found(finding), buckets);
+        self.start(cx, server, agent, listing, &query)
+    }
+
+    fn start(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        agent: usize,
+        mut listing: Listing,
+        query: &Query,
+    ) -> Result<(), Failure> {
+        if self.0.len() == MAX_LISTINGS {
+            let reason = format!("the server already lists keys for {MAX_LISTINGS} requests");
+            return Err(Failure::new(Code::Unavailable, reason));
+        }
+        let agent = &server.directory().agents[agent];
+        let groups = server.directory().groups_of(agent.id);
+        listing.awaited = groups.len();
+        self.0.insert(server.query(cx, groups, query), listing);
         Ok(())
     }
 
@@ -82,12 +123,16 @@ impl Listings {
         };
         listing.awaited -= 1;
         // Two shards may both report a bucket that has moved between their reads.
-        if let QueryResult::Pairs { page, buckets } = result
+        if let QueryResult::Pairs { buckets, .. } | QueryResult::Found { buckets, .. } = result
             && buckets
                 .iter()
                 .all(|bucket| listing.missing.contains(bucket))
         {
-            listing.page.merge(page);
+            match (&mut listing.pages, result) {
+                (Pages::Keys(keys), QueryResult::Pairs { page, .. }) => keys.merge(page),
+                (Pages::Found(found), QueryResult::Found { findings, .. }) => found.merge(findings),
+                _ => return,
+            }
             for bucket in buckets {
                 listing.missing.remove(bucket);
             }
@@ -100,16 +145,23 @@ impl Listings {
     fn finish(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, batch: u64) {
         let Listing {
             waiter,
-            page,
+            pages,
             missing,
             ..
         } = self.0.remove(&batch).expect("it is open");
-        if missing.is_empty() {
-            let pairs = page.pairs().iter().map(|(key, detail)| (&**key, &**detail));
-            connections.answer(cx, &waiter, encode_keys(pairs));
-        } else {
+        if !missing.is_empty() {
             let reason = "a shard has not answered, or keys are moving between shards";
-            connections.fail(cx, &waiter, &Failure::new(Code::Unavailable, reason));
+            return connections.fail(cx, &waiter, &Failure::new(Code::Unavailable, reason));
+        }
+        match pages {
+            Pages::Keys(page) => {
+                let pairs = page.pairs().iter().map(|(key, detail)| (&**key, &**detail));
+                connections.answer(cx, &waiter, encode_keys(pairs));
+            }
+            Pages::Found(finding) => match finding.result() {
+                Ok(result) => connections.answer(cx, &waiter, result),
+                Err(failure) => connections.fail(cx, &waiter, &failure),
+            },
         }
     }
 

@@ -112,7 +112,7 @@ impl Checker<'_> {
                 | Effect::Post { .. }
                 | Effect::Start { .. }
                 | Effect::Trace(_) => todo!(),
-                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => todo!(),
+                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => {}
             }
         }
         self.check_room(&effects)

@@ -18,6 +18,8 @@ pub(super) struct Supervisors {
     types: BTreeSet<String>,
     have_changed: bool,
     last_task: TaskId,
+    /// The queries of supervisors that have gone or fallen silent.
+    lost_queries: Vec<TaskId>,
 }
 
 #[derive(Debug, Default)]
@@ -26,6 +28,8 @@ pub(super) struct Supervisor {
     window: usize,
     /// The tasks without a report.
     runs: BTreeMap<TaskId, Run>,
+    /// Those of them that are queries, which have no [`Run`].
+    queries: BTreeSet<TaskId>,
     silence: u32,
 }
 
@@ -43,7 +47,17 @@ impl Supervisor {
     }
 
     fn has_room(&self, cx: &Cx<'_>, client: Conn) -> bool {
-        self.is_active() && self.runs.len() < self.window && !cx.is_backpressured(client)
+        let tasks = self.runs.len() + self.queries.len();
+        self.is_active() && tasks < self.window && !cx.is_backpressured(client)
+    }
+
+    /// Queries get only half of the window, so that they can't starve the logged calls.
+    const fn query_window(&self) -> usize {
+        if self.is_active() { self.window / 2 } else { 0 }
+    }
+
+    fn has_room_for_query(&self, cx: &Cx<'_>, client: Conn) -> bool {
+        self.queries.len() < self.query_window() && self.has_room(cx, client)
     }
 }
 
@@ -114,6 +128,58 @@ impl Supervisors {
         Some((client, self.last_task))
     }
 
+    /// Returns some supervisor of a type.
+    pub(super) fn any_of(&self, entity_type: &str) -> Option<Conn> {
+        let mut all = self.by_client.iter();
+        all.find_map(|(client, each)| each.types.contains(entity_type).then_some(*client))
+    }
+
+    /// Returns whether a client is a supervisor that takes a type's queries when it has room.
+    pub(super) fn takes_queries(&self, client: Conn, entity_type: &str) -> bool {
+        let supervisor = self.by_client.get(&client);
+        supervisor.is_some_and(|it| it.query_window() > 0 && it.types.contains(entity_type))
+    }
+
+    /// Returns whether some supervisors take queries, but none has room for another.
+    pub(super) fn are_busy_with_queries(&self, cx: &Cx<'_>) -> bool {
+        let mut all = self.by_client.iter();
+        all.clone().any(|(_, each)| each.query_window() > 0)
+            && !all.any(|(client, each)| each.has_room_for_query(cx, *client))
+    }
+
+    /// Gives a query to the least busy of some supervisors, like [`assign`](Self::assign).
+    pub(super) fn assign_query(&mut self, cx: &Cx<'_>, among: &[Conn]) -> Option<(Conn, TaskId)> {
+        let (&client, supervisor) = self
+            .by_client
+            .iter_mut()
+            .filter(|(client, each)| {
+                among.contains(client) && each.has_room_for_query(cx, **client)
+            })
+            .min_by_key(|(_, each)| each.queries.len())?;
+        self.last_task.0 += 1;
+        supervisor.queries.insert(self.last_task);
+        Some((client, self.last_task))
+    }
+
+    pub(super) fn has_query(&self, client: Conn, id: TaskId) -> bool {
+        let supervisor = self.by_client.get(&client);
+        supervisor.is_some_and(|supervisor| supervisor.queries.contains(&id))
+    }
+
+    /// Ends a query, and returns whether this client is a supervisor that had it.
+    pub(super) fn take_query(&mut self, client: Conn, id: TaskId) -> bool {
+        let supervisor = self.by_client.get_mut(&client);
+        supervisor.is_some_and(|supervisor| supervisor.queries.remove(&id))
+    }
+
+    pub(super) fn take_lost_queries(&mut self) -> Vec<TaskId> {
+        core::mem::take(&mut self.lost_queries)
+    }
+
+    pub(super) fn run(&self, client: Conn, id: TaskId) -> Option<&Run> {
+        self.by_client.get(&client)?.runs.get(&id)
+    }
+
     /// Ends a task, if this client is a supervisor that has it.
     pub(super) fn take_run(&mut self, client: Conn, id: TaskId) -> Option<(Run, &Supervisor)> {
         let supervisor = self.by_client.get_mut(&client)?;
@@ -126,6 +192,7 @@ impl Supervisors {
             return Vec::new();
         };
         self.have_changed = true;
+        self.lost_queries.extend(supervisor.queries);
         supervisor.runs.into_values().collect()
     }
 
@@ -136,6 +203,8 @@ impl Supervisors {
             supervisor.silence = supervisor.silence.saturating_add(1);
             if supervisor.silence == MAX_SILENCE {
                 self.have_changed = true;
+                self.lost_queries
+                    .extend(core::mem::take(&mut supervisor.queries));
                 runs.extend(core::mem::take(&mut supervisor.runs).into_values());
             }
         }

@@ -280,7 +280,7 @@ impl Replica {
             } else {
                 self.evaluate(env, query)
             };
-            written += result.size();
+            written += result.cost();
             self.queries.resumes_at =
                 (written >= PASS_BUDGET).then(|| env.now + Duration::from_micros(1));
             if id.server != env.server && result.size() > MAX_REPLY {
@@ -339,6 +339,16 @@ impl Replica {
                 }
             }
             Query::Scan { scan, buckets } => self.state.scan(env.scope, &scan, buckets),
+            Query::Find { request, after } => self.state.find(env.scope, &request, &after),
+            Query::Entity {
+                bucket,
+                key,
+                client,
+                number,
+            } if self.state.holds(env.scope, bucket) => {
+                QueryResult::Entity(self.state.sight(bucket, &key, &client, number))
+            }
+            Query::Entity { .. } => QueryResult::Declined,
         }
     }
 }

@@ -9,14 +9,17 @@ use super::audit::Checksum;
 use super::{Bucket, Scope, State, bucket_address};
 use crate::agent::{Address, Origin, Output, Turn};
 use crate::agent_type::{AnyAgent, Outcome};
-use crate::entities::Entities;
+use crate::entities::{Entities, search};
 use crate::epoch::first_id;
 use crate::format::Format;
-use crate::query::{QueryResult, ReadReply};
+use crate::keys::entity_buckets;
+use crate::query::{QueryResult, ReadReply, Sighting};
 use crate::types::Store;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::Fields;
+use chatroom_entity_protocol::find::Find;
 use chatroom_machine::Duration;
 use chatroom_replica::StateMachine;
 use chatroom_store::{KeyValue, Scan, ScanPage};
@@ -203,5 +206,38 @@ impl State {
             }
         }
         QueryResult::Pairs { page, buckets }
+    }
+
+    /// Runs an encoded `find` in the buckets of entities that this group holds.
+    pub(crate) fn find(&self, scope: Scope<'_>, request: &str, after: &[u8]) -> QueryResult {
+        let (Ok(find), Some(usage)) = (Find::parse(Fields::new(request)), self.usage(scope)) else {
+            return QueryResult::Declined;
+        };
+        let buckets = entity_buckets(scope.agent.is_sharded).filter(|id| self.holds(scope, *id));
+        let buckets = Vec::from_iter(buckets);
+        let entities = Vec::from_iter(buckets.iter().filter_map(|id| self.entities(*id)));
+        let (findings, work) = search(&entities, &find, after, usage);
+        QueryResult::Found {
+            findings,
+            buckets,
+            work,
+        }
+    }
+
+    /// Looks at an entity of a bucket that this group holds, for the call `number` of a client.
+    pub(crate) fn sight(&self, id: u16, key: &str, client: &str, number: u64) -> Sighting {
+        let bucket = self.buckets.get(&id);
+        let state = self.entities(id).map_or(Some(""), |entities| {
+            entities.state_for_query(key, client, number)
+        });
+        Sighting {
+            state: state.unwrap_or_default().into(),
+            is_logged: state.is_none(),
+            epoch: bucket.map_or(self.epoch, |bucket| bucket.epoch),
+            handled: bucket.map_or(0, |bucket| bucket.handled),
+            now: self
+                .now
+                .wrapping_add(bucket.map_or(0, |bucket| bucket.offset)),
+        }
     }
 }

@@ -150,6 +150,8 @@ fn each_command_keeps_its_text_and_needs_its_syntax() {
         ("crashed|ann|1|7|why", None),
         ("full|ann|1|7|why", Some(unknown("full"))),
         ("forget|c", Some(unknown("forget"))),
+        ("index|owner|plain|null", Some(unknown("index"))),
+        ("unindex|owner", Some(unknown("unindex"))),
         ("purge|ann|0", Some(unknown("purge"))),
         (
             "events|ann|3@1",
@@ -301,6 +303,7 @@ fn each_result_keeps_its_text() {
         ("ok|7@1f|\"x@y\"|2", events),
         ("ok||idle|0|0|0|0|||", summary),
         ("ok|{}|parked|2|1|0|5|boom|{}|why|3", summary),
+        ("ok|{}|idle|0|0|0|0||||0|notes|7|tags|1", summary),
         ("ok", types),
         ("ok|Account|Bank", types),
         ("ok", keys),

@@ -1,5 +1,7 @@
 //! The protocol of entities, with `|` in place of tabs.
 
+mod data;
+
 use super::{End, Grid, spec};
 use crate::AgentSpec;
 use crate::server::usage::usage_gauges;

@@ -1,0 +1,197 @@
+//! Reads, indexes, `find` and queries.
+
+use super::{End, Grid, calls};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_machine::{Disconnect, Machine};
+
+impl Grid {
+    /// Connects a supervisor whose code has the query `get`, and these indexes.
+    fn declare(&mut self, server: u32, indexes: &str) -> End {
+        let supervisor = self.supervise(server);
+        self.exchange(supervisor, &format!("declare|w|A|get|{indexes}"));
+        supervisor
+    }
+
+    /// Sends a call, and returns the number of its task.
+    fn begin(&mut self, client: End, supervisor: End, call: &str) -> String {
+        let number = self.now.as_micros();
+        self.exchange(client, &format!("call|a|A|{call}|{{}}|c|{number}|1"));
+        let tasks = self.news(supervisor);
+        tasks[0].split('|').nth(1).unwrap().into()
+    }
+
+    fn commit(&mut self, client: End, supervisor: End, key: &str, effects: &str) {
+        let task = self.begin(client, supervisor, &format!("{key}|set"));
+        self.exchange(supervisor, &format!("done|{task}|return|ok|0|{effects}"));
+        assert_eq!(self.news(client), ["a|ok|0"]);
+    }
+
+    fn handled(&self, server: u32) -> u64 {
+        let replicas = self.nodes[&server].protocol().groups.replicas.iter();
+        replicas.flatten().map(|it| it.state.handled()).sum()
+    }
+}
+
+#[test]
+fn find_pages_through_all_shards_and_refuses_what_it_can_not_answer() {
+    let mut grid = Grid::with_entities();
+    let client = grid.greet(0);
+    assert_eq!(grid.exchange(client, "find|f|A|n|asc|9"), ["f|ok"]);
+    let supervisor = grid.declare(1, "n|plain|0");
+    assert_eq!(grid.exchange(client, "find|f|A|n|asc|9"), ["f|ok"]);
+    for (key, n) in [("a", 3), ("b", 1), ("c", 2), ("d", 5), ("e", 2)] {
+        grid.commit(client, supervisor, key, &format!("state|{{\"n\":{n}}}"));
+    }
+    let first = grid.exchange(client, "find|f|A|n|desc|2||n|lt|5").concat();
+    let ["f", "ok", cursor, "a", "e"] = *Vec::from_iter(first.split('|')) else {
+        panic!("{first}");
+    };
+    let second = grid.exchange(client, &format!("find|f|A|n|desc|2|{cursor}|n|lt|5"));
+    assert_eq!(second, ["f|ok||c|b"]);
+    assert_eq!(
+        grid.exchange(client, "find|f|A||asc|9"),
+        ["f|ok||a|b|c|d|e"]
+    );
+    for (request, reason) in [
+        (&*format!("n|asc|2|{cursor}"), "cursor"),
+        (&format!("n|desc|2|00{cursor}"), "cursor"),
+        ("n|desc|2|ë", "cursor"),
+        ("m|asc|2", "field \"m\": expected an indexed field: n"),
+        (
+            "|asc|2||n|eq|ann",
+            "the value for \"n\", \"ann\": expected a JSON",
+        ),
+    ] {
+        let reply = grid.exchange(client, &format!("find|f|A|{request}"));
+        assert!(
+            reply[0].starts_with(&format!("f|invalid|{reason}")),
+            "{reply:?}"
+        );
+    }
+}
+
+#[test]
+fn an_index_is_added_to_old_states_and_dropped_ten_minutes_after_its_declaration() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.declare(2, ""));
+    grid.commit(client, supervisor, "ann", "state|{\"n\":1}");
+    let find = |grid: &mut Grid| grid.exchange(client, "find|f|A||asc|9||n|eq|1").concat();
+    assert!(find(&mut grid).starts_with("f|invalid|"));
+    grid.exchange(supervisor, "declare|w|A||n|plain|0");
+    assert_eq!(find(&mut grid), "f|ok||ann");
+    grid.exchange(supervisor, "declare|w|A");
+    for expected in ["f|ok||ann", "f|invalid|"] {
+        for _ in 0..80 {
+            grid.say(supervisor, "ping\tw\n");
+            grid.run(4_000);
+        }
+        assert!(find(&mut grid).starts_with(expected));
+    }
+}
+
+#[test]
+fn a_call_reads_while_its_ticket_is_valid() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    grid.commit(client, supervisor, "ann", "put|m|a|1|event|7");
+    grid.begin(client, supervisor, "ann|h");
+    let items = "read|2|items|m|||asc|9";
+    assert_eq!(grid.exchange(supervisor, items), ["data|2|ok|1|a|1"]);
+    let events = grid.exchange(supervisor, "read|2|events|0|9");
+    assert_eq!(events, ["data|2|ok|1|1|7"]);
+    assert!(grid.exchange(client, items)[0].starts_with("data|2|unavailable|"));
+    grid.exchange(client, "purge|p|A|ann|0");
+    assert!(grid.exchange(supervisor, items)[0].starts_with("data|2|unavailable|"));
+}
+
+#[test]
+fn a_query_writes_no_log_passes_a_slow_call_and_reads_one_snapshot() {
+    for server in 1..=3 {
+        let mut grid = Grid::with_entities();
+        let (client, supervisor) = (grid.greet(server), grid.declare(server, ""));
+        grid.commit(client, supervisor, "ann", "state|{\"n\":1}|put|m|a|1");
+        grid.begin(client, supervisor, "ann|slow");
+        let before = grid.handled(server);
+        grid.exchange(client, "call|q|A|ann|get|{}|d|1|1");
+        assert!(calls(&grid.news(supervisor))[0].starts_with("0|query|get|{}|{\"n\":1}"));
+        assert_eq!(grid.handled(server), before);
+        grid.exchange(supervisor, "done|2|return|ok|0|put|m|a|2");
+        let items = grid.exchange(supervisor, "read|3|items|m|||asc|9");
+        assert_eq!(items, ["data|3|ok|1|a|1"]);
+        grid.exchange(supervisor, "done|3|return|ok|1");
+        assert_eq!(grid.news(client), ["a|ok|0", "q|ok|1"]);
+    }
+}
+
+#[test]
+fn a_query_that_does_not_just_return_ends_at_once() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
+    for (verb, rest, reply) in [
+        ("again", "later", "a|unavailable|later"),
+        ("crashed", "boom", "a|failed|boom"),
+        ("done", "return|refused|no", "a|refused|no"),
+        (
+            "done",
+            "return|ok|1|event|1",
+            "a|failed|effects \"return, event\"",
+        ),
+    ] {
+        let task = grid.begin(client, supervisor, "ann|get");
+        grid.exchange(supervisor, &format!("{verb}|{task}|{rest}"));
+        assert!(grid.news(client)[0].starts_with(reply), "{reply}");
+    }
+    grid.begin(client, supervisor, "ann|get");
+    grid.call(1, |node, now| {
+        node.handle_disconnected(now, supervisor.1, Disconnect::Broken)
+            .unwrap()
+    });
+    assert!(grid.news(client)[0].starts_with("a|unavailable|"));
+}
+
+#[test]
+fn queries_leave_half_of_the_window_to_logged_calls() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
+    for number in 1..=9 {
+        grid.say(
+            client,
+            &format!("call\tq\tA\tann\tget\t{{}}\tc\t{number}\t1\n"),
+        );
+    }
+    assert_eq!(grid.news(supervisor).len(), 4);
+    grid.commit(client, supervisor, "ann", "");
+    assert_eq!(grid.exchange(supervisor, "done|1|return|ok|1").len(), 1);
+}
+
+#[test]
+fn without_a_replica_only_a_query_that_reads_is_logged() {
+    let mut grid = Grid::with_entities();
+    let (client, near, far) = (grid.greet(0), grid.declare(0, ""), grid.declare(1, ""));
+    grid.commit(client, far, "ann", "state|{\"n\":1}|put|m|a|1");
+    grid.exchange(client, "call|q|A|ann|get|{}|d|1|1");
+    assert!(calls(&grid.news(near))[0].starts_with("0|query|get|{}|{\"n\":1}"));
+    assert!(grid.exchange(near, "read|1|items|m|||asc|9")[0].starts_with("data|1|unavailable|"));
+    grid.exchange(near, "again|1|no data");
+    assert!(calls(&grid.news(far))[0].starts_with("0|client|get|"));
+    grid.exchange(far, "done|2|return|ok|1");
+    assert_eq!(grid.news(client), ["q|ok|1"]);
+}
+
+#[test]
+fn the_retry_of_a_logged_call_gets_its_result_although_its_handler_has_become_a_query() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(1), grid.supervise(1));
+    let attempts = ["call|a|A|ann|get|{}|c|1|1", "call|a|A|ann|get|{}|key|0|0"];
+    for (task, call) in (1..).zip(attempts) {
+        grid.exchange(client, call);
+        grid.exchange(supervisor, &format!("done|{task}|return|ok|7"));
+        grid.news(client);
+    }
+    grid.exchange(supervisor, "declare|w|A|get");
+    for call in attempts {
+        assert_eq!(grid.exchange(client, call), ["a|ok|7"]);
+    }
+}
