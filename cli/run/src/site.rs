@@ -23,7 +23,7 @@ pub(crate) struct Site {
     pub(crate) config: Config,
     pub(crate) tls: Option<Tls>,
     /// The gateway's certificate, and the authorities that it trusts.
-    pub(crate) gateway_files: Option<Files>,
+    gateway_files: Option<Files>,
 }
 
 impl Site {
