@@ -2,9 +2,13 @@
 
 use crate::Checked;
 use crate::directive::Directive;
-use crate::history::History;
-use crate::message::{Address, Answer, Task};
+use crate::effect::Answer;
+use crate::history::{Attempt, History, Version};
+use crate::message::{Address, Reply, Target, Task};
+use crate::read::Read;
 use chatroom_sim::observer::Violation;
+use std::ops::Range;
+use std::rc::Rc;
 
 /// The handlers and invariants of an application.
 pub(crate) trait Application {
@@ -12,8 +16,25 @@ pub(crate) trait Application {
     /// different results of one call race, and can the servers be checked in full.
     fn is_traceable(&self) -> bool;
 
+    /// Returns its `declare` requests, each with the tag `declare`.
+    fn declarations(&self) -> &[String];
+
+    /// Returns whether it declares this handler as a query.
+    fn is_query(&self, target: &Target) -> bool;
+
+    /// Returns what a run reads from its server before [`run`](Self::run).
+    fn reads(&self, _task: &Task) -> Vec<Read> {
+        Vec::new()
+    }
+
     /// Runs a handler. `attempt` counts the earlier runs for the same call.
-    fn run(&mut self, task: &Task, attempt: usize) -> Checked<Answer>;
+    fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer>;
+
+    /// Runs the function of a job. Returns its events, and the code and text for `end`.
+    fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)>;
+
+    /// Learns that the servers have accepted these events of the attempt with that index.
+    fn emitted(&mut self, history: &mut History, attempt: usize, events: Range<usize>) -> Checked;
 
     /// Returns the application's own account of the exception that a handler has just raised.
     fn explain_exception(&mut self) -> Option<Violation> {
@@ -23,20 +44,33 @@ pub(crate) trait Application {
     /// Learns that the simulation follows a directive now.
     fn observe(&mut self, _directive: &Directive) {}
 
+    /// Returns what its clients do now, beyond the plan.
+    fn improvise(&mut self, _history: &History, _is_at_rest: bool) -> Vec<Directive> {
+        Vec::new()
+    }
+
     /// Returns whether what the entities store may fill a shard, so that they need a larger quota.
     fn needs_more_room(&self, _history: &History) -> bool {
         true
     }
 
-    /// Checks a committed state of one entity.
-    fn check_state(&mut self, _entity: &Address, _state: &str) -> Checked {
+    /// Returns whether the servers' list lacks a dead letter that may still be on its way.
+    fn awaits_dead_letter(&self, _history: &History) -> bool {
+        false
+    }
+
+    /// Checks a committed version of one entity.
+    fn check_state(&mut self, _entity: &Address, _version: &Version) -> Checked {
         Ok(())
     }
 
-    /// Records that the current call of `entity` has left `state`, and checks a new state.
+    /// Records that the current call of `entity` has left `state`, and checks a new version.
     fn settle(&mut self, history: &mut History, entity: &Address, state: &str) -> Checked {
-        if history.settle(entity, state)? && !state.is_empty() {
-            self.check_state(entity, state)?;
+        let maps = Rc::clone(&history.entity(entity).versions.latest().maps);
+        let has_changed = history.settle(entity, state)?;
+        let latest = history.entity(entity).versions.latest();
+        if !state.is_empty() && (has_changed || maps != latest.maps) {
+            self.check_state(entity, latest)?;
         }
         Ok(())
     }

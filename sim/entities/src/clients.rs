@@ -2,11 +2,14 @@
 //! each request, at one server after the other, until it has a definite reply.
 
 use crate::application::Application;
+use crate::directive::ClientCall;
+use crate::effect::Answer;
 use crate::feed::Subscriber;
 use crate::grid;
 use crate::history::{DeadLetter, Feed, History, Request};
-use crate::message::{Address, Answer, Call, Origin, Reply, fields, untag};
+use crate::message::{Address, Call, Origin, Reply, fields, untag};
 use crate::network::{CLIENTS, Network};
+use crate::search::{Find, Search};
 use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Plan, PlanError};
@@ -17,7 +20,7 @@ use std::collections::BTreeMap;
 /// sets another time for callers.
 pub(crate) const TIMEOUT: u64 = 2 * SECOND;
 /// The pause before a request is repeated after an error.
-const BACKOFF: u64 = 150 * MS;
+pub(crate) const BACKOFF: u64 = 150 * MS;
 /// After this many failed runs of a call the operator retries it, and after twice as many crashes
 /// skips it.
 const FAILURES_BEFORE_REPAIR: usize = 3;
@@ -27,6 +30,14 @@ const FAILURES_BEFORE_REPAIR: usize = 3;
 enum Purpose {
     Call {
         request: usize,
+    },
+    /// Fetches the result of a call that has been submitted.
+    Result {
+        request: usize,
+    },
+    Find {
+        search: usize,
+        page: usize,
     },
     Events {
         entity: Address,
@@ -67,6 +78,8 @@ pub(crate) struct Clients {
     last_tag: u64,
     /// The tag of the last attempt to read the feed.
     feed_tag: u64,
+    /// How many deliveries there were when the dead letters were last asked for.
+    listed_at: Option<usize>,
 }
 
 impl Clients {
@@ -80,6 +93,7 @@ impl Clients {
             attempts: BTreeMap::new(),
             last_tag: 0,
             feed_tag: 0,
+            listed_at: None,
         })
     }
 
@@ -88,24 +102,41 @@ impl Clients {
         self.begin(Purpose::Feed, host);
     }
 
-    pub(crate) fn call(&mut self, history: &mut History, host: Host, call: Call) {
-        self.begin(
-            Purpose::Call {
-                request: history.requests.len(),
-            },
-            host,
-        );
+    pub(crate) fn call(
+        &mut self,
+        history: &mut History,
+        host: Host,
+        made: ClientCall,
+        is_query: bool,
+    ) {
+        let request = history.requests.len();
+        self.begin(Purpose::Call { request }, host);
+        // Calls alternate between the two ways to make a retry safe. One with a key is no query.
+        let has_key = made.is_submitted || (request.is_multiple_of(2) && !is_query);
+        // Each caller counts for itself, so that callers use the same keys.
+        let earlier = history.requests.iter();
+        let earlier = earlier.filter(|other| other.made.lineage.caller == made.lineage.caller);
         history.requests.push(Request {
-            call,
+            key: has_key.then(|| format!("key{}", earlier.count())),
+            made,
             attempts: 0,
             reply: None,
+            began_at: history.clock(),
+            replied_at: u64::MAX,
         });
+    }
+
+    pub(crate) fn find(&mut self, history: &mut History, host: Host, find: Find) {
+        let search = history.searches.len();
+        self.begin(Purpose::Find { search, page: 0 }, host);
+        history.searches.push(Search::new(find, history.clock()));
     }
 
     /// Gives a subscriber to each entity that has events and none yet.
     pub(crate) fn subscribe(&mut self, history: &History) {
         for (address, entity) in &history.entities {
-            if !entity.events.is_empty() && entity.received.is_empty() {
+            let has_events = !entity.events.is_empty() || !entity.progress.is_empty();
+            if has_events && entity.received.is_empty() {
                 self.begin(
                     Purpose::Events {
                         entity: address.clone(),
@@ -129,16 +160,27 @@ impl Clients {
         }
     }
 
-    /// Asks for the dead letters of each entity that had a failed call. Returns whether they have
-    /// all been read.
-    pub(crate) fn read_dead_letters(&mut self, history: &History) -> bool {
-        for (index, delivery) in history.deliveries.iter().enumerate() {
-            let entity = delivery.task.entity();
-            if history.error_of(index).is_some() && history.entities[entity].dead_letters.is_none()
-            {
-                let entity = entity.clone();
-                self.begin(Purpose::DeadLetters { entity, after: 0 }, self.any_host());
-            }
+    /// Asks for the dead letters of each entity that had a failed call or a job without a callback.
+    /// Returns whether they have all been read since the last call began.
+    pub(crate) fn read_dead_letters(&mut self, history: &mut History, again: bool) -> bool {
+        if self.reads_dead_letters() {
+            return false;
+        }
+        let count = history.deliveries.len();
+        if self.listed_at.replace(count) == Some(count) && !again {
+            return true;
+        }
+        for entity in history.entities.values_mut() {
+            entity.dead_letters = None;
+        }
+        let failed = (0..count).filter(|index| history.error_of(*index).is_some());
+        let unheard = history
+            .errands
+            .iter()
+            .filter(|begun| begun.errand.callback.is_empty());
+        for index in failed.chain(unheard.map(|begun| begun.set_by)) {
+            let entity = history.deliveries[index].task.entity().clone();
+            self.begin(Purpose::DeadLetters { entity, after: 0 }, self.any_host());
         }
         !self.reads_dead_letters()
     }
@@ -168,6 +210,8 @@ impl Clients {
                 history.unsettled().any(|index| index == *delivery)
             }
             Purpose::Call { .. }
+            | Purpose::Result { .. }
+            | Purpose::Find { .. }
             | Purpose::Events { .. }
             | Purpose::Feed
             | Purpose::DeadLetters { .. } => true,
@@ -242,17 +286,38 @@ impl Clients {
                 open.connection = None;
             }
             (_, "unavailable" | "uncertain" | "pending")
+            // An index may not have been declared yet, or wait for room.
+            | (Purpose::Find { .. }, "invalid" | "full")
             | (Purpose::Repair { .. }, "ok" | "rejected") => {}
             (Purpose::Call { .. }, "ok")
                 if application.is_traceable() && self.choice.on(tag).chance(losses) =>
             {
                 history.counts.hit("repeated a call whose reply was lost");
             }
+            (&Purpose::Call { request }, "ok") if history.requests[request].made.is_submitted => {
+                self.open.remove(&purpose);
+                self.begin(Purpose::Result { request }, self.any_host());
+            }
+            (Purpose::Result { request }, "expired") => {
+                let call = &history.requests[*request].made.call;
+                let text = format!("{call} was submitted, but its result is `expired`");
+                return violated("true-reply", text);
+            }
+            (&Purpose::Find { search, page }, "ok") => {
+                self.open.remove(&purpose);
+                let clock = history.clock();
+                history.searches[search].add_page(rest, clock);
+                if history.searches[search].ended_at.is_none() {
+                    let page = page + 1;
+                    self.begin(Purpose::Find { search, page }, self.any_host());
+                }
+            }
             (
-                Purpose::Call { request },
+                Purpose::Call { request } | Purpose::Result { request },
                 "ok" | "refused" | "failed" | "invalid" | "not-found" | "full" | "too-long",
             ) => {
                 history.requests[*request].reply = Some(Reply::new(code, rest));
+                history.requests[*request].replied_at = history.clock();
                 self.open.remove(&purpose);
             }
             (Purpose::Events { entity, after }, "ok" | "expired") => {
@@ -298,20 +363,30 @@ fn attempt(
     match purpose {
         Purpose::Call { request } => {
             history.requests[*request].attempts += 1;
-            let call = history.requests[*request].call.encode();
-            // Calls alternate between the two ways to make a retry safe.
-            if request % 2 == 0 {
-                return format!("call\t{tag}\t{call}\tkey{request}\t0\t0");
+            let Request { made, key, .. } = &history.requests[*request];
+            let (call, lineage) = (made.call.encode(), made.lineage.encode());
+            if let Some(key) = key {
+                return format!("{}\t{tag}\t{call}\t{key}\t0\t0{lineage}", made.verb());
             }
             let answered = history
                 .requests
                 .iter()
                 .take_while(|request| request.reply.is_some());
             format!(
-                "call\t{tag}\t{call}\tclient\t{}\t{}",
+                "call\t{tag}\t{call}\tclient\t{}\t{}{lineage}",
                 request + 1,
                 answered.count() + 1
             )
+        }
+        Purpose::Result { request } => {
+            let Request { made, key, .. } = &history.requests[*request];
+            let result = about("result", &made.call.target.entity);
+            let key = key.as_deref().unwrap_or_default();
+            format!("{result}\t{key}\t{}\t{}", tag % 2, made.lineage.caller)
+        }
+        Purpose::Find { search, .. } => {
+            let Search { find, cursor, .. } = &history.searches[*search];
+            format!("find\t{tag}\t{}", find.encode(Some(cursor)))
         }
         Purpose::Events { entity, after } => format!("{}\t{after}", about("events", entity)),
         Purpose::DeadLetters { entity, after } => format!("{}\t{after}", about("dead", entity)),
@@ -386,8 +461,7 @@ fn receive_dead_letters(history: &mut History, entity: &Address, reply: &str) ->
             _reason,
             more,
         ] = fields(rest);
-        let timer = untag(arguments).filter(|_| origin == "timer");
-        let arguments = timer.map_or(arguments, |(_, arguments)| arguments);
+        let arguments = untag(arguments).map_or(arguments, |(_, arguments)| arguments);
         letters.push(DeadLetter {
             origin: origin.into(),
             call: Call::new(&entity.kind, &entity.key, handler, arguments),
@@ -420,7 +494,10 @@ fn receive_summary(
         .filter(|index| history.deliveries[**index].task.origin == Origin::Client);
     let owed = owed.count()..=entity.deferred.len();
     let expected = [entity.timers.len(), entity.events.len()];
-    let agrees = [timers, last].map(str::parse) == expected.map(Ok)
+    let of_jobs = history.attempts.iter().map(|attempt| attempt.events.len());
+    let events = entity.events.len()..=entity.events.len() + of_jobs.sum::<usize>();
+    let agrees = timers.parse() == Ok(entity.timers.len())
+        && last.parse().is_ok_and(|last| events.contains(&last))
         && deferred.parse().is_ok_and(|count| owed.contains(&count));
     if application.is_traceable() && !agrees {
         return violated(

@@ -4,22 +4,77 @@
 //! something that client 0 of a host says. That client never connects, so the engine ignores the
 //! line, while plans keep their format and can be shrunk like any other.
 
+use crate::calendar::MAX_SKEW;
 use crate::feed::FEED;
-use crate::message::{Call, Target, excerpt, fields};
+use crate::message::{Call, Lineage, Target, excerpt, fields};
+use crate::search::Find;
 use crate::{HOUR, MS};
 use chatroom_agents::BUCKETS;
 use chatroom_machine::Instant;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan, PlanError, fault};
 
+/// What a client asks of an entity.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClientCall {
+    pub(crate) call: Call,
+    pub(crate) lineage: Lineage,
+    /// Whether the client submits it, and then fetches its result.
+    pub(crate) is_submitted: bool,
+}
+
+impl From<Call> for ClientCall {
+    fn from(call: Call) -> Self {
+        Self {
+            call,
+            lineage: Lineage::default(),
+            is_submitted: false,
+        }
+    }
+}
+
+impl ClientCall {
+    pub(crate) const fn verb(&self) -> &'static str {
+        if self.is_submitted { "submit" } else { "call" }
+    }
+}
+
+/// What happens to each call of a handler, or to each job of one function and owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    /// The result of its first run is lost.
+    Repeat,
+    /// It is so slow that other calls and timers overtake it.
+    Slow,
+    /// The job's attempts crash their worker after its function has run.
+    Crash,
+    /// They time out after its function has run.
+    Timeout,
+}
+
+impl Fault {
+    const ALL: [Self; 4] = [Self::Repeat, Self::Slow, Self::Crash, Self::Timeout];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Repeat => "repeat",
+            Self::Slow => "slow",
+            Self::Crash => "crash",
+            Self::Timeout => "timeout",
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Directive {
     /// A client makes a call, first at the directive's host.
-    Call(Call),
-    /// From now on this handler runs twice for each call.
-    Repeat(Target),
-    /// From now on this handler is so slow that other calls and timers overtake it.
-    Slow(Target),
+    Call(ClientCall),
+    /// A client fetches all pages of a `find`.
+    Find(Find),
+    /// From now on this handler or function has that fault.
+    Fault(Fault, Target),
+    /// From now on the date of the host's supervisor is ahead by this time.
+    Skew(i64),
     /// All clocks advance by this time.
     Wait(u64),
     /// The operator gives an entity type this many shards.
@@ -41,9 +96,13 @@ pub(crate) enum Directive {
 impl Directive {
     pub(crate) fn add_to(&self, plan: &mut Plan, at: u64, host: Host) {
         let text = match self {
-            Self::Call(call) => format!("call\t{}", call.encode()),
-            Self::Repeat(target) => format!("repeat\t{}", target.encode()),
-            Self::Slow(target) => format!("slow\t{}", target.encode()),
+            Self::Call(made) => {
+                let ClientCall { call, lineage, .. } = made;
+                format!("{}\t{}{}", made.verb(), call.encode(), lineage.encode())
+            }
+            Self::Find(find) => format!("find\t{}", find.encode(None)),
+            Self::Fault(fault, target) => format!("{}\t{}", fault.name(), target.encode()),
+            Self::Skew(time) => format!("skew\t{}", time / MS.cast_signed()),
             Self::Wait(time) => format!("wait\t{}", time / MS),
             Self::Reshard { kind, shards } => format!("reshard\t{kind}\t{shards}"),
             Self::Disconnect(time) => format!("disconnect\t{}", time / MS),
@@ -75,11 +134,25 @@ impl Directive {
             .ok()
             .filter(|text| !text.contains(['\n', '\r']))?;
         let directive = match fields(text) {
-            ["call", kind, key, handler, arguments, ""] if arguments.starts_with('{') => {
-                Self::Call(Call::new(kind, key, handler, arguments))
+            [
+                verb @ ("call" | "submit"),
+                kind,
+                key,
+                handler,
+                arguments,
+                caller,
+                trace,
+                "",
+            ] if arguments.starts_with('{') => Self::Call(ClientCall {
+                call: Call::new(kind, key, handler, arguments),
+                lineage: Lineage::new(caller, trace),
+                is_submitted: verb == "submit",
+            }),
+            ["find", ..] => Self::Find(Find::parse(text.strip_prefix("find\t")?)?),
+            ["skew", millis, "", ..] => {
+                let skew = millis.parse::<i64>().ok()?.checked_mul(MS.cast_signed());
+                Self::Skew(skew.filter(|skew| skew.unsigned_abs() <= MAX_SKEW)?)
             }
-            ["repeat", kind, key, handler, "", ""] => Self::Repeat(Target::new(kind, key, handler)),
-            ["slow", kind, key, handler, "", ""] => Self::Slow(Target::new(kind, key, handler)),
             ["wait", millis, "", ..] => Self::Wait(time(millis)?),
             ["reshard", kind, shards, "", ..] => Self::Reshard {
                 kind: kind.into(),
@@ -94,6 +167,10 @@ impl Directive {
             ["backup", "", ..] => Self::Backup,
             ["restore", "", ..] => Self::Restore,
             ["subscribe", millis, "", ..] => Self::Subscribe(time(millis)?),
+            [name, kind, key, handler, "", ..] => {
+                let fault = Fault::ALL.into_iter().find(|fault| fault.name() == name)?;
+                Self::Fault(fault, Target::new(kind, key, handler))
+            }
             _ => return None,
         };
         Some((*host, directive))
@@ -111,10 +188,11 @@ impl Directive {
     /// Returns whether this is about the feed, in a plan that has it.
     pub(crate) fn concerns_feed(&self) -> bool {
         match self {
-            Self::Call(call) => call.target.entity.kind == FEED,
+            Self::Call(made) => made.call.target.entity.kind == FEED,
             Self::Add | Self::Remove | Self::Backup | Self::Restore | Self::Subscribe(_) => true,
-            Self::Repeat(_)
-            | Self::Slow(_)
+            Self::Find(_)
+            | Self::Fault(..)
+            | Self::Skew(_)
             | Self::Wait(_)
             | Self::Reshard { .. }
             | Self::Disconnect(_) => false,
@@ -133,7 +211,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, repeat, slow, wait, reshard or disconnect, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, repeat, slow, crash, timeout, skew, wait, reshard or disconnect, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

@@ -4,13 +4,17 @@
 //! Its state may vanish or go back in time, so [`History`] keeps no model of it. It sends nothing,
 //! and each of its events names the one before, which lets its subscriber notice any gap.
 
+use crate::effect::{Answer, Edit, Effect};
 use crate::history::History;
-use crate::message::{Answer, Call, Effect, Reply, Task, fields};
+use crate::message::{Call, Reply, Task, fields};
+use crate::read::{Maps, Read};
 use crate::{Checked, violated};
 use chatroom_sim::random::Choice;
 
 pub(crate) const FEED: &str = "Feed";
 const KEY: &str = "news";
+/// Names the map that has the id of the last event, and that item.
+const LAST: &str = "last";
 /// Asks for the current position, with the name of its history.
 const NOW: &str = "now@";
 /// What the first event names as the one before it.
@@ -29,9 +33,8 @@ pub(crate) fn result(call: &Call) -> Reply {
 
 /// Runs a handler that publishes a few events. The state is `{"last":ID}`, with the id of the last
 /// event, and an event is `[PREVIOUS_ID,ID]`.
-pub(crate) fn publish(task: &Task, choice: Choice) -> Answer {
-    let state: serde_json::Value = serde_json::from_str(&task.state).unwrap_or_default();
-    let mut last = state["last"].as_u64().unwrap_or(NO_EVENT);
+pub(crate) fn publish(task: &Task, choice: Choice, has_map: bool) -> Answer {
+    let mut last = last_event(&task.state).unwrap_or(NO_EVENT);
     let mut effects = vec![Effect::Return(result(&task.call))];
     for index in 0..choice.on("events").between(1, 4) {
         let id = choice.at(index).between(1, 1 << 48);
@@ -39,7 +42,35 @@ pub(crate) fn publish(task: &Task, choice: Choice) -> Answer {
         last = id;
     }
     effects.push(Effect::State(format!(r#"{{"last":{last}}}"#)));
+    effects.extend(has_map.then(|| Effect::Map {
+        map: LAST.into(),
+        edit: Edit::Put {
+            key: LAST.into(),
+            value: last.to_string(),
+        },
+    }));
     Answer::Done(effects)
+}
+
+fn last_event(state: &str) -> Option<u64> {
+    serde_json::from_str::<serde_json::Value>(state).ok()?["last"].as_u64()
+}
+
+/// Returns a read of the whole map, which must be removed and restored with the state.
+pub(crate) fn read() -> Read {
+    Read::Items {
+        map: LAST.into(),
+        from: String::new(),
+        to: String::new(),
+        is_descending: false,
+        limit: 2,
+    }
+}
+
+/// Returns the maps that belong to a state.
+pub(crate) fn maps(state: &str) -> Maps {
+    let item = last_event(state).map(|last| (LAST.into(), last.to_string()));
+    [(LAST.into(), item.into_iter().collect())].into()
 }
 
 /// The feed's subscriber, which begins at the current end of the events.

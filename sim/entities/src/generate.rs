@@ -1,8 +1,8 @@
 //! Generates plans, which list the calls and faults of one run.
 
-use crate::directive::Directive;
-use crate::grid::{REPEATS, SHARDS, SLOW};
-use crate::message::Call;
+use crate::directive::{ClientCall, Directive};
+use crate::effect::JOB_TYPE;
+use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::{HOUR, MS, SECOND};
 use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
@@ -109,11 +109,17 @@ pub(crate) fn sparse_faults(seed: u64) -> Plan {
 }
 
 /// Adds `calls` in their order, and the faults that are specific to the entity types `kinds`.
-pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<Call>) {
+pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<ClientCall>) {
     let choice = Choice::seed(plan.seed).on("workload");
     SHARDS.set(plan, 1 + u64::from(choice.on("shards").chance(300)));
     for (note, rates) in [(REPEATS, [0, 200, 500]), (SLOW, [0, 100, 300])] {
         note.set(plan, rates[choice.on(note.name).below(3) as usize]);
+    }
+    if kinds.iter().any(|kind| kind.starts_with(JOB_TYPE)) {
+        FAILURES.set(
+            plan,
+            [0, 50, 200][choice.on(FAILURES.name).below(3) as usize],
+        );
     }
     // Calls of one burst overlap, and queue up in mailboxes.
     let bursts = choice.on("bursts").between(1, 2 * calls.len() as u64 + 1);
@@ -143,7 +149,7 @@ pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<Call>) 
 }
 
 /// Draws up to `most` independent choices.
-fn some(choice: Choice, most: u64) -> impl Iterator<Item = Choice> {
+pub(crate) fn some(choice: Choice, most: u64) -> impl Iterator<Item = Choice> {
     (0..choice.on("count").between(0, most)).map(move |index| choice.at(index))
 }
 
@@ -156,7 +162,7 @@ pub(crate) fn any_host(plan: &Plan, choice: Choice) -> Host {
     Host(choice.on("host").below(plan.hosts.into()) as u16)
 }
 
-fn moment(plan: &Plan, choice: Choice) -> u64 {
+pub(crate) fn moment(plan: &Plan, choice: Choice) -> u64 {
     let (first, last) = (
         plan.phases.warm_up.as_micros() / 2,
         plan.phases.heal.as_micros(),

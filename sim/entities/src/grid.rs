@@ -1,5 +1,6 @@
 //! The simulated grid, and the settings that a plan's notes give it.
 
+use crate::effect::JOB_TYPE;
 use crate::feed::FEED;
 use chatroom_agents::flaws::{Defect, Flawed, Options};
 use chatroom_agents::{AgentSpec, AgentType, Agents, Composition};
@@ -21,6 +22,8 @@ pub(crate) const SHARDS: Note = Note::new("shards", 1..=64, 1);
 pub(crate) const REPEATS: Note = Note::new("repeats", 0..=1_000, 0);
 /// How many of 1,000 handlers are slow.
 pub(crate) const SLOW: Note = Note::new("slow", 0..=1_000, 0);
+/// How many of 1,000 jobs crash in each attempt, and how many time out.
+pub(crate) const FAILURES: Note = Note::new("failures", 0..=1_000, 0);
 /// The bytes that a shard may store.
 pub(crate) const QUOTA: Note = Note::new("quota", 1..=u32::MAX, 2 << 30);
 /// The bytes of events that an entity retains.
@@ -33,7 +36,7 @@ pub(crate) const TIMEOUT: Note = Note::new("timeout", 100..=3_600_000, 2_000);
 pub(crate) const HAS_FEED: Note = Note::new("feed", 0..=1, 0);
 
 impl Note {
-    const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
+    pub(crate) const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
         Self {
             name,
             range,
@@ -71,7 +74,7 @@ impl Note {
 /// Creates the servers of one run.
 pub(crate) struct Grid {
     pub(crate) composition: Composition,
-    /// The names of the application's entity types.
+    /// The names of the application's entity types, with those for its jobs.
     pub(crate) kinds: Vec<String>,
     /// The agent of the feed, if the grid has it at any time.
     pub(crate) feed: Option<AgentSpec>,
@@ -112,8 +115,11 @@ impl Grid {
             if !kinds.contains(&agent.name) {
                 continue;
             }
+            if agent.name.starts_with(JOB_TYPE) {
+                agent.shards = Some(1);
+                continue;
+            }
             agent.shards = Some(SHARDS.get(plan)?);
-
             for note in [QUOTA, HISTORY] {
                 if plan.notes.contains_key(note.name) {
                     agent

@@ -8,11 +8,24 @@
 //! A full shard may not commit a run. It then refuses a client's call, and *holds* any other, which
 //! clients' calls may overtake.
 
+mod errands;
+mod timers;
+mod versions;
+
+pub(crate) use errands::{Attempt, Begun, LEASE};
+pub(crate) use timers::Timer;
+pub(crate) use versions::{Reading, Version};
+
+use crate::calendar::{Calendar, START};
+use crate::directive::ClientCall;
+use crate::effect::{Answer, Due, Effect};
 use crate::feed::FEED;
-use crate::message::{Address, Answer, Call, Effect, Origin, Reply, Task, excerpt, timer_tag};
+use crate::message::{Address, Call, Origin, Reply, Task, excerpt, timer_tag};
+use crate::search::Search;
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
+use versions::{Versions, maps_after};
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -28,6 +41,13 @@ pub(crate) struct History {
     pub(crate) entities: BTreeMap<Address, Entity>,
     /// The sends and callbacks that settled calls have caused, less those that were delivered.
     pub(crate) in_flight: i64,
+    pub(crate) errands: Vec<Begun>,
+    /// The delivery of each post that has arrived, by its tag. It may not be among `errands` yet.
+    pub(crate) arrivals: BTreeMap<u64, usize>,
+    pub(crate) attempts: Vec<Attempt>,
+    pub(crate) readings: Vec<Reading>,
+    pub(crate) searches: Vec<Search>,
+    pub(crate) calendar: Calendar,
     /// When a handler last ran for the first time, or asked for a retry.
     pub(crate) progress_at: u64,
     /// What happened, with the time of [`clock`](Self::clock).
@@ -51,9 +71,13 @@ pub(crate) enum Feed {
 
 /// A call of the workload.
 pub(crate) struct Request {
-    pub(crate) call: Call,
+    pub(crate) made: ClientCall,
+    /// Its idempotency key, or `None` if it has a number.
+    pub(crate) key: Option<String>,
     pub(crate) attempts: u32,
     pub(crate) reply: Option<Reply>,
+    pub(crate) began_at: u64,
+    pub(crate) replied_at: u64,
 }
 
 /// A call that has reached the front of its mailbox.
@@ -66,8 +90,10 @@ pub(crate) struct Delivery {
     pub(crate) committed: Option<usize>,
     /// What the caller must get.
     pub(crate) reply: Option<Reply>,
-    /// The timer that made this call.
+    /// The timer that made this call, as it was before.
     pub(crate) timer: Option<Timer>,
+    /// The entity at the time of the first task.
+    version: Version,
 }
 
 /// One run of a handler.
@@ -87,13 +113,18 @@ pub(crate) struct Entity {
     pub(crate) current: Option<usize>,
     /// The delivery that the current one may have overtaken.
     held: Option<usize>,
+    pub(crate) versions: Versions,
     pub(crate) timers: BTreeMap<String, Timer>,
+    /// The index of the errand that has each name.
+    errands: BTreeMap<String, usize>,
     /// The deliveries to which the entity owes a reply.
     pub(crate) deferred: BTreeSet<usize>,
     /// The timers and callbacks that have deferred their reply, each with that reply once it is
     /// sent. Nobody waits for it.
     pub(crate) unheard: BTreeMap<usize, Option<Reply>>,
     pub(crate) events: Vec<String>,
+    /// Its jobs' events that the servers have accepted, unless they are among `events`.
+    pub(crate) progress: Vec<String>,
     /// The events that the entity's subscriber received, by number.
     pub(crate) received: BTreeMap<usize, String>,
     /// The events for which the subscriber got `expired`.
@@ -111,22 +142,30 @@ pub(crate) struct DeadLetter {
     pub(crate) code: String,
 }
 
-pub(crate) struct Timer {
-    pub(crate) call: Call,
-    pub(crate) delay: u64,
-    /// The earliest time at which it may fire.
-    pub(crate) due: u64,
-    /// The delivery that set it.
-    pub(crate) set_by: usize,
-}
-
 pub(crate) enum Entry {
     /// A handler was started. The run is missing from its delivery if the worker never answered.
     Run {
         delivery: usize,
         run: usize,
     },
+    /// The function of the attempt with this index was started.
+    Attempt(usize),
+    /// An attempt has learnt that its job is cancelled.
+    Cancelled(String),
+    Query(Box<Task>, Option<Answer>),
     Fault(String),
+}
+
+impl Entity {
+    /// Returns whether its subscriber has its last event, and those of its jobs.
+    pub(crate) fn is_subscriber_current(&self) -> bool {
+        let has = |event| self.received.values().rev().any(|known| known == event);
+        let has_last = self.events.last().is_none_or(|last| {
+            let mut newest = self.received.range(self.events.len()..);
+            newest.any(|(_, event)| event == last)
+        });
+        has_last && self.progress.iter().all(has)
+    }
 }
 
 impl Run {
@@ -166,6 +205,11 @@ impl History {
         self.now + self.skipped
     }
 
+    /// Returns the true date.
+    pub(crate) fn date(&self) -> u64 {
+        START + self.clock()
+    }
+
     pub(crate) fn record(&mut self, entry: Entry) {
         self.timeline.push((self.clock(), entry));
     }
@@ -183,10 +227,17 @@ impl History {
         self.feed == Feed::Removed && address.kind == FEED
     }
 
-    pub(crate) fn timers(&self) -> impl Iterator<Item = &Timer> {
-        self.entities
-            .values()
-            .flat_map(|entity| entity.timers.values())
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Request> {
+        (self.requests.iter()).filter(|request| request.reply.is_none())
+    }
+
+    /// Returns whether a client or a callback may wait for a reply that an entity has deferred.
+    pub(crate) fn awaits_deferred_reply(&self) -> bool {
+        let mut entities = self.entities.values();
+        entities.any(|entity| !entity.deferred.is_empty())
+            && (self.in_flight > 0
+                || self.unanswered().next().is_some()
+                || self.open_errands().next().is_some())
     }
 
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = usize> {
@@ -209,7 +260,13 @@ impl History {
         };
         let first = &self.deliveries[index].task;
         let may_be_overtaken = self.has_quota && task.origin != Origin::Client;
+        // A call that overtakes a callback may cancel its errand, which changes the result.
+        if may_be_overtaken && task.errand.is_some() && first.origin != task.origin {
+            let mut known = self.deliveries.iter().map(|delivery| &delivery.task);
+            return Ok(known.position(|known| known.id == task.id && known.origin == task.origin));
+        }
         if (&first.call, &first.origin, first.time) != (&task.call, &task.origin, task.time)
+            || (&first.lineage.caller, first.date) != (&task.lineage.caller, task.date)
             || (first.state != task.state && !may_be_overtaken && !self.may_lose(task.entity()))
         {
             return violated(
@@ -233,29 +290,26 @@ impl History {
             self.entity(task.entity()).current = Some(index);
         }
         let mut timer = None;
-        match task.origin {
-            Origin::Client => {}
-            Origin::Entity if self.may_lose(task.entity()) => {}
-            Origin::Entity | Origin::Callback(_) => self.in_flight -= 1,
-            Origin::Timer { tag } => {
-                let entity = self.entity(task.entity());
-                let mut timers = entity.timers.iter();
-                let Some((name, _)) =
-                    timers.find(|(name, timer)| timer_tag(name) == tag && timer.call == task.call)
-                else {
-                    return violated(
-                        "timers",
-                        format!(
-                            "the timer {} ran, but is cancelled, has run or was never committed",
-                            task.call
-                        ),
-                    );
+        match (&task.origin, task.errand) {
+            (Origin::Client | Origin::Query | Origin::Job(_), _) => {}
+            (Origin::Entity, _) if self.may_lose(task.entity()) => {}
+            (Origin::Entity, Some(tag)) => drop(self.arrivals.insert(tag, index)),
+            (Origin::Callback(_), Some(tag)) => {
+                let Some(begun) = self.errands.iter_mut().find(|begun| begun.tag == tag) else {
+                    let text = format!("{} ran, but no committed run has that callback", task.call);
+                    return violated("atomic", text);
                 };
-                timer = entity.timers.remove(&name.clone());
+                begun.callbacks.push(index);
             }
+            (Origin::Entity | Origin::Callback(_), None) => self.in_flight -= 1,
+            (Origin::Timer { tag }, _) => timer = Some(self.fire(task, *tag)?),
         }
         self.progress_at = self.now;
         self.ids.insert(task.id.clone(), index);
+        let version = self.entities.get(task.entity()).map(|entity| Version {
+            events: entity.events.len(),
+            ..entity.versions.latest().clone()
+        });
         self.deliveries.push(Delivery {
             task: task.clone(),
             at: self.clock(),
@@ -263,8 +317,44 @@ impl History {
             committed: None,
             reply: None,
             timer,
+            version: version.unwrap_or_default(),
         });
         Ok(index)
+    }
+
+    /// Returns the timer that has caused `task`, and removes it unless it is a schedule.
+    fn fire(&mut self, task: &Task, tag: u64) -> Checked<Timer> {
+        let latest = self.calendar.latest();
+        let timers = &mut self.entity(task.entity()).timers;
+        let mut known = timers.iter_mut();
+        let Some((name, timer)) =
+            known.find(|(name, timer)| timer_tag(name) == tag && timer.call == task.call)
+        else {
+            return violated(
+                "timers",
+                format!(
+                    "the timer {} ran, but is cancelled, has run or was never committed",
+                    task.call
+                ),
+            );
+        };
+        let (name, before) = (name.clone(), timer.clone());
+        if timer.schedule().is_some() {
+            timer.fired.push(task.date.unwrap_or(0));
+            timer.plan(latest);
+        } else {
+            timers.remove(&name);
+        }
+        if !matches!(before.due, Due::After(_)) && task.date.is_none_or(|date| date > latest) {
+            let Task { call, date, .. } = task;
+            return violated(
+                "dates",
+                format!(
+                    "{call} ran for the date {date:?} µs, but the servers were told at most {latest} µs"
+                ),
+            );
+        }
+        Ok(before)
     }
 
     /// Records that the entity's current call has ended and left `state`. Returns whether the state
@@ -354,86 +444,111 @@ impl History {
     }
 
     fn apply(&mut self, address: &Address, index: usize, ran_at: u64) {
-        let mut effects = self.deliveries[index].effects().to_vec();
-        for effect in &effects {
-            if let Effect::Send { call, .. } = effect {
-                self.in_flight += i64::from(!self.may_lose(&call.target.entity));
-            }
-        }
-        let entity = self.entities.entry(address.clone()).or_default();
+        let effects = self.deliveries[index].effects();
+        let maps = maps_after(&self.entities[address].versions.latest().maps, effects);
+        let mut effects = Vec::from_iter(effects.iter().cloned().enumerate());
         // A handler may reply to the call that it defers, and a deletion comes last.
-        effects.sort_by_key(|effect| (*effect != Effect::Defer, *effect == Effect::Delete));
-        for effect in effects {
-            entity
-                .held
-                .take_if(|held| effect.cancels(&self.deliveries[*held].task.origin));
-            match effect {
-                Effect::Return(reply) => self.deliveries[index].reply = Some(reply),
-                Effect::Defer => match self.deliveries[index].task.origin {
-                    Origin::Client | Origin::Entity => entity.deferred.extend([index]),
-                    Origin::Timer { .. } | Origin::Callback(_) => {
-                        entity.unheard.extend([(index, None)])
-                    }
-                },
-                Effect::Reply { id, reply } => {
-                    if let Some(late) = self
-                        .ids
-                        .get(&id)
-                        .and_then(|index| entity.unheard.get_mut(index))
-                    {
-                        late.get_or_insert(reply.clone());
-                    }
-                    if let Some(deferred) = self
-                        .ids
-                        .get(&id)
-                        .and_then(|index| entity.deferred.take(index))
-                    {
-                        self.deliveries[deferred].reply = Some(reply);
-                        self.counts.hit("replied later");
-                    }
-                }
-                Effect::State(_) => {}
-                Effect::Delete => {
-                    entity.timers.clear();
-                    for late in entity.unheard.values_mut() {
-                        late.get_or_insert(Reply::new("failed", "deleted"));
-                    }
-                    for deferred in std::mem::take(&mut entity.deferred) {
-                        self.deliveries[deferred].reply = Some(Reply::new("failed", "deleted"));
-                        self.counts.hit("deleted an entity that owed a reply");
-                    }
-                }
-                Effect::Send { callback, .. } | Effect::Ask { callback, .. } => {
-                    self.in_flight += i64::from(!callback.is_empty());
-                }
-                Effect::Timer {
-                    name,
-                    delay,
-                    handler,
-                    arguments,
-                } => {
-                    let call = Call::new(&address.kind, &address.key, &handler, &arguments);
-                    entity.timers.insert(
-                        name,
-                        Timer {
-                            call,
-                            delay,
-                            due: ran_at + delay,
-                            set_by: index,
-                        },
-                    );
-                }
-                Effect::Cancel(name) => {
-                    if entity
-                        .timers
-                        .remove(&name)
-                        .is_some_and(|timer| timer.due < ran_at)
-                    {
-                        self.counts.hit("cancelled a timer that was due");
-                    }
-                }
-                Effect::Event(event) => entity.events.push(event),
+        effects.sort_by_key(|(_, effect)| (*effect != Effect::Defer, *effect == Effect::Delete));
+        for (position, effect) in effects {
+            self.apply_effect(address, index, position, effect, ran_at);
+        }
+        let settled_at = self.clock();
+        let entity = self.entity(address);
+        entity.versions.0.push(Version {
+            state: entity.state.clone(),
+            maps,
+            events: entity.events.len(),
+            made_by: Some(index),
+            settled_at,
+        });
+    }
+
+    /// Ends what `effect` cancels.
+    fn cancel(&mut self, address: &Address, index: usize, effect: &Effect, ran_at: u64) {
+        let entity = self.entities.entry(address.clone()).or_default();
+        entity
+            .held
+            .take_if(|held| effect.cancels(&self.deliveries[*held].task.origin));
+        let Some(name) = effect.takes_name() else {
+            return;
+        };
+        if let Some(timer) = entity.timers.remove(name)
+            && matches!(timer.due, Due::After(delay) if timer.set_at + delay < ran_at)
+        {
+            self.counts.hit("cancelled a timer that was due");
+        }
+        self.cancel_errand(address, name, index);
+    }
+
+    fn apply_effect(
+        &mut self,
+        address: &Address,
+        index: usize,
+        position: usize,
+        effect: Effect,
+        ran_at: u64,
+    ) {
+        if let Effect::Timer {
+            name,
+            due,
+            handler,
+            arguments,
+        } = &effect
+        {
+            let call = Call::new(&address.kind, &address.key, handler, arguments);
+            let timer = Timer::new(call, due.clone(), index, ran_at);
+            let old = self.entities[address].timers.get(name);
+            if !old.is_some_and(|old| timer.repeats(old)) {
+                self.cancel(address, index, &effect, ran_at);
+                self.entity(address).timers.insert(name.clone(), timer);
             }
+            return;
+        }
+        self.cancel(address, index, &effect, ran_at);
+        let entity = self.entities.entry(address.clone()).or_default();
+        match effect {
+            Effect::Return(reply) => self.deliveries[index].reply = Some(reply),
+            Effect::Defer => match self.deliveries[index].task.origin {
+                Origin::Timer { .. } | Origin::Callback(_) => {
+                    entity.unheard.extend([(index, None)])
+                }
+                Origin::Client | Origin::Entity | Origin::Query | Origin::Job(_) => {
+                    entity.deferred.extend([index]);
+                }
+            },
+            Effect::Reply { id, reply } => {
+                let Some(call) = self.ids.get(&id) else {
+                    return;
+                };
+                if let Some(late) = entity.unheard.get_mut(call) {
+                    late.get_or_insert(reply);
+                } else if entity.deferred.remove(call) {
+                    self.deliveries[*call].reply = Some(reply);
+                    self.counts.hit("replied later");
+                }
+            }
+            Effect::Delete => {
+                entity.timers.clear();
+                for late in entity.unheard.values_mut() {
+                    late.get_or_insert(Reply::new("failed", "deleted"));
+                }
+                for deferred in std::mem::take(&mut entity.deferred) {
+                    self.deliveries[deferred].reply = Some(Reply::new("failed", "deleted"));
+                    self.counts.hit("deleted an entity that owed a reply");
+                }
+            }
+            Effect::Send { call, callback, .. } => {
+                self.in_flight += i64::from(!self.may_lose(&call.target.entity));
+                self.in_flight += i64::from(!callback.is_empty());
+            }
+            Effect::Ask { callback, .. } => self.in_flight += i64::from(!callback.is_empty()),
+            Effect::Errand(errand) => self.begin_errand(index, position, errand, ran_at),
+            Effect::Event(event) => entity.events.push(event),
+            Effect::State(_)
+            | Effect::Map { .. }
+            | Effect::Timer { .. }
+            | Effect::Cancel(_)
+            | Effect::Trace(_) => {}
         }
     }
 }

@@ -11,8 +11,12 @@
 #![cfg_attr(not(unix), allow(dead_code, reason = "workers need Unix sockets"))]
 
 mod application;
+mod calendar;
 mod clients;
 mod directive;
+mod effect;
+mod endless;
+mod faults;
 mod feed;
 mod generate;
 mod grid;
@@ -20,13 +24,17 @@ mod history;
 mod message;
 mod network;
 mod operator;
+mod read;
+mod runner;
 #[cfg(test)]
 mod scenarios;
+mod search;
 mod servers;
 mod simulation;
 mod supervisors;
 #[cfg(unix)]
 mod user;
+mod waits;
 
 pub use servers::EntityServers;
 #[cfg(unix)]

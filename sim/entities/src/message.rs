@@ -2,6 +2,7 @@
 //! parser shares no code with the servers', so that it can't share their mistakes.
 
 use crate::MS;
+use crate::effect::{JOB_TYPE, millis};
 use chatroom_sim::random::Choice;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -81,7 +82,7 @@ impl Call {
     }
 }
 
-/// Formatted as in `Account("ann").deposit(amount=5)`.
+/// Formatted as in `Account("ann").deposit(amount=5)`, or for a job as in `charge(amount=5)`.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let arguments = match serde_json::from_str::<BTreeMap<String, &RawValue>>(&self.arguments) {
@@ -91,13 +92,10 @@ impl fmt::Display for Call {
             }
             Err(_) => self.arguments.clone(),
         };
-        write!(
-            f,
-            "{}.{}({})",
-            self.target.entity,
-            self.target.handler,
-            excerpt(&arguments)
-        )
+        if !self.target.entity.kind.starts_with(JOB_TYPE) {
+            write!(f, "{}.", self.target.entity)?;
+        }
+        write!(f, "{}({})", self.target.handler, excerpt(&arguments))
     }
 }
 
@@ -130,10 +128,19 @@ impl fmt::Display for Reply {
     }
 }
 
-/// Hashes a timer's name. A task does not say which timer has fired, so servers get a timer's
-/// arguments wrapped as `{"TAG":ARGUMENTS}`. Workers never see the wrapper.
+/// Wraps the arguments of a timer, a post or an errand's callback as `{"TAG":ARGUMENTS}`, since a
+/// task does not say which effect has caused it. Workers never see the wrapper.
+pub(crate) fn tagged(tag: u64, arguments: &str) -> String {
+    format!("{{\"{tag}\":{arguments}}}")
+}
+
 pub(crate) fn timer_tag(name: &str) -> u64 {
     Choice::seed(0).on(name).bits()
+}
+
+/// Returns the tag for the effect at `position` in an answer to the call `id`.
+pub(crate) fn errand_tag(id: &str, position: usize) -> u64 {
+    Choice::seed(0).on(id).at(position as u64).bits()
 }
 
 pub(crate) fn untag(wrapped: &str) -> Option<(u64, &str)> {
@@ -151,12 +158,61 @@ pub(crate) enum Origin {
         tag: u64,
     },
     Callback(Reply),
+    Query,
+    Job(Offer),
+}
+
+/// What the task for an attempt of a job has beside the fields of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Offer {
+    pub(crate) epoch: String,
+    pub(crate) ticket: String,
+    /// Counts the job's attempts, from 1.
+    pub(crate) number: u64,
+    pub(crate) timeout: u64,
+    /// The key of the entity that has started the job.
+    pub(crate) owner: String,
+}
+
+impl Offer {
+    fn parse(text: &str) -> Option<Self> {
+        let [epoch, ticket, number, timeout, owner, _] = fields(text);
+        Some(Self {
+            epoch: epoch.into(),
+            ticket: ticket.into(),
+            number: number.parse().ok()?,
+            timeout: millis(timeout)?,
+            owner: owner.into(),
+        })
+    }
+}
+
+/// What a call passes on. An empty field stands for none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lineage {
+    pub(crate) caller: String,
+    pub(crate) trace: String,
+}
+
+impl Lineage {
+    pub(crate) fn new(caller: &str, trace: &str) -> Self {
+        Self {
+            caller: caller.into(),
+            trace: trace.into(),
+        }
+    }
+
+    /// Returns the last fields of a request, each after a tab.
+    pub(crate) fn encode(&self) -> String {
+        let fields = format!("\t{}\t{}", self.caller, self.trace);
+        fields.trim_end_matches('\t').into()
+    }
 }
 
 /// A server's request to run a handler.
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
-    /// The message for the worker.
+    /// The message, without the tag of its arguments.
     pub(crate) line: String,
     /// Identifies this attempt on its connection.
     pub(crate) number: u64,
@@ -165,231 +221,63 @@ pub(crate) struct Task {
     /// The log time at which the call joined its mailbox.
     pub(crate) time: u64,
     pub(crate) origin: Origin,
+    /// The [`errand_tag`] of the post that it is, or of the errand whose callback it is.
+    pub(crate) errand: Option<u64>,
     pub(crate) call: Call,
     pub(crate) state: String,
+    pub(crate) lineage: Lineage,
+    /// The date at which its timer was due.
+    pub(crate) date: Option<u64>,
 }
 
 impl Task {
+    const ARGUMENTS: usize = 9;
+    const DATE: usize = 15;
+
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let [
-            "task",
-            number,
-            kind,
-            key,
-            id,
-            time,
-            _,
-            origin,
-            handler,
-            arguments,
-            state,
-            code,
-            value,
-        ] = fields(line)
-        else {
+        let ["task", number, kind, key, id, time, _, origin, rest] = fields(line) else {
             return None;
         };
-        let (timer, arguments) = match origin {
-            "timer" => untag(arguments)?,
-            _ => (0, arguments),
-        };
+        let [handler, arguments, state, code, value, rest] = fields(rest);
+        let [caller, trace, date, offer] = fields(rest);
+        let is_internal = matches!(origin, "entity" | "timer" | "callback");
+        let untagged = untag(arguments).filter(|_| is_internal);
+        let mut tag = untagged.map(|(tag, _)| tag);
+        let arguments = untagged.map_or(arguments, |(_, arguments)| arguments);
         let mut line = Vec::from_iter(line.split('\t'));
-        *line.get_mut(9)? = arguments;
+        *line.get_mut(Self::ARGUMENTS)? = arguments;
         Some(Self {
             line: line.join("\t"),
             number: number.parse().ok()?,
             id: id.into(),
-            time: time.parse::<u64>().ok()?.checked_mul(MS)?,
+            time: millis(time)?,
             origin: match origin {
                 "client" => Origin::Client,
                 "entity" => Origin::Entity,
-                "timer" => Origin::Timer { tag: timer },
+                "timer" => Origin::Timer { tag: tag.take()? },
                 "callback" => Origin::Callback(Reply::new(code, value)),
+                "query" => Origin::Query,
+                "task" => Origin::Job(Offer::parse(offer)?),
                 _ => return None,
             },
+            errand: tag,
             call: Call::new(kind, key, handler, arguments),
             state: state.into(),
+            lineage: Lineage::new(caller, trace),
+            date: millis(date),
         })
+    }
+
+    /// Returns the message for a worker, which has `date` unless the server has set one.
+    pub(crate) fn line_at(&self, date: u64) -> String {
+        let date = (self.date.unwrap_or(date) / MS).to_string();
+        let mut line = Vec::from_iter(self.line.split('\t'));
+        line.resize(line.len().max(Self::DATE + 1), "");
+        line[Self::DATE] = &date;
+        line.join("\t")
     }
 
     pub(crate) fn entity(&self) -> &Address {
         &self.call.target.entity
-    }
-}
-
-/// Something that a handler does. An empty `callback` stands for none.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    Return(Reply),
-    Defer,
-    Reply {
-        id: String,
-        reply: Reply,
-    },
-    State(String),
-    Delete,
-    Send {
-        call: Call,
-        callback: String,
-        context: String,
-    },
-    Ask {
-        route: String,
-        message: String,
-        callback: String,
-        context: String,
-    },
-    Timer {
-        name: String,
-        delay: u64,
-        handler: String,
-        arguments: String,
-    },
-    Cancel(String),
-    Event(String),
-}
-
-impl Effect {
-    fn parse<'a>(name: &str, mut next: impl FnMut() -> &'a str) -> Option<Self> {
-        Some(match name {
-            "return" => Self::Return(Reply::new(next(), next())),
-            "defer" => Self::Defer,
-            "reply" => Self::Reply {
-                id: next().into(),
-                reply: Reply::new(next(), next()),
-            },
-            "state" => Self::State(next().into()),
-            "delete" => Self::Delete,
-            "send" => Self::Send {
-                call: Call::new(next(), next(), next(), next()),
-                callback: next().into(),
-                context: next().into(),
-            },
-            "ask" => Self::Ask {
-                route: next().into(),
-                message: next().into(),
-                callback: next().into(),
-                context: next().into(),
-            },
-            "timer" => Self::Timer {
-                name: next().into(),
-                delay: next().parse::<u64>().ok()?.saturating_mul(MS),
-                handler: next().into(),
-                arguments: next().into(),
-            },
-            "cancel" => Self::Cancel(next().into()),
-            "event" => Self::Event(next().into()),
-            _ => return None,
-        })
-    }
-
-    /// Returns whether this removes a waiting call with that origin from its mailbox.
-    pub(crate) fn cancels(&self, origin: &Origin) -> bool {
-        if let Self::Timer { name, .. } | Self::Cancel(name) = self {
-            *origin
-                == Origin::Timer {
-                    tag: timer_tag(name),
-                }
-        } else {
-            *self == Self::Delete && matches!(origin, Origin::Timer { .. })
-        }
-    }
-
-    fn encode(&self) -> String {
-        match self {
-            Self::Return(reply) => format!("return\t{}\t{}", reply.code, reply.value),
-            Self::Defer => "defer".into(),
-            Self::Reply { id, reply } => format!("reply\t{id}\t{}\t{}", reply.code, reply.value),
-            Self::State(state) => format!("state\t{state}"),
-            Self::Delete => "delete".into(),
-            Self::Send {
-                call,
-                callback,
-                context,
-            } => format!("send\t{}\t{callback}\t{context}", call.encode()),
-            Self::Ask {
-                route,
-                message,
-                callback,
-                context,
-            } => format!("ask\t{route}\t{message}\t{callback}\t{context}"),
-            Self::Timer {
-                name,
-                delay,
-                handler,
-                arguments,
-            } => format!(
-                "timer\t{name}\t{}\t{handler}\t{{\"{}\":{arguments}}}",
-                delay / MS,
-                timer_tag(name)
-            ),
-            Self::Cancel(name) => format!("cancel\t{name}"),
-            Self::Event(event) => format!("event\t{event}"),
-        }
-    }
-}
-
-/// How one run of a handler ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    Done(Vec<Effect>),
-    Again(String),
-    Crashed,
-}
-
-impl Answer {
-    /// Parses a worker's answer to the task with this number.
-    pub(crate) fn parse(line: &str, task: u64) -> Option<Self> {
-        match fields(line) {
-            [_, number, _] if number.parse() != Ok(task) => None,
-            ["again", _, reason] => Some(Self::Again(reason.into())),
-            ["done", _, rest] => {
-                let (mut rest, mut effects) = (rest.split('\t'), Vec::new());
-                while let Some(name) = rest.next() {
-                    effects.push(Effect::parse(name, || rest.next().unwrap_or_default())?);
-                }
-                Some(Self::Done(effects))
-            }
-            _ => None,
-        }
-    }
-
-    pub(crate) fn encode(&self, task: u64) -> String {
-        match self {
-            Self::Done(effects) => format!(
-                "done\t{task}\t{}",
-                Vec::from_iter(effects.iter().map(Effect::encode)).join("\t")
-            ),
-            Self::Again(reason) => format!("again\t{task}\t{reason}"),
-            Self::Crashed => format!("crashed\t{task}\tthe worker exited"),
-        }
-    }
-
-    pub(crate) fn effects(&self) -> &[Effect] {
-        match self {
-            Self::Done(effects) => effects,
-            Self::Again(_) | Self::Crashed => &[],
-        }
-    }
-
-    /// Returns the state that committing this answer leaves.
-    pub(crate) fn state_after<'a>(&'a self, before: &'a str) -> &'a str {
-        let mut after = before;
-        for effect in self.effects() {
-            if let Effect::State(state) = effect {
-                after = state;
-            } else if *effect == Effect::Delete {
-                return "";
-            }
-        }
-        after
-    }
-}
-
-#[test]
-fn the_simulator_knows_each_effect_of_the_protocol() {
-    for kind in chatroom_entity_protocol::EffectKind::ALL {
-        let effect = Effect::parse(kind.name(), || "1");
-        assert!(effect.is_some(), "this parser lacks the effect `{kind}`");
     }
 }

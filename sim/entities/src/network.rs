@@ -20,6 +20,8 @@ pub(crate) const SUPERVISOR: u8 = 2;
 const OPERATOR: u8 = 3;
 /// The number of the connection on which the operator takes and restores backups.
 pub(crate) const BACKUPS: u8 = 4;
+/// The number of the connection on which all supervisors hold and end the attempts of jobs.
+pub(crate) const JOBS: u8 = 5;
 
 /// The engine's observer. The simulation empties its queues after every simulated millisecond.
 #[derive(Default)]

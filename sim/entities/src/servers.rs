@@ -1,6 +1,10 @@
 //! The check of the servers that host entities, for `chatroom sim --protocol entities`.
 
+mod audit;
 mod exerciser;
+mod extras;
+mod features;
+mod fields;
 mod oracle;
 mod plans;
 mod quota;
@@ -19,10 +23,17 @@ use chatroom_sim::trace::{Record, Recorder};
 use exerciser::{Exerciser, KINDS, STORE};
 
 /// The situations that a large sweep must reach, with any profile.
-const EXPECTED: [&str; 11] = [
+const EXPECTED: [&str; 20] = [
+    "answered a query without the log",
+    "cancelled a post",
+    "cancelled a running job",
     "cancelled a timer that was due",
     "deleted an entity that owed a reply",
+    "found keys on several pages",
     "kept a dead letter",
+    "kept a job as a dead letter",
+    "lost an attempt with its supervisor",
+    "reached a date",
     "refused a call at the quota",
     "repeated a call whose reply was lost",
     "replied later",
@@ -30,7 +41,9 @@ const EXPECTED: [&str; 11] = [
     "restored a type",
     "skipped a call",
     "subscribed before the first event",
+    "timed a post out",
     "told a subscriber of a gap",
+    "went on with a schedule",
 ];
 
 /// Injected bugs below the entities. Those of `--protocol agents` have other names.
@@ -78,7 +91,7 @@ impl EntityServers {
             agents,
             ..Composition::default()
         };
-        let mut grid = Grid::new(plan, &base, entity_type, &KINDS.map(String::from))?;
+        let mut grid = Grid::new(plan, &base, entity_type, &exerciser::kinds(plan)?)?;
         grid.defect = self.bug_among(&DEFECTS);
         if HAS_FEED.get(plan)? == 1 {
             let mut steps = Directive::all(plan);

@@ -1,15 +1,16 @@
 //! One run: executes a plan's calls and faults, and continues until the entities are *at rest*,
-//! which is when no call, reply or timer is pending.
+//! which is when no call, reply, timer or job is pending.
 
 use crate::application::Application;
 use crate::clients::{self, Clients};
-use crate::directive::Directive;
+use crate::directive::{Directive, Fault};
 use crate::grid::{FlawedGrid, Grid, QUOTA};
 use crate::history::{Entry, Feed, History};
-use crate::message::{Address, Call};
-use crate::network::{Network, SUPERVISOR};
+use crate::message::{Address, Call, Target};
+use crate::network::{CLIENTS, Network};
 use crate::operator::Operator;
 use crate::supervisors::Supervisors;
+use crate::waits::{self, SHORT_WAIT, Wait};
 use crate::{Checked, HOUR, MS, SECOND, violated};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::Engine;
@@ -23,8 +24,6 @@ use std::collections::{BTreeSet, VecDeque};
 const TICK: u64 = 20 * MS;
 /// How long something may be pending without any progress, once all faults have ended.
 const DEADLINE: u64 = 15 * SECOND;
-/// Timers up to this long are waited for. For longer ones all clocks are advanced.
-const SHORT_TIMER: u64 = SECOND;
 /// The longest skip while a client waits: servers may forget a client that is silent for a day.
 const MAX_SKIP_WITH_CLIENTS: u64 = 6 * HOUR;
 /// A run with more calls than this, and a fifth as many for each call from a client, is endless.
@@ -43,8 +42,8 @@ pub(crate) struct Outcome {
     pub(crate) hash: u64,
     pub(crate) recorder: Option<Recorder>,
     pub(crate) history: History,
-    /// The `Repeat` and `Slow` directives that were in force.
-    pub(crate) handler_faults: BTreeSet<Directive>,
+    /// The faults of handlers and jobs that were in force.
+    pub(crate) handler_faults: BTreeSet<(Fault, Target)>,
 }
 
 pub(crate) fn simulate(
@@ -113,7 +112,7 @@ pub(crate) fn simulate(
         hash: outcome.hash,
         recorder,
         history: simulation.history,
-        handler_faults: simulation.supervisors.handler_faults,
+        handler_faults: simulation.supervisors.faults.in_force,
     })
 }
 
@@ -140,10 +139,9 @@ impl Simulation<'_> {
             self.react(&mut engine.observer().1)?;
             if self.history.now.is_multiple_of(TICK) {
                 self.tick(&mut engine.observer().1)?;
-                if self.schedule.is_empty()
-                    && self.pending().is_none()
-                    && self.has_read_dead_letters()
-                {
+                let is_at_rest = self.schedule.is_empty() && self.pending().is_none();
+                let acts = self.improvise(&mut engine.observer().1, is_at_rest);
+                if is_at_rest && !acts && self.has_read_dead_letters() {
                     return self.application.check_at_rest(&self.history);
                 }
             }
@@ -157,12 +155,26 @@ impl Simulation<'_> {
     }
 
     fn has_read_dead_letters(&mut self) -> bool {
-        !self.application.is_traceable() || self.clients.read_dead_letters(&self.history)
+        let again = self.application.awaits_dead_letter(&self.history);
+        !self.application.is_traceable() || self.clients.read_dead_letters(&mut self.history, again)
+    }
+
+    /// Lets the application's clients act beyond the plan. Returns whether they did.
+    fn improvise(&mut self, network: &mut Network, is_at_rest: bool) -> bool {
+        let directives = self.application.improvise(&self.history, is_at_rest);
+        let acts = !directives.is_empty();
+        for directive in directives {
+            let turn = self.history.requests.len() + self.history.searches.len();
+            let host = Host((turn % usize::from(self.plan.hosts)) as u16);
+            self.calm_at = self.calm_at.max(self.history.now);
+            self.follow(network, host, directive);
+        }
+        acts
     }
 
     fn react(&mut self, network: &mut Network) -> Checked {
         for (client, message) in std::mem::take(&mut network.received) {
-            if client.number == SUPERVISOR {
+            if client.number != CLIENTS {
                 self.supervisors.receive(
                     client,
                     &message,
@@ -200,6 +212,10 @@ impl Simulation<'_> {
         {
             self.follow(network, host, directive);
         }
+        let time = std::mem::take(&mut self.supervisors.runner.skip);
+        if time > 0 {
+            self.skip(network, time);
+        }
         self.supervisors
             .run_due(network, &mut self.history, self.application)
     }
@@ -207,12 +223,17 @@ impl Simulation<'_> {
     fn follow(&mut self, network: &mut Network, host: Host, directive: Directive) {
         self.application.observe(&directive);
         match directive {
-            Directive::Call(call) => {
-                self.clients.call(&mut self.history, host, call);
+            Directive::Call(made) => {
+                let is_query = self.application.is_query(&made.call.target);
+                self.clients.call(&mut self.history, host, made, is_query);
                 self.clients.send_due(network, &mut self.history);
             }
-            Directive::Repeat(_) | Directive::Slow(_) => {
-                self.supervisors.handler_faults.insert(directive);
+            Directive::Find(find) => self.clients.find(&mut self.history, host, find),
+            Directive::Fault(fault, target) => {
+                self.supervisors.faults.in_force.insert((fault, target));
+            }
+            Directive::Skew(skew) => {
+                self.history.calendar.skews.insert(host, skew);
             }
             Directive::Wait(time) => self.skip(network, time),
             Directive::Reshard { kind, shards } => {
@@ -248,16 +269,20 @@ impl Simulation<'_> {
         }
         if self
             .supervisors
+            .faults
             .overtake_at
             .take_if(|at| *at <= now)
             .is_some()
         {
             self.overtake_slow_handler(network);
         }
-        self.supervisors.keep_alive(network, &self.history);
+        let declarations = self.application.declarations();
+        self.supervisors
+            .keep_alive(network, &mut self.history, declarations);
         // While calls follow each other, their tasks show the states for free.
         let is_quiet = now >= self.history.progress_at + 2 * TICK;
-        let needs_states = self.schedule.is_empty() || self.supervisors.overtake_at.is_some();
+        let needs_states =
+            self.schedule.is_empty() || self.supervisors.faults.overtake_at.is_some();
         if needs_states && (is_quiet || now.is_multiple_of(10 * TICK)) {
             self.clients.inspect(&self.history);
         }
@@ -265,8 +290,10 @@ impl Simulation<'_> {
             self.clients.subscribe(&self.history);
         }
         self.clients.send_due(network, &mut self.history);
-        if now >= self.calm_at && self.history.unsettled().next().is_none() {
-            self.skip_to_next_timer(network);
+        // A skip would end the leases of running jobs.
+        let runs_job = self.supervisors.runner.current(&self.history).is_some();
+        if now >= self.calm_at && self.history.unsettled().next().is_none() && !runs_job {
+            self.skip_next_wait(network);
         }
         self.lift_quota_if_stalled(network);
         self.check_progress()
@@ -299,11 +326,9 @@ impl Simulation<'_> {
 
     /// Lets the timers of the next hour fire: all of them, or in every other seed the first.
     fn overtake_slow_handler(&mut self, network: &mut Network) {
-        let left = self
-            .history
-            .timers()
-            .map(|timer| timer.due.saturating_sub(self.history.clock()));
-        let left = left.filter(|left| (SHORT_TIMER / 2..=HOUR).contains(left));
+        let waits = waits::all(&self.history);
+        let left = waits.map(|wait| wait.due.saturating_sub(self.history.clock()));
+        let left = left.filter(|left| (SHORT_WAIT / 2..=HOUR).contains(left));
         let time = if self.plan.seed.is_multiple_of(2) {
             left.max()
         } else {
@@ -314,29 +339,35 @@ impl Simulation<'_> {
         }
     }
 
-    fn skip_to_next_timer(&mut self, network: &mut Network) {
+    fn skip_next_wait(&mut self, network: &mut Network) {
         let history = &self.history;
-        let next = history.timers().min_by_key(|timer| timer.due);
-        let Some(timer) = next.filter(|timer| timer.delay > SHORT_TIMER) else {
+        let Some(Wait {
+            due,
+            slack,
+            is_delay,
+        }) = waits::all(history).min_by_key(|wait| wait.due)
+        else {
             return;
         };
-        let left = timer.due.saturating_sub(history.clock());
-        // Log time stands still without a leader, so a timer can be late by up to its whole delay.
-        let mut time = if left == 0 { timer.delay } else { left };
-        let has_clients = history
-            .requests
-            .iter()
-            .any(|request| request.reply.is_none());
-        if has_clients {
-            time = time.min(MAX_SKIP_WITH_CLIENTS);
-        }
-        // Gives a due timer the time to fire, and clients the time to repeat their calls.
-        let must_pause = left == 0 || time > HOUR / 4;
-        if must_pause && history.now < self.skipped_at.max(self.calm_at) + clients::TIMEOUT {
+        let left = due.saturating_sub(history.clock());
+        let mut time = if left == 0 { slack } else { left };
+        if (if is_delay { slack } else { time }) <= SHORT_WAIT {
             return;
         }
-        // A timer that is merely late counts as progress, but one that is lost must not.
-        if history.clock() < timer.due + 2 * timer.delay {
+        if history.unanswered().next().is_some() {
+            time = time.min(MAX_SKIP_WITH_CLIENTS);
+        }
+        // Gives what is due the time to happen, and clients the time to repeat their calls.
+        let must_pause = left == 0 || time > HOUR / 4;
+        let mut since = self.skipped_at.max(self.calm_at);
+        if !is_delay && left == 0 {
+            since = since.max(history.progress_at);
+        }
+        if must_pause && history.now < since + clients::TIMEOUT {
+            return;
+        }
+        // What is merely late counts as progress, but what is lost must not.
+        if history.clock() < due + 2 * slack {
             self.history.progress_at = self.history.now;
         }
         self.skip(network, time.min(MAX_MOMENT));
@@ -377,15 +408,21 @@ impl Simulation<'_> {
         if let Some(delivery) = history.unsettled().next() {
             return Some(Pending::Result(&history.deliveries[delivery].task.call));
         }
-        if let Some(timer) = history.timers().next() {
+        if let Some(attempt) = self.supervisors.runner.current(history) {
+            return Some(Pending::Result(&attempt.task.call));
+        }
+        if let Some(timer) = waits::awaited_timers(history).next() {
             return Some(Pending::Timer(&timer.call));
         }
-        if let Some(request) = history
-            .requests
-            .iter()
-            .find(|request| request.reply.is_none())
-        {
-            return Some(Pending::Reply(&request.call));
+        if let Some(request) = history.unanswered().next() {
+            return Some(Pending::Reply(&request.made.call));
+        }
+        if let Some(begun) = history.open_errands().next() {
+            return Some(Pending::Reply(&begun.errand.call));
+        }
+        let mut searches = history.searches.iter();
+        if searches.any(|search| search.ended_at.is_none()) {
+            return Some(Pending::Search);
         }
         if history.in_flight > 0 {
             return Some(Pending::Messages);
@@ -402,9 +439,7 @@ impl Simulation<'_> {
             .entities
             .iter()
             .filter(|_| self.application.is_traceable());
-        let behind = subscribed.find(|(_, entity)| {
-            !entity.events.is_empty() && !entity.received.contains_key(&entity.events.len())
-        });
+        let behind = subscribed.find(|(_, entity)| !entity.is_subscriber_current());
         behind.map(|(address, _)| Pending::Events(address))
     }
 
@@ -417,7 +452,8 @@ impl Simulation<'_> {
             .max();
         match (pending, deferred) {
             (Pending::Operator, _) => "a change, backup or restore never ends".into(),
-            (Pending::DeadLetters, _) => "the dead letters are never listed".into(),
+            (Pending::DeadLetters, _) => "the dead letters are never listed in full".into(),
+            (Pending::Search, _) => "a `find` never gets its last page".into(),
             (Pending::Result(call), _) => format!("{call} never ends"),
             (Pending::Timer(call), _) => format!("the timer {call} never fires"),
             (Pending::Reply(_) | Pending::Messages, Some(delivery)) => {
@@ -440,6 +476,7 @@ impl Simulation<'_> {
 enum Pending<'a> {
     Operator,
     DeadLetters,
+    Search,
     Result(&'a Call),
     Timer(&'a Call),
     Reply(&'a Call),

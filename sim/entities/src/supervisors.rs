@@ -2,61 +2,59 @@
 //! application's handlers, and delay or repeat those runs on purpose.
 
 use crate::application::Application;
-use crate::directive::Directive;
-use crate::grid::{Grid, REPEATS, SLOW};
-use crate::history::{Entry, History, Run};
-use crate::message::{Address, Answer, Effect, Origin, Target, Task, fields};
-use crate::network::{Network, SUPERVISOR};
-use crate::{Checked, HOUR, MS, SECOND, violated};
+use crate::calendar::Schedule;
+use crate::directive::Fault;
+use crate::effect::{Answer, Due, Effect, Errand, millis};
+use crate::endless::{DROPPED_TIMER, Rounds, end_schedule};
+use crate::faults::{Faults, SLOW_RUN};
+use crate::grid::Grid;
+use crate::history::{Entry, History, Reading, Run};
+use crate::message::{Origin, Task, fields};
+use crate::network::{JOBS, Network, SUPERVISOR};
+use crate::read::Read;
+use crate::runner::Runner;
+use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
-use chatroom_sim::sometimes::Sometimes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// How long a slow handler takes, not counting the time that is skipped meanwhile.
-const SLOW_RUN: u64 = 800 * MS;
-/// The maximum number of slow calls in a run.
-const MAX_SLOW_CALLS: usize = 6;
-/// A call that has asked for this many retries is stuck.
-const MAX_RETRIES: usize = 50;
-/// How many calls of an entity may set timers after the last call from any client. Later timers are
-/// dropped, so that an application with a periodic timer comes to rest.
-const MAX_TIMER_ROUNDS: u32 = 50;
-/// Longer timers are dropped.
-const MAX_TIMER: u64 = 10 * 366 * 24 * HOUR;
-/// The name under which dropped timers are counted.
-pub(crate) const DROPPED_TIMER: &str = "dropped a timer";
+/// A call or job that has asked for this many retries is stuck.
+pub(crate) const MAX_RETRIES: usize = 50;
 
 /// A task that waits for its run. A connection has at most a window of them.
 struct Queued {
     task: Task,
-    delivery: usize,
+    /// `None` for a query.
+    delivery: Option<usize>,
     client: Client,
     connection: Option<u64>,
     run_at: u64,
+    /// What it has yet to read, the last first, and whether it waits for that one's data.
+    reads: Vec<Read>,
+    is_reading: bool,
+    /// Why a read has failed.
+    error: Option<String>,
 }
 
 #[derive(Clone, Default)]
 struct Supervisor {
     connect_at: u64,
     ping_at: u64,
+    /// What it has declared on its connection.
+    declared: Vec<String>,
 }
 
 pub(crate) struct Supervisors<'a> {
     grid: &'a Grid,
     choice: Choice,
-    repeat_rate: u32,
-    slow_rate: u32,
-    /// The `Repeat` and `Slow` directives in force: the plan's, and those drawn at the two rates.
-    pub(crate) handler_faults: BTreeSet<Directive>,
+    pub(crate) faults: Faults,
+    pub(crate) runner: Runner,
     supervisors: Vec<Supervisor>,
     queue: Vec<Queued>,
     /// When each slow delivery runs.
     slow: BTreeMap<usize, u64>,
-    /// When timers should overtake a slow handler.
-    pub(crate) overtake_at: Option<u64>,
-    timer_rounds: BTreeMap<Address, u32>,
+    rounds: Rounds,
 }
 
 impl<'a> Supervisors<'a> {
@@ -64,14 +62,12 @@ impl<'a> Supervisors<'a> {
         Ok(Self {
             grid,
             choice: Choice::seed(plan.seed).on("supervisors"),
-            repeat_rate: REPEATS.get(plan)?,
-            slow_rate: SLOW.get(plan)?,
-            handler_faults: BTreeSet::new(),
+            faults: Faults::new(plan)?,
+            runner: Runner::new(plan),
             supervisors: vec![Supervisor::default(); plan.hosts.into()],
             queue: Vec::new(),
             slow: BTreeMap::new(),
-            overtake_at: None,
-            timer_rounds: BTreeMap::new(),
+            rounds: Rounds::default(),
         })
     }
 
@@ -83,8 +79,13 @@ impl<'a> Supervisors<'a> {
         self.supervisors[host.index()].connect_at = until;
     }
 
-    /// Connects to the servers that run, and pings them.
-    pub(crate) fn keep_alive(&mut self, network: &mut Network, history: &History) {
+    /// Connects to the servers that run, pings them, and tells them of changed `declarations`.
+    pub(crate) fn keep_alive(
+        &mut self,
+        network: &mut Network,
+        history: &mut History,
+        declarations: &[String],
+    ) {
         for (host, supervisor) in (0..).map(Host).zip(&mut self.supervisors) {
             let client = Client {
                 host,
@@ -93,7 +94,10 @@ impl<'a> Supervisors<'a> {
             if network.connection(client).is_some() {
                 if history.clock() >= supervisor.ping_at {
                     supervisor.ping_at = history.clock() + SECOND;
-                    network.send(client, "ping\tping");
+                    match history.calendar.tell(host, history.clock()) {
+                        Some(date) => network.send(client, format!("ping\tping\t{}", date / MS)),
+                        None => network.send(client, "ping\tping"),
+                    }
                 }
             } else if network.is_running(host) && history.now >= supervisor.connect_at {
                 supervisor.connect_at = history.now + 50 * MS;
@@ -106,6 +110,13 @@ impl<'a> Supervisors<'a> {
                     client,
                     format!("work\twork\t{window}\t{}", self.grid.kinds.join("\t")),
                 );
+                supervisor.declared.clear();
+            }
+            if network.connection(client).is_some() && supervisor.declared != declarations {
+                supervisor.declared = declarations.into();
+                for declaration in declarations {
+                    network.send(client, declaration);
+                }
             }
         }
     }
@@ -118,37 +129,70 @@ impl<'a> Supervisors<'a> {
         history: &mut History,
         application: &mut dyn Application,
     ) -> Checked {
-        let Some(task) = Task::parse(message) else {
-            match fields(message) {
-                ["work" | "ping", "ok", _] => {}
-                ["work" | "ping", "unavailable", _] => network.close(client),
-                _ => {
-                    return violated(
-                        "protocol",
-                        format!("a supervisor got {message:?}: expected a task"),
-                    );
+        if client.number == JOBS {
+            return (self.runner).receive(message, history, application, &mut self.faults);
+        }
+        if let Some(task) = Task::parse(message) {
+            return self.take(task, client, network, history, application);
+        }
+        match fields(message) {
+            ["work" | "ping" | "declare" | "next", "ok", _] | ["next", "unavailable", _] => {}
+            ["work" | "ping" | "declare", "unavailable", _] => network.close(client),
+            ["data", task, result] => {
+                let connection = network.connection(client);
+                let has_asked = |queued: &&mut Queued| {
+                    queued.connection == connection && task.parse() == Ok(queued.task.number)
+                };
+                if let Some(queued) = self.queue.iter_mut().find(has_asked) {
+                    queued.receive_data(result, history);
                 }
             }
-            return Ok(());
-        };
-        let delivery = match history.find(&task)? {
-            Some(delivery) => delivery,
-            None => {
-                application.settle(history, task.entity(), &task.state)?;
-                self.admit(&task, history)?
+            ["when", question, schedule] => {
+                let date = next_date(schedule).map(|date| (date / MS).to_string());
+                let date = date.unwrap_or_default();
+                if network.connection(client).is_some() {
+                    network.send(client, format!("next\tnext\t{question}\t{date}"));
+                }
             }
+            _ => {
+                let text = format!("a supervisor got {message:?}: expected a task");
+                return violated("protocol", text);
+            }
+        }
+        Ok(())
+    }
+
+    fn take(
+        &mut self,
+        task: Task,
+        client: Client,
+        network: &Network,
+        history: &mut History,
+        application: &mut dyn Application,
+    ) -> Checked {
+        if let Origin::Job(offer) = task.origin.clone() {
+            (self.runner).offer(client.host, task, offer, history, &mut self.faults);
+            return Ok(());
+        }
+        let delivery = if task.origin == Origin::Query {
+            None
+        } else if let Some(delivery) = history.find(&task)? {
+            Some(delivery)
+        } else {
+            application.settle(history, task.entity(), &task.state)?;
+            Some(self.admit(&task, history)?)
         };
         let usual = history.now + self.choice.on(&task.call.encode()).below(10 * MS);
-        let run_at = self
-            .slow
-            .get(&delivery)
-            .map_or(usual, |slow| usual.max(*slow));
+        let slow = delivery.and_then(|delivery| self.slow.get(&delivery));
         self.queue.push(Queued {
+            reads: application.reads(&task),
+            is_reading: false,
+            error: None,
             task,
             delivery,
             client,
             connection: network.connection(client),
-            run_at,
+            run_at: slow.map_or(usual, |slow| usual.max(*slow)),
         });
         Ok(())
     }
@@ -157,75 +201,97 @@ impl<'a> Supervisors<'a> {
     fn admit(&mut self, task: &Task, history: &mut History) -> Checked<usize> {
         let delivery = history.deliver(task)?;
         if task.origin == Origin::Client {
-            self.timer_rounds.clear();
+            self.rounds.reset();
         }
-        let target = &task.call.target;
-        self.draw_faults(target);
-        if self.slow.len() < MAX_SLOW_CALLS
-            && self
-                .handler_faults
-                .contains(&Directive::Slow(target.clone()))
-        {
+        self.faults.draw_for_handler(&task.call.target);
+        if self.faults.is_slow(&task.call.target, history.now) {
             self.slow.insert(delivery, history.now + SLOW_RUN);
-            self.overtake_at.get_or_insert(history.now + SLOW_RUN / 4);
             history.record(Entry::Fault(format!("{} is slow", task.call)));
         }
         Ok(delivery)
     }
 
-    /// The draw depends only on the seed and the handler, so a plan that lists the drawn faults
-    /// has the same run, and a shrinker can remove them one by one.
-    fn draw_faults(&mut self, target: &Target) {
-        let choice = self.choice.on(&target.encode());
-        if choice.on("repeat").chance(self.repeat_rate) {
-            self.handler_faults
-                .insert(Directive::Repeat(target.clone()));
-        }
-        if choice.on("slow").chance(self.slow_rate) {
-            self.handler_faults.insert(Directive::Slow(target.clone()));
-        }
-    }
-
-    /// Runs the tasks that are due, and sends their answers.
+    /// Runs the tasks that are due, and sends their reads or answers.
     pub(crate) fn run_due(
         &mut self,
         network: &mut Network,
         history: &mut History,
         application: &mut dyn Application,
     ) -> Checked {
-        while let Some(index) = self
-            .queue
-            .iter()
-            .position(|queued| queued.run_at <= history.now)
-        {
-            let queued = self.queue.remove(index);
-            if queued.connection.is_none() || queued.connection != network.connection(queued.client)
-            {
+        loop {
+            self.queue.retain(|queued| {
+                queued.connection.is_some()
+                    && queued.connection == network.connection(queued.client)
+            });
+            let is_due = |queued: &Queued| queued.run_at <= history.now && !queued.is_reading;
+            let Some(index) = self.queue.iter().position(is_due) else {
+                return self.runner.work(network, history, application);
+            };
+            let queued = &mut self.queue[index];
+            if let Some(read) = queued.reads.last() {
+                queued.is_reading = true;
+                network.send(
+                    queued.client,
+                    format!("read\t{}\t{read}", queued.task.number),
+                );
                 continue;
             }
-            let runs = &history.deliveries[queued.delivery].runs;
-            let first_result = runs.iter().position(Run::may_commit);
-            let repeats = runs.is_empty()
-                && self
-                    .handler_faults
-                    .contains(&Directive::Repeat(queued.task.call.target.clone()));
-            let races = application.is_traceable();
-            if repeats && !races {
-                self.run(&queued, history, application)?.is_discarded = true;
-            }
-            let run = self.run(&queued, history, application)?;
-            let answer = match first_result {
-                // Nothing would tell which result the servers commit, so the first always wins.
-                Some(first) if !races => {
-                    run.is_discarded = true;
-                    &history.deliveries[queued.delivery].runs[first].answer
+            let queued = self.queue.remove(index);
+            match queued.delivery {
+                Some(delivery) => {
+                    self.run_call(&queued, delivery, network, history, application)?
                 }
-                _ => &run.answer,
-            };
-            network.send(queued.client, answer.encode(queued.task.number));
-            if repeats && races {
-                self.disconnect(network, queued.client.host, history.now);
+                None => self.run_query(&queued, network, history, application)?,
             }
+        }
+    }
+
+    fn run_query(
+        &self,
+        queued: &Queued,
+        network: &mut Network,
+        history: &mut History,
+        application: &mut dyn Application,
+    ) -> Checked {
+        let task = &queued.task;
+        let answer = queued.answer(0, history, application);
+        history.record(Entry::Query(task.clone().into(), answer.clone().ok()));
+        let answer = answer?;
+        for effect in answer.effects() {
+            self.check_effect(task, effect, application)?;
+        }
+        network.send(queued.client, answer.encode(task));
+        Ok(())
+    }
+
+    fn run_call(
+        &mut self,
+        queued: &Queued,
+        delivery: usize,
+        network: &mut Network,
+        history: &mut History,
+        application: &mut dyn Application,
+    ) -> Checked {
+        let runs = &history.deliveries[delivery].runs;
+        let first_result = runs.iter().position(Run::may_commit);
+        let repeats = runs.is_empty() && self.faults.has(Fault::Repeat, &queued.task.call.target);
+        let races = application.is_traceable();
+        if repeats && !races {
+            self.run(queued, delivery, history, application)?
+                .is_discarded = true;
+        }
+        let run = self.run(queued, delivery, history, application)?;
+        let answer = match first_result {
+            // Nothing would tell which result the servers commit, so the first always wins.
+            Some(first) if !races => {
+                run.is_discarded = true;
+                &history.deliveries[delivery].runs[first].answer
+            }
+            _ => &run.answer,
+        };
+        network.send(queued.client, answer.encode(&queued.task));
+        if repeats && races {
+            self.disconnect(network, queued.client.host, history.now);
         }
         Ok(())
     }
@@ -233,20 +299,32 @@ impl<'a> Supervisors<'a> {
     fn run<'h>(
         &mut self,
         queued: &Queued,
+        index: usize,
         history: &'h mut History,
         application: &mut dyn Application,
     ) -> Checked<&'h mut Run> {
         let (task, at) = (&queued.task, history.clock());
-        let attempt = history.deliveries[queued.delivery].runs.len();
+        let attempt = history.deliveries[index].runs.len();
         history.record(Entry::Run {
-            delivery: queued.delivery,
+            delivery: index,
             run: attempt,
         });
-        let mut answer = application.run(task, attempt)?;
-        let delivery = &mut history.deliveries[queued.delivery];
+        let mut answer = match end_schedule(history, &history.deliveries[index]) {
+            Some(answer) => {
+                history.counts.hit(DROPPED_TIMER);
+                answer
+            }
+            None => queued.answer(attempt, history, application)?,
+        };
+        let delivery = &mut history.deliveries[index];
         let verdict = match &mut answer {
             Answer::Done(effects) => {
-                self.limit_timers(task, attempt, effects, &mut history.counts);
+                if self.rounds.limit(task, attempt == 0, effects, at) {
+                    history.counts.hit(DROPPED_TIMER);
+                }
+                history.calendar.is_needed |= effects.iter().any(
+                    |effect| matches!(effect, Effect::Timer { due, .. } if !matches!(due, Due::After(_))),
+                );
                 effects
                     .iter()
                     .try_for_each(|effect| self.check_effect(task, effect, application))
@@ -271,31 +349,6 @@ impl<'a> Supervisors<'a> {
             is_discarded: false,
         });
         verdict.map(|()| &mut delivery.runs[attempt])
-    }
-
-    fn limit_timers(
-        &mut self,
-        task: &Task,
-        attempt: usize,
-        effects: &mut [Effect],
-        counts: &mut Sometimes,
-    ) {
-        if !effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Timer { .. }))
-        {
-            return;
-        }
-        let rounds = self.timer_rounds.entry(task.entity().clone()).or_default();
-        *rounds += u32::from(attempt == 0);
-        for effect in effects {
-            if let Effect::Timer { name, delay, .. } = effect
-                && (*rounds > MAX_TIMER_ROUNDS || *delay > MAX_TIMER)
-            {
-                *effect = Effect::Cancel(std::mem::take(name));
-                counts.hit(DROPPED_TIMER);
-            }
-        }
     }
 
     fn check_effect(
@@ -326,15 +379,59 @@ impl<'a> Supervisors<'a> {
                 ),
             );
         }
-        if let Effect::Send { call, .. } = effect
+        if let Effect::Timer {
+            due: Due::Every(schedule),
+            ..
+        } = effect
+            && let Err(error) = schedule.next(schedule.from)
+        {
+            return violated("schedules", format!("{}: {error}", task.call));
+        }
+        if let Effect::Send { call, .. } | Effect::Errand(Errand { call, .. }) = effect
             && !self.grid.kinds.contains(&call.target.entity.kind)
             && !self.grid.has_route(kind, &call.target.entity.kind)
         {
             return violated(
                 "routes",
-                format!("{kind} sends {call}, but the application has no such type"),
+                format!("{kind} sends {call}, but the application has no such type or task"),
             );
         }
         Ok(())
     }
+}
+
+impl Queued {
+    fn receive_data(&mut self, result: &str, history: &mut History) {
+        self.is_reading = false;
+        match (fields(result), self.reads.pop()) {
+            (["ok", data], Some(read)) => history.readings.push(Reading {
+                task: self.task.clone(),
+                read,
+                data: data.into(),
+            }),
+            ([_, reason], _) => {
+                self.reads.clear();
+                self.error = Some(reason.into());
+            }
+        }
+    }
+
+    fn answer(
+        &self,
+        attempt: usize,
+        history: &History,
+        application: &mut dyn Application,
+    ) -> Checked<Answer> {
+        match &self.error {
+            Some(reason) => Ok(Answer::Again(reason.clone())),
+            None => application.run(&self.task, attempt, history),
+        }
+    }
+}
+
+/// Answers the fields `RULE ZONE DATE AFTER` of a `when`.
+fn next_date(question: &str) -> Option<u64> {
+    let [rule, zone, from, after] = fields(question);
+    let schedule = Schedule::new(rule, zone, millis(from)?);
+    schedule.next(millis(after)?).ok()
 }

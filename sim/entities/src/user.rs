@@ -7,11 +7,11 @@ mod worker;
 
 pub use coverage::Coverage;
 
+use crate::endless::DROPPED_TIMER;
 use crate::generate::{add_workload, sparse_faults};
 use crate::grid::Grid;
 use crate::history::Entry;
 use crate::simulation::{Detail, Outcome, simulate};
-use crate::supervisors::DROPPED_TIMER;
 use chatroom_agents::{Composition, entity_type};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
@@ -41,9 +41,9 @@ pub struct Totals {
     pub calls: usize,
     /// The calls from clients that got an error, such as a refusal.
     pub errors: usize,
-    /// The runs of handlers.
+    /// The runs of handlers and tasks.
     pub runs: usize,
-    /// The runs that repeated an earlier run for the same call.
+    /// The runs that repeated an earlier run for the same call or task.
     pub repeats: usize,
 }
 
@@ -139,7 +139,7 @@ impl ApplicationTest {
             .workload(seed, Choice::seed(seed).on("calls").between(8, 30))?;
         let mut plan = sparse_faults(seed);
         plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
-        add_workload(&mut plan, &self.worker.kinds, calls);
+        add_workload(&mut plan, &self.worker.all_kinds(), calls);
         let outcome = self.run(&plan)?;
         self.count(&outcome);
         Counterexample::of(&plan, &outcome)
@@ -171,8 +171,8 @@ impl ApplicationTest {
 
     fn run(&mut self, plan: &Plan) -> io::Result<Outcome> {
         let invalid = |error: PlanError| io::Error::other(error.to_string());
-        let grid =
-            Grid::new(plan, &self.agents, entity_type(), &self.worker.kinds).map_err(invalid)?;
+        let grid = Grid::new(plan, &self.agents, entity_type(), &self.worker.all_kinds())
+            .map_err(invalid)?;
         self.worker.reset(plan.seed)?;
         let outcome = simulate(plan, &grid, &mut self.worker, Detail::None).map_err(invalid)?;
         if outcome.verdict.simulated >= plan.phases.end.as_micros() {
@@ -190,7 +190,7 @@ impl ApplicationTest {
             {
                 return Err(io::Error::other(format!(
                     "the test calls {}: {}",
-                    request.call, reply.value
+                    request.made.call, reply.value
                 )));
             }
         }
@@ -207,10 +207,14 @@ impl ApplicationTest {
                 usize::from(request.reply.as_ref().is_some_and(|reply| !reply.is_ok()));
         }
         for (_, entry) in &history.timeline {
-            if let Entry::Run { run, .. } = entry {
-                self.totals.runs += 1;
-                self.totals.repeats += usize::from(*run > 0);
-            }
+            let is_repeat = match entry {
+                Entry::Run { run, .. } => *run > 0,
+                Entry::Attempt(index) => history.attempts[*index].offer.number > 1,
+                Entry::Query(..) => false,
+                Entry::Cancelled(_) | Entry::Fault(_) => continue,
+            };
+            self.totals.runs += 1;
+            self.totals.repeats += usize::from(is_repeat);
         }
     }
 }

@@ -1,24 +1,38 @@
 //! The application with which the servers are checked. Each run of a handler draws its own effects,
 //! and marks them with random ids. So whatever a client or worker sees can be traced to one run.
 
+use super::audit::Audit;
+use super::extras::{self, FUNCTION};
+use super::features::Features;
+use super::fields::{self, FIELDS};
 use super::oracle::Oracle;
 use super::quota::Quota;
 use crate::application::Application;
-use crate::directive::Directive;
+use crate::directive::{ClientCall, Directive};
+use crate::effect::{Answer, Due, Effect, JOB_TYPE};
 use crate::feed;
-use crate::grid::QUOTA;
-use crate::history::History;
-use crate::message::{Address, Answer, Call, Effect, Origin, Reply, Task};
+use crate::grid::{HISTORY, QUOTA};
+use crate::history::{Attempt, History};
+use crate::message::{Address, Call, Origin, Reply, Target, Task};
+use crate::read::Read;
 use crate::{Checked, MS, SECOND};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use serde_json::{Value, json};
+use std::ops::Range;
 
 pub(super) const KINDS: [&str; 2] = ["Left", "Right"];
 /// The name of a `kv` agent, and of the route to it.
 pub(super) const STORE: &str = "store";
 const KEYS: [&str; 3] = ["ann", "bob b", "zoë"];
-const TIMERS: [&str; 2] = ["first", "second"];
+/// The names that timers and errands take from each other.
+pub(super) const NAMES: [&str; 2] = ["first", "second"];
+/// The query, which returns the [`digest`] of its state.
+pub(super) const PEEK: &str = "peek";
+/// The handler that keeps its key busy for the [audit](super::audit).
+pub(super) const BLOCK: &str = "block";
+/// The handler that never replies.
+pub(super) const IGNORE: &str = "ignore";
 /// The bytes of padding in the events of `sense` and the sends of `flood`.
 const PADDING: usize = 2_000;
 
@@ -26,22 +40,35 @@ pub(super) struct Exerciser {
     pub(super) oracle: Oracle,
     quota: Quota,
     has_quota: bool,
+    features: Features,
+    /// Whether jobs have events. Only a subscriber that misses none can tell their order.
+    emits: bool,
+    audit: Audit,
+    /// Which of the [`FIELDS`] have an index by now.
+    indexed: [bool; FIELDS.len()],
+    declarations: Vec<String>,
     /// The plan's future additions and removals of the feed, in order.
     feed_changes: Vec<Directive>,
     /// Whether the feed is being removed for good, so that the code no longer sends to it.
     lacks_feed: bool,
 }
 
+/// Returns the entity types of a plan, except for the feed.
+pub(super) fn kinds(plan: &Plan) -> Result<Vec<String>, PlanError> {
+    let jobs = (Features::of(plan)?.jobs).map(|_| format!("{JOB_TYPE}{FUNCTION}"));
+    Ok(KINDS.map(String::from).into_iter().chain(jobs).collect())
+}
+
 /// Draws at least `least` calls.
-pub(super) fn workload(choice: Choice, least: u64) -> Vec<Call> {
+pub(super) fn workload(choice: Choice, least: u64) -> Vec<ClientCall> {
     let count = choice.on("calls").between(least, least + 7);
     (0..count)
-        .map(|index| any_call(choice.at(index), choice.at(index), 2))
+        .map(|index| any_call(choice.at(index), choice.at(index), 2).into())
         .collect()
 }
 
 /// Draws a call to the entity that `receiver` selects.
-fn any_call(receiver: Choice, choice: Choice, depth: u64) -> Call {
+pub(super) fn any_call(receiver: Choice, choice: Choice, depth: u64) -> Call {
     let handler = match choice.on("handler").below(50) {
         0 => "poison",
         1 => "crash",
@@ -54,7 +81,7 @@ fn any_call(receiver: Choice, choice: Choice, depth: u64) -> Call {
     Call::new(&kind, &key, handler, &arguments(choice, depth))
 }
 
-fn any_entity(choice: Choice) -> Address {
+pub(super) fn any_entity(choice: Choice) -> Address {
     Address {
         kind: KINDS[usize::from(choice.on("kind").chance(300))].into(),
         key: KEYS[choice.on("key").below(4) as usize % KEYS.len()].into(),
@@ -67,7 +94,7 @@ pub(super) fn call(handler: &str, depth: u64, choice: Choice) -> Call {
     Call::new(&kind, &key, handler, &arguments(choice, depth))
 }
 
-fn id(choice: Choice) -> u64 {
+pub(super) fn id(choice: Choice) -> u64 {
     choice.on("id").below(1 << 48)
 }
 
@@ -80,8 +107,18 @@ fn ok(choice: Choice) -> Reply {
     Reply::new("ok", &id(choice).to_string())
 }
 
+pub(super) fn digest(state: &str) -> Reply {
+    ok(Choice::seed(0).on(state))
+}
+
 fn state(choice: Choice) -> Effect {
     Effect::State(format!(r#"{{"run":{}}}"#, id(choice)))
+}
+
+/// Returns the source of all draws for a call. Only the calls of a schedule share their arguments.
+fn choice_for(task: &Task) -> Choice {
+    let choice = Choice::seed(0).on(&task.call.arguments);
+    task.date.map_or(choice, |_| choice.on(&task.id))
 }
 
 /// Returns the arguments of a task, and the depth of the calls that it may cause.
@@ -92,7 +129,7 @@ fn parse_arguments(task: &Task) -> (Value, Option<u64>) {
 }
 
 /// Draws the handler of a timer or callback, whose error would reach nobody.
-fn unheard_handler(choice: Choice) -> String {
+pub(super) fn unheard_handler(choice: Choice) -> String {
     let refuses = choice.on("refuses").chance(80);
     if refuses { "refuse" } else { "step" }.into()
 }
@@ -115,7 +152,7 @@ fn step(task: &Task, choice: Choice) -> Vec<Effect> {
     if depth.is_some() && choice.on("defers").chance(150) {
         effects.push(Effect::Timer {
             name: id(choice).to_string(),
-            delay: choice.on("delay").below(500) * MS,
+            due: Due::After(choice.on("delay").below(500) * MS),
             handler: "step".into(),
             arguments: json!({"id": id(choice), "owed": task.id}).to_string(),
         });
@@ -127,7 +164,7 @@ fn step(task: &Task, choice: Choice) -> Vec<Effect> {
 }
 
 fn any_effect(receiver: Choice, choice: Choice, depth: Option<u64>) -> Option<Effect> {
-    let name = choice.on("name").pick(&TIMERS)?.to_string();
+    let name = choice.on("name").pick(&NAMES)?.to_string();
     let (callback, context) = (unheard_handler(choice), arguments(choice.on("context"), 0));
     Some(match choice.on("effect").below(12) {
         0..=1 => Effect::Send {
@@ -155,7 +192,7 @@ fn any_effect(receiver: Choice, choice: Choice, depth: Option<u64>) -> Option<Ef
             };
             Effect::Timer {
                 name,
-                delay,
+                due: Due::After(delay),
                 handler: unheard_handler(choice),
                 arguments: arguments(choice, depth?),
             }
@@ -171,7 +208,7 @@ fn tick(task: &Task, choice: Choice, delay: u64, mut effects: Vec<Effect>) -> An
     effects.extend([state(choice), Effect::Return(ok(choice))]);
     effects.extend(parse_arguments(task).1.map(|depth| Effect::Timer {
         name: handler.clone(),
-        delay,
+        due: Due::After(delay),
         handler: handler.clone(),
         arguments: arguments(choice, depth),
     }));
@@ -182,10 +219,8 @@ fn tick(task: &Task, choice: Choice, delay: u64, mut effects: Vec<Effect>) -> An
 fn letters(task: &Task, choice: Choice) -> Vec<Effect> {
     let letter = |index| {
         let choice = choice.at(index);
-        let handler = match task.origin {
-            Origin::Client => "late-letter",
-            Origin::Entity | Origin::Timer { .. } | Origin::Callback(_) => "letter",
-        };
+        let is_first = task.origin == Origin::Client;
+        let handler = if is_first { "late-letter" } else { "letter" };
         let arguments = json!({"id": id(choice), "text": "x".repeat(PADDING)}).to_string();
         let key = KEYS[index as usize % KEYS.len()];
         Effect::Send {
@@ -210,7 +245,15 @@ fn send_to_feed(choice: Choice) -> Effect {
 impl Exerciser {
     pub(super) fn new(plan: &Plan) -> Result<Self, PlanError> {
         let steps = Directive::all(plan);
-        Ok(Self {
+        let features = Features::of(plan)?;
+        let mut exerciser = Self {
+            features,
+            emits: [HISTORY, QUOTA]
+                .iter()
+                .all(|note| !plan.notes.contains_key(note.name)),
+            audit: Audit::new(features, plan.seed),
+            indexed: std::array::from_fn(|index| features.indexes && index == 0),
+            declarations: Vec::new(),
             oracle: Oracle::new(plan)?,
             quota: Quota::new(plan)?,
             has_quota: plan.notes.contains_key(QUOTA.name),
@@ -218,7 +261,38 @@ impl Exerciser {
                 .filter(|step| matches!(step, Directive::Add | Directive::Remove))
                 .collect(),
             lacks_feed: false,
-        })
+        };
+        exerciser.declare();
+        Ok(exerciser)
+    }
+
+    fn declare(&mut self) {
+        let mut declared = String::from(if self.features.queries { PEEK } else { "" });
+        for (field, _) in FIELDS.iter().zip(self.indexed).filter(|(_, has)| *has) {
+            declared += &format!("\t{}\t{}\t{}", field.name, field.collation, field.default);
+        }
+        let kinds = KINDS.iter().filter(|_| !declared.is_empty());
+        let declarations = kinds.map(|kind| format!("declare\tdeclare\t{kind}\t{declared}"));
+        self.declarations = declarations.collect();
+    }
+
+    /// Draws the effects of an ordinary run, with those for the plan's features.
+    fn full_step(&self, task: &Task, choice: Choice, date: u64) -> Vec<Effect> {
+        let mut effects = step(task, choice);
+        if self.features.indexes {
+            let members = fields::any_members(choice.on("members"));
+            effects[0] = Effect::State(format!(r#"{{"run":{}{members}}}"#, id(choice)));
+        }
+        let depth = parse_arguments(task).1;
+        let extras = extras::effects(self.features, task, choice.on("extras"), depth, date);
+        // Before or after the ordinary effects, which may cancel them.
+        let place = if choice.on("place").chance(300) {
+            1
+        } else {
+            effects.len()
+        };
+        effects.splice(place..place, extras);
+        effects
     }
 }
 
@@ -227,8 +301,24 @@ impl Application for Exerciser {
         true
     }
 
-    fn run(&mut self, task: &Task, attempt: usize) -> Checked<Answer> {
-        let choice = Choice::seed(0).on(&task.call.arguments);
+    fn declarations(&self) -> &[String] {
+        &self.declarations
+    }
+
+    fn is_query(&self, target: &Target) -> bool {
+        target.handler == PEEK
+    }
+
+    fn reads(&self, task: &Task) -> Vec<Read> {
+        match &*task.call.target.handler {
+            "hold" | "note" if self.features.maps => vec![feed::read()],
+            "step" | PEEK => extras::reads(self.features, task, choice_for(task).on("reads")),
+            _ => Vec::new(),
+        }
+    }
+
+    fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer> {
+        let choice = choice_for(task);
         let own = choice.on("attempt").at(attempt as u64);
         let awaits_removal = self.feed_changes.contains(&Directive::Remove);
         Ok(match (&*task.call.target.handler, attempt) {
@@ -239,7 +329,12 @@ impl Application for Exerciser {
                 "refused",
                 &id(choice).to_string(),
             ))]),
-            ("read", _) => Answer::Done(vec![Effect::Return(ok(choice))]),
+            (PEEK, _) => Answer::Done(vec![Effect::Return(digest(&task.state))]),
+            (BLOCK, _) if !self.audit.may_unblock(history) => {
+                Answer::Again("no query gets past it".into())
+            }
+            ("read" | BLOCK, _) => Answer::Done(vec![Effect::Return(ok(choice))]),
+            (IGNORE, _) => Answer::Done(vec![state(own), Effect::Defer]),
             // Nothing would tell whether a full shard has held back such a run, so it must not grow.
             ("delete", _) if self.has_quota => {
                 Answer::Done(vec![Effect::Delete, Effect::Return(ok(choice))])
@@ -260,12 +355,43 @@ impl Application for Exerciser {
             // The feed is to have calls in its mailbox, and to owe replies, when it is removed.
             ("hold", _) if awaits_removal && choice.chance(300) => Answer::Again("busy".into()),
             ("hold", _) if awaits_removal => Answer::Done(vec![Effect::Defer]),
-            ("hold" | "note", _) => feed::publish(task, own),
-            _ => Answer::Done(step(task, own)),
+            ("hold" | "note", _) => feed::publish(task, own, self.features.maps),
+            _ => Answer::Done(self.full_step(task, own, history.date())),
         })
     }
 
+    fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {
+        let earlier = history.attempts.iter();
+        let earlier =
+            earlier.filter(|other| other.task.id == attempt.task.id && other.answer.is_some());
+        Ok(extras::run_job(attempt, earlier.count(), self.emits))
+    }
+
+    fn emitted(&mut self, history: &mut History, attempt: usize, events: Range<usize>) -> Checked {
+        let attempt = &history.attempts[attempt];
+        if let Some(starter) = history.starter(attempt) {
+            let events = attempt.events[events].to_vec();
+            let owner = history.deliveries[starter].task.entity().clone();
+            history.entity(&owner).progress.extend(events);
+        }
+        Ok(())
+    }
+
+    fn improvise(&mut self, history: &History, is_at_rest: bool) -> Vec<Directive> {
+        self.audit.next(history, is_at_rest)
+    }
+
+    fn awaits_dead_letter(&self, history: &History) -> bool {
+        self.oracle.awaits_dead_letter(history)
+    }
+
     fn observe(&mut self, directive: &Directive) {
+        if let Directive::Find(find) = directive {
+            for (field, is_indexed) in FIELDS.iter().zip(&mut self.indexed) {
+                *is_indexed |= find.uses(field.name);
+            }
+            self.declare();
+        }
         if self.feed_changes.first() == Some(directive) {
             self.feed_changes.remove(0);
             self.lacks_feed =

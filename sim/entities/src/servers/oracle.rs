@@ -1,44 +1,50 @@
 //! Checks the servers' guarantees that span entities and clients, at the end of a run in which
 //! every call has arguments of its own.
 
+mod jobs;
+mod lineage;
+mod posts;
+mod reads;
+mod timers;
+mod tolerance;
+
+use super::exerciser::PEEK;
+use super::extras::is_progress;
 use super::quota::EVENT_OVERHEAD;
+use crate::effect::{Effect, Errand};
 use crate::feed;
 use crate::grid::HISTORY;
-use crate::history::{DeadLetter, Delivery, History};
-use crate::message::{Call, Effect, Origin, Reply};
-use crate::{Checked, MS, violated};
-use chatroom_sim::plan::{Change, Plan, PlanError};
+use crate::history::{DeadLetter, Delivery, Entity, History};
+use crate::message::{Address, Call, Origin, Reply};
+use crate::{Checked, violated};
+use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
+use tolerance::Tolerance;
 
 /// The index of each delivery whose cause has not been found yet.
 type Unexplained<'a> = BTreeMap<&'a Call, usize>;
 
 pub(super) struct Oracle {
     retained_bytes: usize,
-    /// The sum of the plan's clock jumps.
-    jumps: u64,
-    /// The plan's fastest clock drift, in parts per million.
-    drift: u64,
+    /// Whether the plan leaves room for all events.
+    retains_all: bool,
+    tolerance: Tolerance,
     pub(super) counts: Sometimes,
 }
 
 impl Oracle {
     pub(super) fn new(plan: &Plan) -> Result<Self, PlanError> {
-        let (mut jumps, mut drift) = (0, 0);
-        for event in &plan.events {
-            if let Change::Jump(_, by) = event.change {
-                jumps += by.as_micros();
-            } else if let Change::Drift(_, ppm) = event.change {
-                drift = u64::try_from(ppm).unwrap_or(0).max(drift);
-            }
-        }
         Ok(Self {
             retained_bytes: HISTORY.get(plan)? as usize,
-            jumps,
-            drift,
+            retains_all: !plan.notes.contains_key(HISTORY.name),
+            tolerance: Tolerance::new(plan),
             counts: Sometimes::new(),
         })
+    }
+
+    pub(super) fn awaits_dead_letter(&self, history: &History) -> bool {
+        jobs::all(history, self.tolerance).any(|job| job.lacks_dead_letter())
     }
 
     pub(super) fn check(&mut self, history: &History) -> Checked {
@@ -48,14 +54,17 @@ impl Oracle {
             if history.may_lose(&call.target.entity) || delivery.has_code("full") {
                 continue;
             }
-            if delivery.timer.is_none() && unexplained.insert(call, index).is_some() {
+            let is_tagged = delivery.timer.is_some() || delivery.task.errand.is_some();
+            if !is_tagged && unexplained.insert(call, index).is_some() {
                 return violated("exactly-once", format!("{call} took effect twice"));
             }
             if delivery.runs.iter().filter(|run| run.may_commit()).count() > 1 {
                 self.counts.hit("two results of a call raced");
             }
-            self.check_timer(history, delivery)?;
         }
+        timers::check(history, self.tolerance, &mut self.counts)?;
+        posts::check(history, self.tolerance, &mut self.counts)?;
+        jobs::check(history, self.tolerance, &mut self.counts)?;
         self.check_requests(history, &mut unexplained)?;
         check_messages(history, &mut unexplained)?;
         if let Some(call) = unexplained.keys().next() {
@@ -65,32 +74,16 @@ impl Oracle {
             );
         }
         self.check_events(history)?;
-        self.check_dead_letters(history)
-    }
-
-    fn check_timer(&self, history: &History, delivery: &Delivery) -> Checked {
-        let Some(timer) = &delivery.timer else {
-            return Ok(());
-        };
-        // Log time has whole milliseconds.
-        let tolerance = self.jumps + timer.delay * self.drift / 1_000_000 + MS;
-        let due_in_log = history.deliveries[timer.set_by].task.time + timer.delay;
-        if delivery.at + tolerance < timer.due || delivery.task.time < due_in_log {
-            return violated(
-                "timers",
-                format!(
-                    "the timer {} ran at {} µs (log time {}), but was due at {} µs (log time {due_in_log})",
-                    timer.call, delivery.at, delivery.task.time, timer.due
-                ),
-            );
-        }
-        Ok(())
+        self.check_dead_letters(history)?;
+        reads::check(history, self.retains_all, &mut self.counts)?;
+        lineage::check(history)
     }
 
     fn check_requests(&mut self, history: &History, unexplained: &mut Unexplained<'_>) -> Checked {
         for request in &history.requests {
             let reply = request.reply.as_ref();
-            let (call, entity) = (&request.call, &request.call.target.entity);
+            let call = &request.made.call;
+            let entity = &call.target.entity;
             let code = reply.map_or("", |reply| &reply.code);
             if history.is_feed(entity) && code == "not-found" {
                 if unexplained.contains_key(call) {
@@ -98,11 +91,11 @@ impl Oracle {
                 }
             } else if history.is_feed(entity) {
                 check_feed_call(history, unexplained, call, reply)?;
-            } else if code == "full" && matches!(&*call.target.handler, "read" | "delete") {
+            } else if code == "full" && matches!(&*call.target.handler, "read" | "delete" | PEEK) {
                 return violated("quota", format!("{call} got `full`, but stores nothing"));
             } else if history.has_quota && code == "full" {
                 self.counts.hit("refused a call at the quota");
-                if request.attempts > 1 && unexplained.remove(&request.call).is_some() {
+                if request.attempts > 1 && unexplained.remove(call).is_some() {
                     self.counts
                         .hit("exempt: one attempt got `full`, and another took effect");
                 }
@@ -111,9 +104,12 @@ impl Oracle {
                 && may_have_skipped(history, call)
             {
                 self.counts.hit("skipped a call");
+            } else if call.target.handler == PEEK && code == "ok" {
+                // It may have run without the log, so its reply is judged among the reads.
+                unexplained.remove(call);
             } else {
-                let delivery = &history.deliveries[explain(unexplained, &request.call)?];
-                check_reply(&request.call, reply, delivery.reply.as_ref())?;
+                let delivery = &history.deliveries[explain(unexplained, call)?];
+                check_reply(call, reply, delivery.reply.as_ref())?;
             }
         }
         Ok(())
@@ -124,7 +120,8 @@ impl Oracle {
         let effects = history.deliveries.iter().flat_map(Delivery::effects);
         let mut one_way = BTreeSet::new();
         for effect in effects {
-            if let Effect::Send { call, callback, .. } = effect
+            if let Effect::Send { call, callback, .. }
+            | Effect::Errand(Errand { call, callback, .. }) = effect
                 && callback.is_empty()
             {
                 one_way.insert(call);
@@ -137,7 +134,7 @@ impl Oracle {
                 Origin::Entity if one_way.contains(call) => "entity",
                 Origin::Timer { .. } => "timer",
                 Origin::Callback(_) => "callback",
-                Origin::Client | Origin::Entity => continue,
+                Origin::Client | Origin::Entity | Origin::Query | Origin::Job(_) => continue,
             };
             if let Some(reply) = history.error_of(index) {
                 expected.push(DeadLetter {
@@ -148,7 +145,8 @@ impl Oracle {
             }
         }
         let entities = history.entities.values();
-        for letter in entities.flat_map(|entity| entity.dead_letters.iter().flatten()) {
+        let letters = entities.flat_map(|entity| entity.dead_letters.iter().flatten());
+        for letter in letters.filter(|letter| letter.origin != "task") {
             let Some(index) = expected.iter().position(|known| known == letter) else {
                 return violated(
                     "dead-letters",
@@ -175,8 +173,15 @@ impl Oracle {
 
     fn check_events(&mut self, history: &History) -> Checked {
         for (address, entity) in &history.entities {
-            for (number, event) in &entity.received {
-                let published = entity.events.get(number - 1);
+            check_progress(history, address, entity)?;
+            let own = entity
+                .received
+                .iter()
+                .filter(|(_, event)| !is_progress(event));
+            for (number, event) in own {
+                let earlier = entity.received.range(..number);
+                let of_jobs = earlier.filter(|(_, event)| is_progress(event)).count();
+                let published = entity.events.get(number - 1 - of_jobs);
                 if published != Some(event) {
                     return violated(
                         "no-gap",
@@ -209,6 +214,37 @@ impl Oracle {
         }
         Ok(())
     }
+}
+
+/// Checks that the events of an entity's jobs have arrived once, and those of an attempt in order.
+fn check_progress(history: &History, address: &Address, entity: &Entity) -> Checked {
+    let mut rest = Vec::from_iter(entity.received.values().filter(|event| is_progress(event)));
+    for attempt in &history.attempts {
+        let starter = history
+            .starter(attempt)
+            .map(|call| &history.deliveries[call].task);
+        if starter.is_none_or(|starter| starter.entity() != address) {
+            continue;
+        }
+        let arrived = Vec::from_iter(rest.extract_if(.., |event| attempt.events.contains(event)));
+        if !arrived
+            .iter()
+            .copied()
+            .eq(attempt.events.iter().take(arrived.len()))
+        {
+            let text = format!(
+                "{attempt} emitted {:?}, but {arrived:?} arrived",
+                attempt.events
+            );
+            return violated("no-gap", text);
+        }
+    }
+    rest.first().map_or(Ok(()), |event| {
+        violated(
+            "no-gap",
+            format!("{address} has the event {event}, which none of its jobs emitted"),
+        )
+    })
 }
 
 /// Returns whether a client's call that the model takes for refused may have been skipped instead.
@@ -274,10 +310,12 @@ fn callback_result<'a>(
         .origin
     {
         Origin::Callback(reply) => Ok(Some(reply)),
-        Origin::Client | Origin::Entity | Origin::Timer { .. } => violated(
-            "true-reply",
-            format!("the callback {callback} got no result"),
-        ),
+        Origin::Client | Origin::Entity | Origin::Timer { .. } | Origin::Query | Origin::Job(_) => {
+            violated(
+                "true-reply",
+                format!("the callback {callback} got no result"),
+            )
+        }
     }
 }
 

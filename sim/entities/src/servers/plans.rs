@@ -1,7 +1,9 @@
 //! Generates the plans with which the servers are checked. All have faults and random calls. Each
 //! of three costly themes is added to a few: a partial partition, a small quota, and the feed.
+//! Most also have some [features](super::features).
 
-use super::exerciser::{self, KINDS};
+use super::exerciser;
+use super::features::add_features;
 use crate::directive::Directive;
 use crate::feed;
 use crate::generate::{add, add_workload, any_host, dense_faults};
@@ -55,8 +57,10 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     if choice.on(QUOTA.name).chance(120) {
         add_quota(&mut plan, choice.on(QUOTA.name));
     }
-    let calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
-    add_workload(&mut plan, &KINDS.map(String::from), calls);
+    let mut calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
+    add_features(&mut plan, &mut calls, choice.on("features"));
+    let kinds = exerciser::kinds(&plan).expect("its notes are valid");
+    add_workload(&mut plan, &kinds, calls);
     plan.phases.heal = heal;
     plan
 }
@@ -90,7 +94,7 @@ fn add_partition(plan: &mut Plan, victim: Host, choice: Choice) -> Instant {
     }
     if choice.on("late").chance(150) {
         // A run ends when it is at rest, so only such a call makes it outlast every timeout.
-        let call = Directive::Call(exerciser::call("step", 2, choice.on("late")));
+        let call = Directive::Call(exerciser::call("step", 2, choice.on("late")).into());
         call.add_to(plan, begin.as_micros() + 40 * SECOND, victim);
     }
     begin + length(choice.on("calls"))
@@ -106,7 +110,7 @@ fn add_quota(plan: &mut Plan, choice: Choice) {
     QUOTA.set(plan, choice.on("bytes").between(quota.start, quota.end));
     if let Some((handler, rounds)) = filler {
         let call = exerciser::call(handler, rounds, choice);
-        add(plan, choice, &Directive::Call(call));
+        add(plan, choice, &Directive::Call(call.into()));
         if handler == "flood" {
             // The backlog also fills the outboxes, whose limit is a multiple of this.
             HIGH_WATER.set(plan, choice.on("high-water").between(200, 300));
@@ -114,7 +118,7 @@ fn add_quota(plan: &mut Plan, choice: Choice) {
     }
     for (index, handler) in (0..).zip(["read", "read", "delete"]) {
         let call = exerciser::call(handler, 0, choice.at(index));
-        add(plan, choice.at(index), &Directive::Call(call));
+        add(plan, choice.at(index), &Directive::Call(call.into()));
     }
 }
 
@@ -126,7 +130,7 @@ fn add_feed(plan: &mut Plan, choice: Choice) {
         let choice = choice.on(name);
         (0..choice.between(1, 3)).map(move |index| {
             let arguments = exerciser::arguments(choice.at(index), 0);
-            Directive::Call(feed::call("note", &arguments))
+            Directive::Call(feed::call("note", &arguments).into())
         })
     };
     let mut script = Vec::new();
@@ -147,7 +151,7 @@ fn add_feed(plan: &mut Plan, choice: Choice) {
     }
     let mut at = choice.on("begin").between(1_000, 2_000) * MS;
     if flip("polls") {
-        let call = Directive::Call(exerciser::call("poll", 6, choice));
+        let call = Directive::Call(exerciser::call("poll", 6, choice).into());
         call.add_to(plan, at - SECOND / 2, any_host(plan, choice));
     }
     for (index, directive) in (0..).zip(script) {

@@ -1,16 +1,18 @@
 //! Estimates from the model how much the entities of a type store, and checks that against the
 //! quota. The model does not know the servers' overhead, so it has a lower and an upper bound.
 
+use super::fields::FIELDS;
 use crate::directive::Directive;
 use crate::grid::{HISTORY, QUOTA, SHARDS};
 use crate::history::{Entity, History};
 use crate::{Checked, violated};
 use chatroom_sim::plan::{Plan, PlanError};
+use std::collections::BTreeMap;
 
 /// The most that servers may count for a retained event, beyond its bytes.
 pub(super) const EVENT_OVERHEAD: usize = 64;
-/// The most that they may count for a state, a timer, a deferred reply, a dead letter or a client's
-/// call, beyond the application's bytes.
+/// The most that they may count for a state, an item, an index's entry, a timer, an errand, a deferred
+/// reply, a dead letter or a client's call, beyond the application's bytes.
 const RECORD_OVERHEAD: usize = 300;
 /// The multiple of the quota at which no call may grow a shard any more.
 const OVERDRAFT: usize = 3;
@@ -86,13 +88,19 @@ fn entities<'a>(history: &'a History, kind: &'a str) -> impl Iterator<Item = &'a
 fn upper_bound(history: &History, kind: &str) -> usize {
     let size = |entity: &Entity| {
         let events = entity.events.iter();
-        let records = 1 + entity.timers.len() + entity.deferred.len();
+        let items = entity.versions.latest().maps.values().map(BTreeMap::len);
+        let entries = FIELDS.len() * usize::from(!history.searches.is_empty());
+        let records =
+            1 + entity.timers.len() + entity.deferred.len() + items.sum::<usize>() + entries;
         events
             .map(|event| event.len() + EVENT_OVERHEAD)
             .sum::<usize>()
             + records * RECORD_OVERHEAD
     };
     let requests = history.requests.iter();
-    let requests = requests.filter(|request| request.call.target.entity.kind == kind);
-    entities(history, kind).map(size).sum::<usize>() + requests.count() * RECORD_OVERHEAD
+    let requests = requests.filter(|request| request.made.call.target.entity.kind == kind);
+    let errands = history.open_errands();
+    let errands = errands.filter(|errand| history.owner(errand).kind == kind);
+    let records = requests.count() + errands.count();
+    entities(history, kind).map(size).sum::<usize>() + records * RECORD_OVERHEAD
 }

@@ -6,7 +6,7 @@
 use super::worker::{CRASH, HANG};
 use super::{ApplicationTest, Counterexample};
 use crate::directive::Directive;
-use crate::grid::{REPEATS, SHARDS, SLOW};
+use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::simulation::Outcome;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
@@ -28,11 +28,11 @@ pub(super) fn shrink(
     outcome: &Outcome,
 ) -> io::Result<Counterexample> {
     let mut plan = found.plan.clone();
-    for note in [REPEATS, SLOW] {
+    for note in [REPEATS, SLOW, FAILURES] {
         plan.notes.remove(note.name);
     }
-    for directive in &outcome.handler_faults {
-        directive.add_to(&mut plan, 0, Host(0));
+    for (fault, target) in &outcome.handler_faults {
+        Directive::Fault(*fault, target.clone()).add_to(&mut plan, 0, Host(0));
     }
     // Every run that still hangs takes a whole timeout.
     let timeout = test.worker.timeout;

@@ -1,8 +1,11 @@
-//! Tells a run in the application's own terms: one line for each run of a handler, and each fault.
+//! Tells a run in the application's own terms: one line for each run of a handler or task, and
+//! for each fault.
 
-use crate::history::{Delivery, Entry, History};
-use crate::message::{Answer, Effect, Origin, excerpt};
-use crate::{MS, SECOND};
+use crate::effect::{Answer, Due, Edit, Effect, ErrandKind};
+use crate::history::{Attempt, Delivery, Entry, History, Run};
+use crate::message::{Origin, Task, excerpt};
+use crate::{HOUR, MS, SECOND};
+use jiff::Timestamp;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -17,8 +20,16 @@ pub(super) fn tell(history: &History) -> Vec<String> {
     for (at, entry) in &history.timeline {
         let (who, what) = match entry {
             Entry::Fault(text) => ("fault", text.clone()),
-            Entry::Run { delivery, run } => {
-                let delivery = &history.deliveries[*delivery];
+            Entry::Cancelled(text) => ("cancel", text.clone()),
+            Entry::Attempt(index) => ("task", describe_attempt(&history.attempts[*index])),
+            Entry::Query(task, answer) => {
+                ("query", sentence(task, &describe(task, answer.as_ref())))
+            }
+            Entry::Run {
+                delivery: index,
+                run,
+            } => {
+                let delivery = &history.deliveries[*index];
                 let answer = |run: usize| delivery.runs.get(run).map(|run| &run.answer);
                 if *run > 1
                     && matches!(answer(*run), Some(Answer::Again(_)))
@@ -26,7 +37,7 @@ pub(super) fn tell(history: &History) -> Vec<String> {
                 {
                     continue;
                 }
-                (cause(delivery, *run), describe_run(delivery, *run))
+                (cause(delivery, *run), describe_run(history, *index, *run))
             }
         };
         lines.push(format!("{:>9}  {who:<8}  {what}", seconds(at - start)));
@@ -40,7 +51,22 @@ pub(super) fn tell(history: &History) -> Vec<String> {
 }
 
 fn seconds(time: u64) -> String {
-    format!("{}.{:03}s", time / SECOND, time % SECOND / MS)
+    const DAY: u64 = 24 * HOUR;
+    match time / DAY {
+        0 => format!("{}.{:03}s", time / SECOND, time % SECOND / MS),
+        days => {
+            let minutes = time % DAY / (60 * SECOND);
+            format!("{days}d {:02}:{:02}", minutes / 60, minutes % 60)
+        }
+    }
+}
+
+fn date(date: u64) -> String {
+    let timestamp = Timestamp::from_second((date / SECOND).cast_signed());
+    timestamp.map_or_else(
+        |_| "a date after the year 9999".into(),
+        |date| date.to_string(),
+    )
 }
 
 fn cause(delivery: &Delivery, run: usize) -> &'static str {
@@ -48,25 +74,52 @@ fn cause(delivery: &Delivery, run: usize) -> &'static str {
         _ if run > 0 => "repeat",
         Origin::Client => "client",
         Origin::Entity => "send",
+        Origin::Timer { .. } if delivery.task.date.is_some() => "date",
         Origin::Timer { .. } => "timer",
+        Origin::Query => "query",
+        Origin::Job(_) => "task",
         Origin::Callback(_) => "callback",
     }
 }
 
-fn describe_run(Delivery { task, runs, .. }: &Delivery, run: usize) -> String {
-    let mut call = task.call.to_string();
-    if let Origin::Callback(reply) = &task.origin {
-        call += &format!(" with {reply}");
+fn describe_run(history: &History, index: usize, run: usize) -> String {
+    let Delivery { task, runs, .. } = &history.deliveries[index];
+    let run = runs.get(run);
+    if run.is_some_and(|run| run.is_discarded && matches!(run.answer, Answer::Done(_))) {
+        return sentence(task, &["runs, but its result is lost".into()]);
     }
     let mut parts = Vec::new();
-    match runs.get(run).map(|run| (&run.answer, run.is_discarded)) {
-        None | Some((Answer::Crashed, _)) => parts.push("does not return".into()),
-        Some((Answer::Again(reason), _)) => {
-            parts.push(format!("asks for a retry: {}", excerpt(reason)))
-        }
-        Some((Answer::Done(_), true)) => parts.push("runs, but its result is lost".into()),
-        Some((answer @ Answer::Done(effects), false)) => {
-            parts.extend(effects.iter().filter_map(describe_effect));
+    if run.is_some_and(Run::may_commit) {
+        let errands = history.errands.iter();
+        let cancelled = errands.filter(|begun| begun.cancelled.is_some_and(|(by, _)| by == index));
+        parts.extend(cancelled.map(|begun| format!("cancels {}", begun.errand.call)));
+    }
+    parts.extend(describe(task, run.map(|run| &run.answer)));
+    sentence(task, &parts)
+}
+
+/// Returns the call of a task, followed by what its run has done.
+fn sentence(task: &Task, parts: &[String]) -> String {
+    let mut text = task.call.to_string();
+    if let Origin::Callback(reply) = &task.origin {
+        text += &format!(" with {reply}");
+    } else if let Some(due) = task.date {
+        text += &format!(" for {}", date(due));
+    } else if task.origin != Origin::Entity && !task.lineage.caller.is_empty() {
+        text += &format!(" as {:?}", task.lineage.caller);
+    }
+    if !parts.is_empty() {
+        text += &format!(" -> {}", parts.join("; "));
+    }
+    text
+}
+
+fn describe(task: &Task, answer: Option<&Answer>) -> Vec<String> {
+    match answer {
+        None | Some(Answer::Crashed) => vec!["does not return".into()],
+        Some(Answer::Again(reason)) => vec![format!("asks for a retry: {}", excerpt(reason))],
+        Some(answer @ Answer::Done(effects)) => {
+            let mut parts = Vec::from_iter(effects.iter().filter_map(describe_effect));
             parts.dedup();
             let state = answer.state_after(&task.state);
             if state != task.state && !state.is_empty() {
@@ -75,12 +128,20 @@ fn describe_run(Delivery { task, runs, .. }: &Delivery, run: usize) -> String {
                     excerpt(&changes(&task.state, state).unwrap_or_else(|| state.into()))
                 ));
             }
+            parts
         }
     }
-    if parts.is_empty() {
-        call
-    } else {
-        format!("{call} -> {}", parts.join("; "))
+}
+
+fn describe_attempt(attempt: &Attempt) -> String {
+    let events = match &*attempt.events {
+        [] => String::new(),
+        [event] => format!("emits {}; ", excerpt(event)),
+        events => format!("emits {} events; ", events.len()),
+    };
+    match &attempt.answer {
+        None => format!("{attempt} -> does not return"),
+        Some(answer) => format!("{attempt} -> {events}{answer}"),
     }
 }
 
@@ -96,7 +157,7 @@ fn changes(before: &str, after: &str) -> Option<String> {
     helps.then(|| format!("{{{},…}}", changed.join(",")))
 }
 
-/// Leaves out sends and timers, which get lines of their own when they run.
+/// Leaves out sends and plain timers, which get lines of their own when they run.
 fn describe_effect(effect: &Effect) -> Option<String> {
     match effect {
         Effect::Return(reply) => (reply.value != "null").then(|| reply.to_string()),
@@ -105,6 +166,19 @@ fn describe_effect(effect: &Effect) -> Option<String> {
         Effect::Delete => Some("deletes itself".into()),
         Effect::Ask { route, message, .. } => Some(format!("asks {route} {:?}", excerpt(message))),
         Effect::Event(event) => Some(format!("publishes {}", excerpt(event))),
-        Effect::State(_) | Effect::Send { .. } | Effect::Timer { .. } | Effect::Cancel(_) => None,
+        Effect::Errand(errand) => {
+            matches!(errand.kind, ErrandKind::Job(_)).then(|| format!("starts {}", errand.call))
+        }
+        Effect::Timer { due, handler, .. } => match due {
+            Due::After(_) => None,
+            Due::At(due) => Some(format!("plans {handler} for {}", date(*due))),
+            Due::Every(_) => Some(format!("schedules {handler}")),
+        },
+        Effect::Map { map, edit } => Some(match edit {
+            Edit::Put { key, value } => format!("{map}[{key:?}] = {}", excerpt(value)),
+            Edit::Remove { key } => format!("removes {map}[{key:?}]"),
+            Edit::Clear => format!("clears {map}"),
+        }),
+        Effect::State(_) | Effect::Send { .. } | Effect::Cancel(_) | Effect::Trace(_) => None,
     }
 }

@@ -1,0 +1,337 @@
+//! A worker's answer to a task, and the effects in it. Like [`message`](crate::message), this shares
+//! no code with the servers' parser.
+
+use crate::MS;
+use crate::calendar::Schedule;
+use crate::message::{Call, Origin, Reply, Task, errand_tag, fields, tagged, timer_tag};
+
+/// Begins the name of the type that has the jobs of a function.
+pub(crate) const JOB_TYPE: &str = "task-";
+
+/// Something that a handler does. An empty `callback` stands for none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Return(Reply),
+    Defer,
+    Reply {
+        id: String,
+        reply: Reply,
+    },
+    State(String),
+    Delete,
+    Send {
+        call: Call,
+        callback: String,
+        context: String,
+    },
+    Ask {
+        route: String,
+        message: String,
+        callback: String,
+        context: String,
+    },
+    Errand(Errand),
+    Timer {
+        name: String,
+        due: Due,
+        handler: String,
+        arguments: String,
+    },
+    Cancel(String),
+    Event(String),
+    Map {
+        map: String,
+        edit: Edit,
+    },
+    Trace(String),
+}
+
+/// A `post` or a job: work elsewhere that can be delayed and cancelled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Errand {
+    /// Empty for none.
+    pub(crate) name: String,
+    pub(crate) delay: u64,
+    pub(crate) kind: ErrandKind,
+    pub(crate) call: Call,
+    pub(crate) callback: String,
+    pub(crate) context: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrandKind {
+    Post { timeout: Option<u64> },
+    Job(Policy),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Policy {
+    pub(crate) attempts: u64,
+    pub(crate) timeout: u64,
+    pub(crate) backoff: u64,
+    pub(crate) concurrency: u64,
+}
+
+/// When a timer fires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    After(u64),
+    At(u64),
+    Every(Schedule),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Edit {
+    Put { key: String, value: String },
+    Remove { key: String },
+    Clear,
+}
+
+/// Returns the call that stands for a job.
+pub(crate) fn job_call(function: &str, arguments: &str) -> Call {
+    let kind = format!("{JOB_TYPE}{function}");
+    Call::new(&kind, function, function, arguments)
+}
+
+/// Reads a time or date in milliseconds.
+pub(crate) fn millis(field: &str) -> Option<u64> {
+    // No sum of a few such times overflows.
+    Some(field.parse::<u64>().ok()?.min(u64::MAX / MS / 16) * MS)
+}
+
+impl Effect {
+    fn parse<'a>(name: &str, mut next: impl FnMut() -> &'a str) -> Option<Self> {
+        Some(match name {
+            "return" => Self::Return(Reply::new(next(), next())),
+            "defer" => Self::Defer,
+            "reply" => Self::Reply {
+                id: next().into(),
+                reply: Reply::new(next(), next()),
+            },
+            "state" => Self::State(next().into()),
+            "delete" => Self::Delete,
+            "send" => Self::Send {
+                call: Call::new(next(), next(), next(), next()),
+                callback: next().into(),
+                context: next().into(),
+            },
+            "ask" => Self::Ask {
+                route: next().into(),
+                message: next().into(),
+                callback: next().into(),
+                context: next().into(),
+            },
+            "post" => Self::Errand(Errand {
+                name: next().into(),
+                delay: millis(next())?,
+                kind: ErrandKind::Post {
+                    timeout: millis(next()),
+                },
+                call: Call::new(next(), next(), next(), next()),
+                callback: next().into(),
+                context: next().into(),
+            }),
+            "start" => Self::Errand(Errand {
+                name: next().into(),
+                delay: millis(next())?,
+                kind: ErrandKind::Job(Policy {
+                    attempts: next().parse().ok()?,
+                    timeout: millis(next())?,
+                    backoff: millis(next())?,
+                    concurrency: next().parse().ok()?,
+                }),
+                call: job_call(next(), next()),
+                callback: next().into(),
+                context: next().into(),
+            }),
+            "timer" | "at" | "every" => Self::Timer {
+                name: next().into(),
+                due: match name {
+                    "timer" => Due::After(millis(next())?),
+                    "at" => Due::At(millis(next())?),
+                    _ => Due::Every(Schedule::new(next(), next(), millis(next())?)),
+                },
+                handler: next().into(),
+                arguments: next().into(),
+            },
+            "cancel" => Self::Cancel(next().into()),
+            "event" => Self::Event(next().into()),
+            "put" | "remove" | "clear" => Self::Map {
+                map: next().into(),
+                edit: match name {
+                    "put" => Edit::Put {
+                        key: next().into(),
+                        value: next().into(),
+                    },
+                    "remove" => Edit::Remove { key: next().into() },
+                    _ => Edit::Clear,
+                },
+            },
+            "trace" => Self::Trace(next().into()),
+            _ => return None,
+        })
+    }
+
+    /// Returns the name whose earlier holder this cancels.
+    pub(crate) fn takes_name(&self) -> Option<&str> {
+        let (Self::Timer { name, .. } | Self::Cancel(name) | Self::Errand(Errand { name, .. })) =
+            self
+        else {
+            return None;
+        };
+        (!name.is_empty()).then_some(name)
+    }
+
+    /// Returns whether this removes a timer's call with that origin from its mailbox.
+    pub(crate) fn cancels(&self, origin: &Origin) -> bool {
+        let Origin::Timer { tag } = origin else {
+            return false;
+        };
+        *self == Self::Delete || self.takes_name().map(timer_tag) == Some(*tag)
+    }
+
+    fn encode(&self, errand_tag: u64) -> String {
+        match self {
+            Self::Return(reply) => format!("return\t{}\t{}", reply.code, reply.value),
+            Self::Defer => "defer".into(),
+            Self::Reply { id, reply } => format!("reply\t{id}\t{}\t{}", reply.code, reply.value),
+            Self::State(state) => format!("state\t{state}"),
+            Self::Delete => "delete".into(),
+            Self::Send {
+                call,
+                callback,
+                context,
+            } => format!("send\t{}\t{callback}\t{context}", call.encode()),
+            Self::Ask {
+                route,
+                message,
+                callback,
+                context,
+            } => format!("ask\t{route}\t{message}\t{callback}\t{context}"),
+            Self::Errand(errand) => errand.encode(errand_tag),
+            Self::Timer {
+                name,
+                due,
+                handler,
+                arguments,
+            } => {
+                let timer = match due {
+                    Due::After(delay) => format!("timer\t{name}\t{}", delay / MS),
+                    Due::At(date) => format!("at\t{name}\t{}", date / MS),
+                    Due::Every(Schedule { rule, zone, from }) => {
+                        format!("every\t{name}\t{rule}\t{zone}\t{}", from / MS)
+                    }
+                };
+                let arguments = tagged(timer_tag(name), arguments);
+                format!("{timer}\t{handler}\t{arguments}")
+            }
+            Self::Cancel(name) => format!("cancel\t{name}"),
+            Self::Event(event) => format!("event\t{event}"),
+            Self::Map { map, edit } => match edit {
+                Edit::Put { key, value } => format!("put\t{map}\t{key}\t{value}"),
+                Edit::Remove { key } => format!("remove\t{map}\t{key}"),
+                Edit::Clear => format!("clear\t{map}"),
+            },
+            Self::Trace(trace) => format!("trace\t{trace}"),
+        }
+    }
+}
+
+impl Errand {
+    fn encode(&self, tag: u64) -> String {
+        let Self {
+            name,
+            call,
+            callback,
+            ..
+        } = self;
+        let delay = self.delay / MS;
+        let work = match self.kind {
+            ErrandKind::Post { timeout } => format!(
+                "post\t{name}\t{delay}\t{}\t{}\t{}",
+                timeout.map_or_else(String::new, |timeout| (timeout / MS).to_string()),
+                call.target.encode(),
+                tagged(tag, &call.arguments)
+            ),
+            ErrandKind::Job(policy) => format!(
+                "start\t{name}\t{delay}\t{}\t{}\t{}\t{}\t{}\t{}",
+                policy.attempts,
+                policy.timeout / MS,
+                policy.backoff / MS,
+                policy.concurrency,
+                call.target.handler,
+                call.arguments
+            ),
+        };
+        if callback.is_empty() {
+            return format!("{work}\t\t{}", self.context);
+        }
+        format!("{work}\t{callback}\t{}", tagged(tag, &self.context))
+    }
+}
+
+/// How one run of a handler ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Done(Vec<Effect>),
+    Again(String),
+    Crashed,
+}
+
+impl Answer {
+    /// Parses a worker's answer to the task with this number.
+    pub(crate) fn parse(line: &str, task: u64) -> Option<Self> {
+        match fields(line) {
+            [_, number, _] if number.parse() != Ok(task) => None,
+            ["again", _, reason] => Some(Self::Again(reason.into())),
+            ["done", _, rest] => {
+                let (mut rest, mut effects) = (rest.split('\t'), Vec::new());
+                while let Some(name) = rest.next() {
+                    effects.push(Effect::parse(name, || rest.next().unwrap_or_default())?);
+                }
+                Some(Self::Done(effects))
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn encode(&self, Task { number, id, .. }: &Task) -> String {
+        match self {
+            Self::Done(effects) => {
+                let effects = effects.iter().enumerate();
+                let effects = effects.map(|(index, effect)| effect.encode(errand_tag(id, index)));
+                format!("done\t{number}\t{}", Vec::from_iter(effects).join("\t"))
+            }
+            Self::Again(reason) => format!("again\t{number}\t{reason}"),
+            Self::Crashed => format!("crashed\t{number}\tthe worker exited"),
+        }
+    }
+
+    pub(crate) fn effects(&self) -> &[Effect] {
+        match self {
+            Self::Done(effects) => effects,
+            Self::Again(_) | Self::Crashed => &[],
+        }
+    }
+
+    /// Returns the state that committing this answer leaves.
+    pub(crate) fn state_after<'a>(&'a self, before: &'a str) -> &'a str {
+        let mut after = before;
+        for effect in self.effects() {
+            if let Effect::State(state) = effect {
+                after = state;
+            } else if *effect == Effect::Delete {
+                return "";
+            }
+        }
+        after
+    }
+}
+
+#[test]
+fn the_simulator_knows_each_effect_of_the_protocol() {
+    for kind in chatroom_entity_protocol::EffectKind::ALL {
+        let effect = Effect::parse(kind.name(), || "1");
+        assert!(effect.is_some(), "this parser lacks the effect `{kind}`");
+    }
+}

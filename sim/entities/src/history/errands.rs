@@ -1,0 +1,168 @@
+//! The model of posts and jobs, together called *errands*, and of the attempts of jobs.
+
+use super::History;
+use crate::effect::{Effect, Errand, ErrandKind, Policy};
+use crate::message::{Address, Offer, Reply, Task, errand_tag};
+use crate::{HOUR, SECOND};
+use std::fmt;
+
+/// For how long a `hold` gives a supervisor an attempt.
+pub(crate) const LEASE: u64 = 15 * SECOND;
+const MAX_BACKOFF: u64 = HOUR / 6;
+
+/// An errand that a settled call has begun.
+pub(crate) struct Begun {
+    pub(crate) errand: Errand,
+    pub(crate) tag: u64,
+    /// The id that it has if it is a job.
+    pub(crate) id: String,
+    /// The delivery that has begun it.
+    pub(crate) set_by: usize,
+    /// The earliest time at which it may leave or run.
+    pub(crate) due: u64,
+    /// The delivery that has cancelled it before its callback ran, and when that was settled.
+    pub(crate) cancelled: Option<(usize, u64)>,
+    /// The deliveries of its callback.
+    pub(crate) callbacks: Vec<usize>,
+}
+
+/// A supervisor's dealings with one offer.
+pub(crate) struct Attempt {
+    pub(crate) task: Task,
+    pub(crate) offer: Offer,
+    /// When it got its lease, if it did.
+    pub(crate) began_at: Option<u64>,
+    /// Until when the lease lasts at least, if no server's clock is fast.
+    pub(crate) leased_until: u64,
+    /// When it has stopped or, if its supervisor was lost, must have.
+    pub(crate) stopped_at: Option<u64>,
+    /// The events and the answer of its function, once that has run.
+    pub(crate) events: Vec<String>,
+    pub(crate) answer: Option<Reply>,
+    /// How many of the events the servers have accepted.
+    pub(crate) emitted: usize,
+    /// What the supervisor reports, and when the servers acknowledged that.
+    pub(crate) ending: Option<Reply>,
+    pub(crate) reported_at: Option<u64>,
+}
+
+impl Attempt {
+    pub(crate) const fn new(task: Task, offer: Offer) -> Self {
+        Self {
+            task,
+            offer,
+            began_at: None,
+            leased_until: 0,
+            stopped_at: None,
+            events: Vec::new(),
+            answer: None,
+            emitted: 0,
+            ending: None,
+            reported_at: None,
+        }
+    }
+
+    pub(crate) fn has_code(&self, code: &str) -> bool {
+        (self.ending.as_ref()).is_some_and(|ending| ending.code == code)
+    }
+
+    /// Returns whether no attempt follows this one, if its report has come in time.
+    pub(crate) fn is_final(&self, policy: Policy) -> bool {
+        let is_last = self.offer.number >= policy.attempts && !self.has_code("again");
+        is_last || self.has_code("ok") || self.has_code("refused")
+    }
+
+    /// Returns the pause that follows if it fails.
+    pub(crate) fn backoff(&self, policy: Policy) -> u64 {
+        let doublings = self.offer.number.saturating_sub(1).min(32);
+        let pause = policy.backoff.saturating_mul(1 << doublings);
+        pause.min(MAX_BACKOFF.max(policy.backoff))
+    }
+}
+
+impl fmt::Display for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Offer { number, owner, .. } = &self.offer;
+        write!(f, "attempt {number} of {} for {owner:?}", self.task.call)
+    }
+}
+
+impl History {
+    /// Returns the attempts of a job, also those that never got a lease.
+    pub(crate) fn attempts_of(&self, job: &Begun) -> impl Iterator<Item = &Attempt> {
+        (self.attempts.iter()).filter(move |attempt| attempt.task.id == job.id)
+    }
+
+    /// Returns the attempt of a job that has begun last.
+    pub(crate) fn last_attempt(&self, job: &Begun) -> Option<&Attempt> {
+        let attempts = self.attempts_of(job);
+        attempts.max_by_key(|attempt| (attempt.offer.number, attempt.began_at))
+    }
+
+    /// Returns the delivery that has started the job of an attempt.
+    pub(crate) fn starter(&self, attempt: &Attempt) -> Option<usize> {
+        let (call, _) = attempt.task.id.rsplit_once('.')?;
+        self.ids.get(call).copied()
+    }
+
+    pub(crate) fn owner(&self, errand: &Begun) -> &Address {
+        self.deliveries[errand.set_by].task.entity()
+    }
+
+    /// Returns the errands that keep the entities from being at rest.
+    pub(crate) fn open_errands(&self) -> impl Iterator<Item = &Begun> {
+        self.errands.iter().filter(|begun| {
+            let has_callback = !begun.errand.callback.is_empty();
+            if has_callback && begun.callbacks.is_empty() {
+                return true;
+            }
+            begun.cancelled.is_none()
+                && match begun.errand.kind {
+                    ErrandKind::Post { .. } => !self.arrivals.contains_key(&begun.tag),
+                    ErrandKind::Job(policy) => {
+                        let mut attempts = self.attempts_of(begun);
+                        !has_callback && !attempts.any(|attempt| attempt.is_final(policy))
+                    }
+                }
+        })
+    }
+
+    /// Records the errand at `position` among the effects of a delivery that has committed.
+    pub(super) fn begin_errand(&mut self, set_by: usize, position: usize, errand: Errand, at: u64) {
+        let delivery = &self.deliveries[set_by];
+        let starts = delivery.effects()[..=position].iter().filter(|effect| {
+            matches!(effect, Effect::Errand(errand) if matches!(errand.kind, ErrandKind::Job(_)))
+        });
+        let begun = Begun {
+            tag: errand_tag(&delivery.task.id, position),
+            id: format!("{}.{}", delivery.task.id, starts.count()),
+            set_by,
+            due: at + errand.delay,
+            cancelled: None,
+            callbacks: Vec::new(),
+            errand,
+        };
+        let owner = delivery.task.entity().clone();
+        let index = self.errands.len();
+        let names = &mut self.entity(&owner).errands;
+        names.insert(begun.errand.name.clone(), index);
+        self.errands.push(begun);
+    }
+
+    /// Records that the delivery `by` has taken a name from an errand of its entity, if one has it.
+    pub(super) fn cancel_errand(&mut self, owner: &Address, name: &str, by: usize) {
+        let clock = self.clock();
+        let entity = self.entities.entry(owner.clone()).or_default();
+        let Some(index) = entity.errands.remove(name) else {
+            return;
+        };
+        let begun = &mut self.errands[index];
+        // A callback that waits for room has not run yet.
+        if let Some(held) = entity.held.take_if(|held| begun.callbacks.contains(held)) {
+            begun.callbacks.retain(|callback| *callback != held);
+        }
+        if begun.callbacks.is_empty() {
+            begun.cancelled = Some((by, clock));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! What an entity has held after each of its calls. Reads, queries and searches are compared with
+//! these *versions*.
+
+use super::History;
+use crate::effect::{Edit, Effect};
+use crate::message::{Origin, Task};
+use crate::read::{Maps, Read};
+use std::rc::Rc;
+
+#[derive(Clone, Default)]
+pub(crate) struct Version {
+    pub(crate) state: String,
+    pub(crate) maps: Rc<Maps>,
+    /// The number of its events in the model.
+    pub(crate) events: usize,
+    /// The delivery that has made it, and when the model learnt of that.
+    pub(crate) made_by: Option<usize>,
+    pub(crate) settled_at: u64,
+}
+
+/// An entity's versions, from the empty one on.
+pub(crate) struct Versions(pub(crate) Vec<Version>);
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self(vec![Version::default()])
+    }
+}
+
+impl Versions {
+    pub(crate) fn latest(&self) -> &Version {
+        self.0.last().expect("the empty version stays")
+    }
+}
+
+/// A server's answer to a handler's `read`.
+pub(crate) struct Reading {
+    pub(crate) task: Task,
+    pub(crate) read: Read,
+    /// The fields after `ok`.
+    pub(crate) data: String,
+}
+
+/// Returns the maps that `effects` leave. Unchanged ones stay shared.
+pub(crate) fn maps_after(before: &Rc<Maps>, effects: &[Effect]) -> Rc<Maps> {
+    if effects.contains(&Effect::Delete) {
+        return Rc::default();
+    }
+    let mut maps = Rc::clone(before);
+    for effect in effects {
+        if let Effect::Map { map, edit } = effect {
+            let items = Rc::make_mut(&mut maps).entry(map.clone()).or_default();
+            match edit {
+                Edit::Put { key, value } => drop(items.insert(key.clone(), value.clone())),
+                Edit::Remove { key } => drop(items.remove(key)),
+                Edit::Clear => items.clear(),
+            }
+        }
+    }
+    maps
+}
+
+impl History {
+    /// Answers a read from the model, with what belongs to the task's state. This requires that the
+    /// first result of each call is the one that commits.
+    pub(crate) fn answer(&self, task: &Task, read: &Read) -> String {
+        let Some(entity) = self.entities.get(task.entity()) else {
+            return read.data(&Maps::new(), &[]);
+        };
+        if task.origin != Origin::Query {
+            let version = &self.deliveries[self.ids[&task.id]].version;
+            return read.data(&version.maps, &entity.events[..version.events]);
+        }
+        // A query may see a call that the model has not settled yet.
+        let current = entity.current.map(|current| &self.deliveries[current]);
+        let run = current.and_then(|call| Some(&call.runs[call.run_that_leaves(&task.state)?]));
+        let effects = run.map_or(&[][..], |run| run.answer.effects());
+        if run.is_none() && entity.state != task.state {
+            let mut versions = entity.versions.0.iter();
+            if let Some(version) = versions.rfind(|version| version.state == task.state) {
+                return read.data(&version.maps, &entity.events[..version.events]);
+            }
+        }
+        let mut events = entity.events.clone();
+        for effect in effects {
+            if let Effect::Event(event) = effect {
+                events.push(event.clone());
+            }
+        }
+        let maps = maps_after(&entity.versions.latest().maps, effects);
+        read.data(&maps, &events)
+    }
+}

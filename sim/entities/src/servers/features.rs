@@ -1,0 +1,115 @@
+//! The features that only some plans use. Each is drawn by itself, so that a sweep has plans which
+//! dwell on one, and plans in which several meet.
+
+use super::{exerciser, fields};
+use crate::calendar::MAX_SKEW;
+use crate::directive::{ClientCall, Directive};
+use crate::generate::{add, moment, some};
+use crate::grid::Note;
+use crate::message::Lineage;
+use crate::{MS, SECOND};
+use chatroom_machine::Instant;
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, CrashMode, Plan, PlanError};
+use chatroom_sim::random::Choice;
+
+const POSTS: Note = Note::new("posts", 0..=1, 0);
+/// How many jobs may run at a time, or 0 for a plan without any.
+const JOBS: Note = Note::new("jobs", 0..=64, 0);
+const DATES: Note = Note::new("dates", 0..=1, 0);
+const MAPS: Note = Note::new("maps", 0..=1, 0);
+const QUERIES: Note = Note::new("queries", 0..=1, 0);
+const INDEXES: Note = Note::new("indexes", 0..=1, 0);
+
+/// How long all servers are down in an outage. It ends before the exerciser's distant dates.
+const OUTAGE: u64 = 120 * SECOND;
+
+#[derive(Clone, Copy)]
+pub(super) struct Features {
+    pub(super) posts: bool,
+    /// The concurrency of jobs, if there are any.
+    pub(super) jobs: Option<u64>,
+    pub(super) dates: bool,
+    pub(super) maps: bool,
+    pub(super) queries: bool,
+    pub(super) indexes: bool,
+}
+
+impl Features {
+    pub(super) fn of(plan: &Plan) -> Result<Self, PlanError> {
+        Ok(Self {
+            posts: POSTS.get(plan)? == 1,
+            jobs: Some(JOBS.get(plan)?.into()).filter(|concurrency| *concurrency > 0),
+            dates: DATES.get(plan)? == 1,
+            maps: MAPS.get(plan)? == 1,
+            queries: QUERIES.get(plan)? == 1,
+            indexes: INDEXES.get(plan)? == 1,
+        })
+    }
+}
+
+/// Turns some features on, and adds what their clients do to `plan` and `calls`.
+pub(super) fn add_features(plan: &mut Plan, calls: &mut Vec<ClientCall>, choice: Choice) {
+    let rate = [0, 150, 150, 450][choice.on("rate").below(4) as usize];
+    let has = |name| choice.on(name).chance(rate);
+    for note in [POSTS, DATES, MAPS, QUERIES, INDEXES] {
+        if has(note.name) {
+            note.set(plan, 1);
+        }
+    }
+    if has(JOBS.name) {
+        JOBS.set(plan, choice.on("concurrency").between(1, 2));
+    }
+    if has(DATES.name) {
+        add_clock_faults(plan, choice.on("clocks"));
+    }
+    if has(INDEXES.name) {
+        for (index, key) in (0..).zip(["di", "ed", "flo", "gus"]) {
+            let mut call = exerciser::call("step", 0, choice.on("keys").at(index));
+            call.target.entity.key = key.into();
+            calls.push(call.into());
+        }
+        for choice in some(choice.on("finds"), 4) {
+            let find = fields::any_find(&exerciser::any_entity(choice).kind, choice);
+            add(plan, choice, &Directive::Find(find));
+        }
+    }
+    for (index, made) in (0..).zip(calls) {
+        let choice = choice.on("call").at(index);
+        made.is_submitted = has("submits") && choice.on("submits").chance(500);
+        if has("callers") {
+            let caller = ["", "una", "zoë z"][choice.on("caller").below(3) as usize];
+            let trace = choice.on("traced").chance(500).then(|| any_trace(choice));
+            made.lineage = Lineage::new(caller, &trace.unwrap_or_default());
+        }
+    }
+    if has(QUERIES.name) {
+        for choice in some(choice.on("peeks"), 8) {
+            let call = exerciser::call(exerciser::PEEK, 0, choice);
+            add(plan, choice, &Directive::Call(call.into()));
+        }
+    }
+}
+
+pub(super) fn any_trace(choice: Choice) -> String {
+    let [trace, span] = ["trace", "span"].map(|part| choice.on(part).bits() | 1);
+    format!("00-{trace:032x}-{span:016x}-01")
+}
+
+/// Sets supervisors' clocks forwards and back, and may take all servers down for a while.
+fn add_clock_faults(plan: &mut Plan, choice: Choice) {
+    let most = MAX_SKEW / MS;
+    for choice in some(choice.on("steps"), 4).filter(|_| choice.on("skews").chance(500)) {
+        let skew = choice.between(0, 2 * most).cast_signed() - most.cast_signed();
+        add(plan, choice, &Directive::Skew(skew * MS.cast_signed()));
+    }
+    if choice.on("outage").chance(300) {
+        let at = moment(plan, choice).max(moment(plan, choice.on("later")));
+        let begin = Instant::from_micros(at.saturating_sub(2 * MS));
+        for host in (0..plan.hosts).map(Host) {
+            plan.push(begin, Change::Kill(host, CrashMode::Fin));
+            plan.push(Instant::from_micros(at), Change::Start(host));
+        }
+        Directive::Wait(OUTAGE).add_to(plan, begin.as_micros(), Host(0));
+    }
+}

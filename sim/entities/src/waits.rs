@@ -1,0 +1,91 @@
+//! What the entities wait for that only time can bring. The simulation skips that time.
+
+use crate::SECOND;
+use crate::effect::{Due, ErrandKind};
+use crate::history::{Begun, History, LEASE, Timer};
+
+/// How often a schedule fires before the entities can be at rest.
+const FIRINGS: usize = 3;
+/// Waits up to this long are simulated. For longer ones all clocks are advanced.
+pub(crate) const SHORT_WAIT: u64 = SECOND;
+
+pub(crate) struct Wait {
+    /// When it ends at the earliest, by [`History::clock`].
+    pub(crate) due: u64,
+    /// By how much it may end later.
+    pub(crate) slack: u64,
+    /// Whether it is a plain delay in log time. The others end by way of a supervisor.
+    pub(crate) is_delay: bool,
+}
+
+impl Wait {
+    /// Log time stands still without a leader, so a delay can be late by up to its whole length.
+    const fn delay(from: u64, delay: u64) -> Self {
+        Self {
+            due: from + delay,
+            slack: delay,
+            is_delay: true,
+        }
+    }
+
+    const fn until(due: u64, slack: u64) -> Self {
+        Self {
+            due,
+            slack,
+            is_delay: false,
+        }
+    }
+}
+
+/// Returns the timers that must fire before the entities are at rest. A schedule that has fired a
+/// few times only counts while something else may depend on it.
+pub(crate) fn awaited_timers(history: &History) -> impl Iterator<Item = &Timer> {
+    let timers = history
+        .entities
+        .values()
+        .flat_map(|entity| entity.timers.values());
+    timers.filter(move |timer| timer.fired.len() < FIRINGS || history.awaits_deferred_reply())
+}
+
+pub(crate) fn all(history: &History) -> impl Iterator<Item = Wait> {
+    let timers = awaited_timers(history).filter_map(|timer| of_timer(history, timer));
+    let errands = history.open_errands();
+    timers.chain(errands.filter_map(|errand| of_errand(history, errand)))
+}
+
+fn of_timer(history: &History, timer: &Timer) -> Option<Wait> {
+    Some(match timer.due {
+        Due::After(delay) => Wait::delay(timer.set_at, delay),
+        // No slack: whatever has happened before a date, it is not late.
+        Due::At(date) => Wait::until(history.calendar.clock_at(date), 0),
+        Due::Every(_) => {
+            let [next, following] = timer.upcoming?;
+            Wait::until(history.calendar.clock_at(next), following - next)
+        }
+    })
+}
+
+fn of_errand(history: &History, begun: &Begun) -> Option<Wait> {
+    let delay = begun.errand.delay;
+    match begun.errand.kind {
+        ErrandKind::Post { .. } if begun.cancelled.is_some() => Some(Wait::until(0, 0)),
+        ErrandKind::Post { timeout } => match history.arrivals.get(&begun.tag) {
+            None => Some(Wait::delay(begun.due - delay, delay)),
+            Some(call) if history.deliveries[*call].reply.is_some() => Some(Wait::until(0, 0)),
+            Some(_) => Some(Wait::delay(begun.due - delay, delay + timeout?)),
+        },
+        // A job may also wait until another's lease has lapsed.
+        ErrandKind::Job(policy) => Some(match history.last_attempt(begun) {
+            None if begun.cancelled.is_some() => Wait::until(0, LEASE),
+            None => Wait::until(begun.due, delay.max(LEASE)),
+            Some(attempt) => {
+                let backoff = attempt.backoff(policy);
+                let pauses = begun.cancelled.is_none()
+                    && !attempt.is_final(policy)
+                    && !attempt.has_code("again");
+                let due = attempt.stopped_at? + if pauses { backoff } else { 0 };
+                Wait::until(due, backoff.max(LEASE))
+            }
+        }),
+    }
+}
