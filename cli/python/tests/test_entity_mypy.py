@@ -12,11 +12,13 @@ ROOT = Path(__file__).resolve().parents[3]
 MYPY = shutil.which("mypy", path=os.pathsep.join([str(ROOT / "target/python/bin"), *os.get_exec_path()]))
 # A comment is the error that its line must get.
 SOURCE = """
-import chatroom, chatroom.aio
+import chatroom, chatroom.aio, decimal
 from bank import Account
 
 @chatroom.entity(version=2)
 class Clock:
+    price: decimal.Decimal = decimal.Decimal(0)
+
     async def tick(self, ctx: chatroom.Context, step: int = 1) -> int:
         ctx.after(1).tick(step=2)
         ctx.after(1).tick("2")  # arg-type
@@ -29,6 +31,13 @@ async def use(client: chatroom.Entities, aio: chatroom.aio.Entities) -> int:
     client.get(Account, "ann").deposti(5)  # attr-defined
     text: str = client.get(Account, "ann").get()  # assignment
     text = await aio.get(Clock, "c").tick()  # assignment
+    client.start(Clock, "c", caller="ann").tick("2")  # arg-type
+    text = client.start(Clock, "c").tick().result()  # assignment
+    text = await (await aio.start(Clock, "c").tick()).result()  # assignment
+    client.find(Clock, price__gte=5, price__in=[decimal.Decimal(1)]).order_by("price").page()
+    client.find("Other", anything=1)
+    client.find(Clock, prize=5)  # call-arg
+    aio.find(Clock, price__lt="5")  # arg-type
     other = client.get("Other", "ann")
     other.anything(x=text)
     return client.get(Clock, "c").tick() + await aio.get(Account, "ann").deposit(5)

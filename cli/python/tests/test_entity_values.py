@@ -3,6 +3,7 @@
 # These spellings are evaluated at run time, also by Python 3.9.
 # ruff: noqa: FA100, RUF012, DTZ001
 
+import asyncio
 import collections
 import dataclasses
 import enum
@@ -303,6 +304,28 @@ class FurtherArguments(unittest.TestCase):
         self.assertEqual(str(handlers["price"].load_arguments('{"lamp": 1.10}')["lamp"]), "1.10")
         with self.assertRaisesRegex(ValueError, "lamp: expected a decimal"):
             handlers["price"].load_arguments('{"lamp": "cheap"}')
+
+
+class Loops(unittest.TestCase):
+    def test_a_semaphore_of_the_module_serves_every_call_of_a_harness(self):
+        if sys.version_info < (3, 10):
+            # Stands for the loop that an import finds.
+            asyncio.set_event_loop(loop := asyncio.new_event_loop())
+            self.addCleanup(asyncio.set_event_loop, None)
+            self.addCleanup(loop.close)
+        polite = asyncio.Semaphore(1)
+
+        async def fetch():
+            async with polite:
+                return await asyncio.sleep(0, 1)
+
+        @chatroom.entity
+        class Site:
+            async def crawl(self, ctx):
+                return await asyncio.gather(fetch(), fetch())
+
+        for _ in range(2):
+            self.assertEqual(chatroom.Harness(Site).get(Site, "a").crawl(), [1, 1])
 
 
 class Description(unittest.TestCase):

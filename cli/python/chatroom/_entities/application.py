@@ -10,10 +10,10 @@ import sys
 import traceback
 from collections.abc import Callable
 from types import ModuleType
-from typing import Any
 
 from .._startup import restore_path
 from .definition import EntityType, is_entity, type_of
+from .loops import unbind_from_loop
 from .wire import Mismatch, describe
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
@@ -32,8 +32,7 @@ def load(path: str, exists: Callable[[str], bool] = os.path.exists) -> dict[str,
     level = import_level(tree)
     root = package_root(path, level, exists)
     module = _import_from_package(path, root) if level else _run_alone(path, root, tree)
-    if sys.version_info < (3, 10) and "asyncio" in sys.modules:
-        _unbind_from_loop(sys.modules["asyncio"])
+    unbind_from_loop()
     types: dict[str, EntityType] = {}
     for kind in map(type_of, filter(is_entity, list(vars(module).values()))):
         kind.check()
@@ -91,16 +90,6 @@ def _import_from_package(path: str, root: str) -> ModuleType:
         problem = f"{path} has relative imports, and Python does not find it as {name}"
         raise ImportError(f"{problem}: rename the folder or the file, if a library has that name or it has a dot")
     return importlib.import_module(name)
-
-
-def _unbind_from_loop(asyncio: ModuleType) -> None:
-    """Makes the locks and queues of Python 3.9 use the running event loop, not the one that their import found."""
-
-    def loop_of(primitive: Any) -> Any:
-        return asyncio._get_running_loop() or vars(primitive)["_loop"]
-
-    for kind in (asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue):
-        kind._loop = property(loop_of, lambda primitive, loop: vars(primitive).update(_loop=loop))
 
 
 def format_failure(error: BaseException, path: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
@@ -13,12 +13,14 @@ from .._errors import ForbiddenError, UncertainError
 from . import protocol, wire
 from .codec import INFERRED
 from .definition import E, EntityType, type_of
+from .finding import Found, parse_query
 from .hook import Hook
 from .host import Code
 from .jobs import function_of
 from .memory.agenda import Agenda
 from .memory.entity import Address, Call, Listener
 from .memory.queues import AGAIN, Job, Queue
+from .memory.search import search
 from .memory.servers import Servers
 from .proxy import Invocation, Ref, type_name
 from .results import Refused, error_for
@@ -171,6 +173,16 @@ class Harness:
     def events(self, entity: type[Any], key: str) -> list[Any]:
         """Returns all that an entity and its tasks have published, as parsed JSON."""
         return [json.loads(event) for event in self._servers.entities[self._address(entity, key)].events]
+
+    def keys(self, entity: type[Any]) -> Iterator[str]:
+        """Returns the keys that have a state, in order."""
+        name, _ = self._address(entity, "")
+        return iter(sorted(self._servers.states(name)))
+
+    def find(self, entity: type[Any], /, **conditions: object) -> Found:
+        """Returns the keys whose indexed fields meet all conditions, as `Entities.find` does."""
+        name, _ = self._address(entity, "")
+        return Found(parse_query(entity, conditions), lambda *page: search(self._servers.states(name), *page))
 
     def advance(self, seconds: float | timedelta) -> None:
         """Moves the clock forward, and runs the timers, retries and timeouts that become due, in order."""

@@ -55,6 +55,15 @@ def of_function(function: Callable[..., Any], owner: type | None = None) -> dict
     return {name: _substitute(hint, bindings) for name, hint in hints.items()}
 
 
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Returns a signature whose annotations need not be defined. Python 3.14 would evaluate them."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.STRING)
+    return inspect.signature(function)
+
+
 def _type_parameters(generic: object) -> dict[str, Any]:
     return {parameter.__name__: parameter for parameter in getattr(generic, "__type_params__", ())}
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -10,6 +9,7 @@ from typing import Any, Literal
 
 from . import protocol, run, wire
 from .definition import F
+from .hints import signature_of
 from .host import Host
 from .jobs import is_same
 from .results import Retry
@@ -26,7 +26,7 @@ def authorize(function: F) -> F:
     request, and so does any exception. Only the reason of `Refused` reaches the client.
     """
     try:
-        inspect.signature(function).bind(None)
+        signature_of(function).bind(None)
     except TypeError:
         name = getattr(function, "__name__", repr(function))
         raise TypeError(f"@chatroom.authorize on {name}: expected a function of (request: chatroom.Request)") from None

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
 from .._entities.definition import is_entity, type_of
+from .._entities.hints import signature_of
 
 Function = Callable[..., Any]
 F = TypeVar("F", bound=Function)
@@ -122,7 +123,7 @@ def _count_parameters(function: Function, *forms: str) -> int:
     lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     if not inspect.isfunction(function) or any(is_lazy(function) for is_lazy in lazy):
         raise TypeError(f"{_name(function)}: expected a function without `async` or `yield`")
-    count = len(inspect.signature(function).parameters)
+    count = len(signature_of(function).parameters)
     if not 1 <= count <= len(forms):
         raise TypeError(f"{_name(function)} has {count} parameters: expected {' or '.join(forms)}")
     return count

@@ -63,8 +63,11 @@ class Schemas:
             while (name := next(names)) in self.named:
                 earlier.append(name)
             self._names[key], self.named[name] = name, {}
-            schema = self.named[name] = describe()
-            if same := next((other for other in earlier if schema and self.named[other] == schema), None):
-                self._names[key] = same
-                del self.named[name]
+            self.named[name] = describe()
+            for other in earlier:
+                text = repr(self.named[name]).replace(repr(REFERENCE + name), repr(REFERENCE + other))
+                if self.named[other] and text == repr(self.named[other]):
+                    self._names[key] = other
+                    del self.named[name]
+                    break
         return {"$ref": REFERENCE + self._names[key]}

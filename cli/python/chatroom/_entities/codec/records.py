@@ -21,7 +21,6 @@ class Fields:
 
     def __init__(self) -> None:
         self.codecs: dict[str, Codec] = {}
-        self.hints = self.codecs
         # Each function returns a value that shares nothing mutable with an earlier one.
         self.defaults: dict[str, Callable[[], Any]] = {}
         # The fields without a default that may be missing.

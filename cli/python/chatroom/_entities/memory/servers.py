@@ -5,12 +5,13 @@ from __future__ import annotations
 import functools
 import itertools
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, NoReturn
+from collections.abc import Callable, Sequence
+from typing import NoReturn
 
 from .. import protocol, schedule
 from ..host import Code, Host
 from ..jobs import TaskFunction
+from ..loops import complete
 from ..protocol import Task
 from ..task import start
 from .agenda import Agenda
@@ -82,7 +83,7 @@ class Servers(Host):
     def _answer(self, task: Task) -> str:
         state = entity.state if (entity := self.entities.get((task.type, task.key))) else ""
         answer = start(self, task._replace(state=state, date=task.date or str(self._agenda.date)))
-        return answer if isinstance(answer, str) else _await(answer)
+        return answer if isinstance(answer, str) else complete(answer)
 
     def _wake(self, address: Address) -> None:
         self._agenda.run(address, lambda: self._run_oldest(address))
@@ -281,12 +282,3 @@ class Servers(Host):
 def _unknown(effect: NoReturn) -> NoReturn:
     """Its parameter's type makes a type checker name each effect that can get here."""
     raise NotImplementedError(f"{effect!r}: expected an effect that Harness can apply")
-
-
-def _await(answer: Coroutine[Any, Any, str]) -> str:
-    """Runs a coroutine in another thread, since the test's thread may be running an event loop."""
-    import asyncio
-    from concurrent.futures import ThreadPoolExecutor
-
-    with ThreadPoolExecutor(1) as executor:
-        return executor.submit(lambda: asyncio.run(answer)).result()

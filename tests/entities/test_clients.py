@@ -1,0 +1,132 @@
+"""The Python clients on real servers: callers, later results, listing and finding."""
+
+# Python 3.9 evaluates these annotations.
+# ruff: noqa: FA100
+
+import asyncio
+import unittest
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Optional
+
+from support import TIMEOUT, App
+
+import chatroom
+import chatroom.aio
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
+
+
+@chatroom.entity(index=["owner", "total", "placed"])
+class Order:
+    owner: str = ""
+    total: Decimal = Decimal(0)
+    placed: Optional[datetime] = None
+    waiting: str = ""
+
+    def place(self, ctx, total: Decimal, placed: Optional[datetime]) -> Decimal:
+        self.owner, self.total, self.placed = ctx.caller, total, placed
+        return total
+
+    def approval(self, ctx) -> timedelta:
+        self.waiting = ctx.defer()
+        return chatroom.LATER
+
+    def approve(self, ctx) -> None:
+        ctx.reply(self.waiting, timedelta(days=3))
+
+
+# As texts, neither the totals nor the dates would be in order.
+ORDERS = {
+    "a": ("ann", Decimal("10.00"), NOON.astimezone(timezone(timedelta(hours=9)))),
+    "b": ("ann", Decimal("9.5"), NOON + timedelta(hours=1)),
+    "c": ("bob", Decimal("1E+2"), NOON - timedelta(hours=1)),
+    "d": ("cat", Decimal(10), None),
+}
+# Conditions, an order, and the keys that are found.
+SEARCHES = [
+    ({}, "", "abcd"),
+    ({"owner": "ann"}, "-placed", "ba"),
+    ({"owner__in": ["cat", "bob"]}, "", "cd"),
+    ({"total": 10}, "", "ad"),
+    ({"total__gt": Decimal("9.5"), "total__lte": 100}, "-total", "cda"),
+    ({"placed__lt": NOON + timedelta(minutes=1)}, "placed", "ca"),
+    ({"placed": None}, "", "d"),
+    ({}, "placed", "dcab"),
+    ({"owner": "nobody"}, "total", ""),
+]
+
+
+class Finding:
+    """What servers and `Harness` have in common."""
+
+    @classmethod
+    def place_orders(cls):
+        for key, (owner, total, placed) in ORDERS.items():
+            cls.client.get(Order, key, caller=owner).place(total, placed)
+
+    def test_keys_are_listed(self):
+        self.assertEqual(list(self.client.keys(Order)), list(ORDERS))
+
+    def test_keys_are_found_at_once_and_in_pages(self):
+        for conditions, order, keys in SEARCHES:
+            with self.subTest(conditions=conditions, order=order):
+                found = self.client.find(Order, **conditions).order_by(order)
+                self.assertEqual("".join(found), keys)
+                pages = [found.page(1)]
+                while pages[-1].next is not None:
+                    pages.append(found.page(1, pages[-1].next))
+                self.assertEqual([page.keys for page in pages if page.keys], [[key] for key in keys])
+
+    def test_a_foreign_cursor_is_invalid(self):
+        self.assertRaises(chatroom.InvalidError, self.client.find(Order).order_by("total").page, after="nonsense")
+
+
+class InMemory(Finding, unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.client = chatroom.Harness(Order)
+        cls.place_orders()
+
+
+class OnServers(Finding, unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        folder = Path(__file__).resolve().parent
+        cls.app = App(cls, f"import sys\nsys.path.append({str(folder)!r})\nfrom test_clients import Order", http=True)
+        cls.client = chatroom.Entities(cls.app.addresses, timeout=TIMEOUT)
+        cls.addClassCleanup(cls.client.close)
+        cls.place_orders()
+
+    def test_a_type_that_is_given_by_name_is_checked_by_the_server(self):
+        self.assertEqual(list(self.client.find("Order", total__lt=Decimal(10))), ["b"])
+        self.assertRaisesRegex(chatroom.InvalidError, "waiting", list, self.client.find("Order", waiting=""))
+
+    def test_another_client_fetches_the_result_of_a_started_call(self):
+        call = self.client.start(Order, "a", caller="ann").approval()
+        self.assertRaises(chatroom.UncertainError, call.result, 0)
+        self.client.get(Order, "a").approve()
+        self.assertEqual(call.result(), timedelta(days=3))
+        with chatroom.Entities(self.app.addresses, timeout=TIMEOUT) as other:
+            self.assertEqual(other.result("Order", "a", call.id, caller="ann"), "P3D")
+            self.assertRaises(chatroom.ExpiredError, other.result, Order, "a", call.id, caller="bob")
+
+    def test_a_number_keeps_its_digits_through_the_gateway(self):
+        total = 10**25 + 1
+        self.addCleanup(self.place_orders)
+        self.assertEqual(self.app.post("/Order/d/place", {"total": total, "placed": None}), (200, str(total)))
+
+    def test_asyncio(self):
+        async def use():
+            async with chatroom.aio.Entities(self.app.addresses, timeout=TIMEOUT) as client:
+                owner, total, placed = ORDERS["b"]
+                call = await client.start(Order, "b", caller=owner).place(total, placed)
+                self.assertEqual(await call.result(), total)
+                self.assertEqual(await client.result(Order, "b", call.id, handler="place", caller=owner), total)
+                self.assertEqual([key async for key in client.keys(Order)], list(ORDERS))
+                found = client.find(Order, owner="ann").order_by("total")
+                self.assertEqual([key async for key in found], ["b", "a"])
+                self.assertEqual((await found.page(1)).keys, ["b"])
+
+        asyncio.run(use())
