@@ -46,7 +46,7 @@ _TIMERS = [f"chatroom._entities.context.Context.{name}" for name in ("after", "a
 class _EntityPlugin(Plugin):
     def get_attribute_hook(self, fullname: str) -> Callable[[AttributeContext], Type] | None:
         proxy, _, name = fullname.rpartition(".")
-        return functools.partial(_method, proxy, name) if proxy in _WRAPPERS else None
+        return functools.partial(_method, self, proxy, name) if proxy in _WRAPPERS else None
 
     def get_method_hook(self, fullname: str) -> Callable[[MethodContext], Type] | None:
         return _timer if fullname in _TIMERS else None
@@ -55,7 +55,7 @@ class _EntityPlugin(Plugin):
         return _find if fullname in _FINDS else None
 
 
-def _method(proxy: str, name: str, context: AttributeContext) -> Type:
+def _method(plugin: Plugin, proxy: str, name: str, context: AttributeContext) -> Type:
     """Returns the type of a proxy's method."""
     entity = get_proper_type(context.type.args[0]) if isinstance(context.type, Instance) else None
     if not isinstance(entity, Instance):
@@ -76,7 +76,9 @@ def _method(proxy: str, name: str, context: AttributeContext) -> Type:
         result = NoneType()
     for wrapper in wrappers or ():
         before: list[Type] = [AnyType(TypeOfAny.special_form)] * 2 if wrapper == _COROUTINE else []
-        result = context.api.named_generic_type(wrapper, [*before, result])
+        symbol = plugin.lookup_fully_qualified(wrapper)
+        assert symbol is not None and isinstance(symbol.node, TypeInfo)
+        result = Instance(symbol.node, [*before, result])
     return signature.copy_modified(
         arg_types=signature.arg_types[2:],
         arg_kinds=signature.arg_kinds[2:],
