@@ -87,7 +87,8 @@ pub struct Driver<M, O, S: System = Os> {
 /// How a runtime waits for a socket to become readable. This determines the mode of the sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadMode {
-    /// In a blocking call. Sockets are in blocking mode once they are connected.
+    /// In a blocking call. On Linux, sockets are in blocking mode once they are connected. Elsewhere
+    /// they never are, since a send could then block too, so that call is `poll(2)`.
     Blocking,
     /// By readiness. Sockets never block.
     Ready,

@@ -20,6 +20,8 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Whether a connection may be in blocking mode, because [`SEND`] overrides that.
+pub(crate) const MAY_BLOCK: bool = true;
 /// Sends never block and never raise SIGPIPE.
 pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 /// The maximum number of unsent bytes in the kernel. The rest waits in the machine, which keeps

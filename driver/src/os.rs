@@ -171,7 +171,7 @@ impl System for Os {
         if ended != Attempt::Done(()) {
             return ended;
         }
-        let blocks = self.reads == ReadMode::Blocking;
+        let blocks = socket::blocks(self.reads);
         let ready =
             socket::configure(socket).is_ok() && (!blocks || socket.set_nonblocking(false).is_ok());
         if ready {

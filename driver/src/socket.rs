@@ -73,12 +73,17 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
+/// Returns whether connections are in blocking mode.
+pub(crate) fn blocks(reads: ReadMode) -> bool {
+    system::MAY_BLOCK && reads == ReadMode::Blocking
+}
+
 /// Accepts the next pending connection, and returns its source address.
 pub(crate) fn accept(listener: &TcpListener, reads: ReadMode) -> Accept<TcpStream> {
     if !has_room(listener) {
         return Accept::NoDescriptor;
     }
-    match system::accept(listener, reads == ReadMode::Blocking) {
+    match system::accept(listener, blocks(reads)) {
         Ok((socket, from)) => {
             let from = from.map_or(Ipv4Addr::UNSPECIFIED.into(), |from| from.ip());
             Accept::Done(socket, from)
@@ -293,7 +298,7 @@ mod tests {
             check_options(&dialled);
             check_options(&accepted);
             let nonblocking = SockRef::from(&accepted).nonblocking().unwrap();
-            assert_eq!(nonblocking, reads == ReadMode::Ready);
+            assert_eq!(nonblocking, reads == ReadMode::Ready || !system::MAY_BLOCK);
             assert!(!system::gone(&accepted));
             drop(dialled);
             while !system::gone(&accepted) {

@@ -21,12 +21,15 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Sends never block and never raise SIGPIPE.
+/// Whether a connection may be in blocking mode. On macOS, `MSG_DONTWAIT` does not keep a send on
+/// such a socket from blocking. No send here has that flag, so tests on Linux behave alike.
+pub(crate) const MAY_BLOCK: bool = false;
+/// Sends never raise SIGPIPE.
 #[cfg(not(target_vendor = "apple"))]
-pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
-/// Sends never block. SIGPIPE is prevented by a socket option, which socket2 sets.
+pub(crate) const SEND: SendFlags = SendFlags::NOSIGNAL;
+/// SIGPIPE is prevented by a socket option, which socket2 sets.
 #[cfg(target_vendor = "apple")]
-pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT;
+pub(crate) const SEND: SendFlags = SendFlags::empty();
 /// Whether [`gone`] detects a peer that has finished while data from it is still unread. Not every
 /// system does.
 #[cfg(feature = "testing")]

@@ -3,6 +3,7 @@
 
 use chatroom_driver::{Error, Events, Interest, PollMode, Poller, Stop, Timer, Token};
 use chatroom_machine::{Conn, ListenerId};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
 use std::io::{self, ErrorKind};
@@ -123,6 +124,12 @@ pub(crate) fn until_readable(socket: &TcpStream) -> bool {
         match rustix::net::recv(socket, &mut first, RecvFlags::PEEK) {
             Ok(_) => return true,
             Err(Errno::INTR) => {}
+            // Only on Linux is the socket in blocking mode.
+            Err(Errno::AGAIN) => match poll(&mut [PollFd::new(socket, PollFlags::IN)], None) {
+                Ok(_) => return true,
+                Err(Errno::INTR | Errno::AGAIN) => {}
+                Err(_) => return false,
+            },
             Err(_) => return false,
         }
     }
