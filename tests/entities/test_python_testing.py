@@ -12,6 +12,7 @@ from pathlib import Path
 
 from support import ROOT, TIMEOUT
 
+DATE = 2_000_000_000_000
 HEAD = """\
 import chatroom
 from chatroom import testing
@@ -42,9 +43,10 @@ class Worker:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "chatroom._worker", "app.py"],
                 cwd=folder.name, stdin=theirs, stderr=subprocess.PIPE, text=True,
-                env=dict(os.environ, CHATROOM_WORKER="test", PYTHONPATH=str(ROOT / "cli/python")))
+                env=dict(os.environ, CHATROOM_WORKER="test", CHATROOM_WORKER_PROTOCOL="2",
+                         PYTHONPATH=str(ROOT / "cli/python")))
         test.addCleanup(self.close)
-        self.hello = self.lines.readline()
+        self.manifest, self.hello = self.lines.readline(), self.lines.readline()
 
     def close(self):
         self.lines.close()
@@ -60,11 +62,93 @@ class Worker:
         assert answer[:4] == ["done", "1", "return", code], answer
         return json.loads(answer[4]) if code == "ok" else answer[4]
 
+    def attempt(self, function, timeout=3_600_000):
+        """Returns the events of a job's attempt, and its result."""
+        task = ["task", 1, f"task-{function}", function, "id", 5000, 0, "task", function, "{}", "", "", "", "", ""]
+        events, answer = [], self.ask(*task, DATE, 1, 1, 1, timeout, "ann")
+        while answer[0] == "emit":
+            events.append(json.loads(answer[2]))
+            answer = self.lines.readline().removesuffix("\n").split("\t")
+        return events, answer[3:]
+
     def rest(self, **world):
         return self.ask("rest", json.dumps({"entities": {}, "events": {}, "calls": [], **world}))
 
     def calls(self, seed, count):
         return json.loads(self.ask("workload", seed, count)[1])
+
+
+class Tasks(unittest.TestCase):
+    def test_hours_take_no_time_and_an_attempt_without_an_end_times_out(self):
+        worker = Worker(self, """
+            import asyncio, time
+
+            @chatroom.task
+            async def wait(task):
+                for hour in range(3):
+                    task.emit(hour)
+                    await asyncio.sleep(3000)
+
+            @chatroom.task
+            def poll(task):
+                while not task.cancelled:
+                    time.sleep(60)
+        """)
+        self.assertEqual(worker.attempt("wait", timeout=10**7), ([0, 1, 2], ["ok", "null"]))
+        self.assertEqual(worker.attempt("wait"), ([0, 1], ["timeout", "no result within 3600000 ms"]))
+        self.assertEqual(worker.attempt("poll")[1][0], "timeout")
+        self.assertEqual(worker.rest()[0], "holds")
+
+    def test_a_mock_replaces_a_task_and_only_a_bug_in_it_is_a_violation(self):
+        worker = Worker(self, """
+            @chatroom.task
+            def charge(task) -> int:
+                return 1
+
+            @testing.mock("app.charge")
+            class Bank:
+                errors = [ConnectionError("down"), NameError("typo")]
+
+                async def __call__(self, task):
+                    raise self.errors.pop(0)
+
+            Thing.act = lambda self, ctx, amount: ctx.start(charge)()
+        """)
+        self.assertEqual(worker.act(), "id.1")
+        self.assertEqual(worker.attempt("charge"), ([], ["failed", "ConnectionError: down"]))
+        self.assertEqual(worker.rest()[0], "holds")
+        worker.attempt("charge")
+        self.assertRegex(" ".join(worker.rest()), "^violated no-exception the task charge of 'ann': NameError: typo")
+
+    def test_the_clock_follows_the_date_of_the_simulation(self):
+        worker = Worker(self, """
+            from datetime import datetime, timezone
+            Thing.act = lambda self, ctx, amount: (datetime.now(timezone.utc) - ctx.date).total_seconds()
+        """)
+        for date in (DATE, DATE + 10**10, ""):
+            answer = worker.ask("task", 1, "Thing", date or "a", "id", 5000, 0, "client", "act", "{}", *[""] * 5, date)
+            self.assertTrue(0 <= float(answer[4]) < 3, answer)
+
+    def test_a_workload_gives_callers_and_invariants_see_maps(self):
+        worker = Worker(self, """
+            @chatroom.entity
+            class Shelf:
+                books: chatroom.Map[int] = chatroom.Map()
+
+            testing.workload(lambda client: client.get(Thing, "a", caller="eve").act())
+
+            @testing.invariant(Shelf)
+            def is_light(shelf):
+                return sum(shelf.books.values(start="b")) < 5
+
+            @testing.at_rest
+            def is_eves(world):
+                return [call.caller for call in world.calls(Thing)] == ["eve"]
+        """)
+        (call,) = worker.calls(1, 1)
+        self.assertEqual(worker.rest(calls=[{**call, "code": "ok"}])[0], "holds")
+        for books, verdict in [({"a": 9, "b": 4}, "holds"), ({"b": 4, "c": 1}, "violated")]:
+            self.assertEqual(worker.ask("check", "Shelf", "a", json.dumps({"books": books}))[0], verdict)
 
 
 class Isolation(unittest.TestCase):

@@ -15,13 +15,26 @@ SOURCE = """
 import chatroom, chatroom.aio, decimal
 from bank import Account
 
+@chatroom.task(attempts=2)
+async def wind(task: chatroom.Task, turns: int) -> None: ...
+
 @chatroom.entity(version=2)
 class Clock:
+    alarms: chatroom.Map[int] = chatroom.Map()
+
+    @chatroom.query
+    def first(self, ctx: chatroom.Context) -> int:
+        return next(self.alarms.keys(limit=1))  # return-value
+
     price: decimal.Decimal = decimal.Decimal(0)
 
     async def tick(self, ctx: chatroom.Context, step: int = 1) -> int:
         ctx.after(1).tick(step=2)
         ctx.after(1).tick("2")  # arg-type
+        ctx.at(ctx.date).tick("2")  # arg-type
+        ctx.every("@daily").tock()  # attr-defined
+        ctx.start(wind)(turns=2).upper()
+        ctx.start(wind, name="wind")("2")  # arg-type
         ctx.send(Account, "ann").withdraw()  # call-arg
         ctx.send("Other", "ann").anything(x=1)
         return step

@@ -112,6 +112,60 @@ class T:
 
     def take(self, ctx, value: Leaves): ...
 """
+WORKING = """
+import asyncio, atexit, sys, threading, time, chatroom
+
+crowd = threading.Barrier(200)
+atexit.register(print, "the end", file=sys.stderr)
+
+@chatroom.task
+async def sleep(task):
+    try:
+        task.emit("asleep")
+        await asyncio.to_thread(task.emit, "from a thread")
+        await asyncio.sleep(3600)
+    finally:
+        print("stopped", task.cancelled, file=sys.stderr)
+
+@chatroom.task
+def poll(task):
+    task.emit("polling")
+    while not task.cancelled:
+        time.sleep(0.001)
+    task.emit("too late")
+
+@chatroom.task
+def meet(task):
+    crowd.wait()
+
+@chatroom.task
+async def linger(task):
+    await asyncio.to_thread(lambda: (task.emit("in a thread"), time.sleep(3600)))
+
+@chatroom.entity(version=2, upgrade=lambda state, version: {"items": {"a": state["a"]}})
+class T:
+    items: chatroom.Map[int] = chatroom.Map()
+
+    def get(self, ctx):
+        try:
+            return self.items["a"]
+        except Exception:
+            return "caught"
+
+    async def get_async(self, ctx):
+        return self.get(ctx)
+
+    def spin(self, ctx):
+        while True:
+            pass
+
+    def modules(self, ctx):
+        return [name for name in sys.modules if "telemetry" in name]
+"""
+
+
+def job(function, number=1):
+    return f"task\t{number}\ttask-{function}\t{function}\tid\t0\t0\ttask\t{function}\t{{}}" + "\t" * 7 + "1\t1\t1\t9\tk"
 
 
 def task(handler, arguments="{}", state="", origin="client", number=1, result=""):
@@ -125,7 +179,7 @@ class Worker(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.folder = Path(folder.name)
 
-    def start(self, source=APPLICATION, hello="hello 1 T", options=()):
+    def start(self, source=APPLICATION, hello="hello 1 T", options=(), version=""):
         file, self.log = self.folder / "app.py", self.folder / "log"
         file.write_text(source)
         self.socket, theirs = socket.socketpair()
@@ -137,10 +191,12 @@ class Worker(unittest.TestCase):
                 stdin=theirs,
                 stderr=log,
                 cwd=Path(__file__).resolve().parents[1],
-                env={**os.environ, "CHATROOM_WORKER": "serve"},
+                env={**os.environ, "CHATROOM_WORKER": "serve", "CHATROOM_WORKER_PROTOCOL": version},
             )
         for cleanup in (self.socket.close, self.lines.close, self.process.wait, self.process.kill):
             self.addCleanup(cleanup)
+        if version and hello:
+            self.assertEqual(self.ask()[:10], "manifest {")
         if hello is not None:
             self.assertEqual(self.ask(), hello)
 
@@ -286,6 +342,86 @@ class Worker(unittest.TestCase):
         module.unlink()
         self.start("def (", None, ["-Xchatroom_code=receive"])
         self.assertEqual([self.ask(code), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
+
+    def test_a_cancelled_job_stops(self):
+        self.start(WORKING, version="2")
+        self.assertEqual([self.ask(job("sleep")), self.ask()], ['emit 1 "asleep"', 'emit 1 "from a thread"'])
+        self.assertEqual(self.ask(job("poll", 2)), 'emit 2 "polling"')
+        for number in (2, 1):
+            self.assertRegex(self.ask("cancel\t9", f"cancel\t{number}"), f"^done {number} return cancelled")
+        # This one may not even begin.
+        answer = self.ask(job("sleep", 3), "cancel\t3")
+        while answer.startswith("emit"):
+            answer = self.ask()
+        self.assertRegex(answer, "^done 3 return cancelled")
+        self.assertRegex(self.log.read_text(), r"\A(stopped True\n)+\Z")
+
+    def test_hundreds_of_jobs_run_at_once(self):
+        self.start(WORKING, version="2")
+        answers = [self.ask(*(job("meet", number) for number in range(200)))] + [self.ask() for _ in range(199)]
+        self.assertCountEqual(answers, [f"done {number} return ok null" for number in range(200)])
+
+    def test_the_thread_of_a_job_does_not_hold_up_the_exit(self):
+        self.start(WORKING, version="2")
+        self.assertEqual(self.ask(job("linger")), 'emit 1 "in a thread"')
+        self.socket.shutdown(socket.SHUT_RDWR)
+        self.assertEqual(self.process.wait(TIMEOUT), 0)
+        self.assertEqual(self.log.read_text(), "the end\n")
+
+    def test_reads_are_answered_in_any_order(self):
+        self.start(WORKING, version="2")
+        reads = [self.ask(*(task("get", number=n) for n in range(30)))] + [self.ask() for _ in range(29)]
+        self.assertCountEqual(reads, [f"read {n} items items [a [a asc 1" for n in range(30)])
+        self.assertEqual(self.ask(task("modules", number=30)), "done 30 return ok []")
+        for n in reversed(range(1, 30)):
+            self.assertEqual(self.ask(f"data\t{n}\tok\t1\ta\t{n}"), f"done {n} return ok {n}")
+        self.assertEqual(self.ask("data\t0\tunavailable\tgone"), "again 0 can't read items: unavailable: gone")
+
+    def test_an_answer_to_a_read_overtakes_a_backlog(self):
+        self.start(WORKING, version="2")
+        self.assertEqual(self.ask(task("get"))[:6], "read 1")
+        backlog = [task("spin", number=n) for n in range(2, 1000)]
+        self.assertEqual(self.ask(*backlog, "data\t1\tok\t1\ta\t7"), "done 1 return ok 7")
+
+    def test_the_event_loop_waits_only_briefly_for_a_read(self):
+        self.start(WORKING, version="2")
+        self.assertEqual(self.ask(task("get_async"))[:6], "read 1")
+        self.assertRegex(self.ask(), "^again 1 .*no answer within")
+        self.assertEqual(self.ask("data\t1\tok\t0", "ping"), "pong")
+        answer = ""
+        # On a busy machine, the answer may come too late again.
+        while answer != "done 2 return ok 7":
+            self.assertEqual(self.ask(task("get_async", number=2))[:6], "read 2")
+            answer = self.ask("data\t2\tok\t1\ta\t7")
+            self.assertRegex(answer, "^done 2 return ok 7$|^again 2 .*no answer within")
+
+    def test_an_upgrade_only_stores_the_state(self):
+        self.start(WORKING, version="2")
+        answer = self.ask(task("$upgrade", state='{"a":1}'))
+        self.assertEqual(answer, 'done 1 return ok null put items a 1 state {"$version":2}')
+        self.assertRegex(self.ask(task("$upgrade", state="{}")), "^again 1 the state is unreadable: KeyError")
+
+    def test_an_earlier_supervisor_gets_no_code_that_it_would_serve_in_part(self):
+        head = "import chatroom\n@chatroom.entity\nclass T:\n    n: int = 0\n"
+        for source, need in [
+            (head + "@chatroom.task\ndef work(task): ...", "the task work"),
+            (head + "@chatroom.authorize\ndef hook(request): ...", "a function with @chatroom.authorize"),
+            (head + "    items: chatroom.Map[int] = chatroom.Map()", "the map T.items"),
+            (head.replace("entity", "entity(index=['n'])"), "an index of T"),
+        ]:
+            self.start(source, hello="")
+            self.assertEqual(self.process.wait(TIMEOUT), 1)
+            self.assertIn(f"app.py has {need}: expected the program `chatroom` in version 0.1.1", self.log.read_text())
+
+    def test_tasks_and_the_hook_count_in_any_module_but_not_twice(self):
+        both = "import chatroom\n@chatroom.task\ndef work(task): ...\n@chatroom.authorize\ndef hook(request): ...\n"
+        (self.folder / "other.py").write_text(both)
+        self.start("import other" + APPLICATION, None, version="2")
+        self.assertIn('"tasks":["work"],"authorizes":true', self.ask())
+        for second, message in [("hook", "other.work are both the task work"), ("work", "both have @chatroom.authorize")]:
+            self.start("import other\n" + both.replace(second, "spare") + APPLICATION, "", version="2")
+            self.assertEqual(self.process.wait(TIMEOUT), 1)
+            self.assertRegex(self.log.read_text(), message)
 
     def test_a_file_that_does_not_load_is_explained(self):
         for source, message in [

@@ -1,0 +1,158 @@
+"""Maps and queries in a `Harness`, beyond the cases that the SDK in Rust passes too."""
+
+import dataclasses
+import random
+import unittest
+from typing import Optional
+from unittest import mock
+
+import chatroom
+
+
+@dataclasses.dataclass
+class Line:
+    words: list[str]
+    stars: int = 0
+
+
+@chatroom.entity
+class Book:
+    lines: chatroom.Map[Line] = chatroom.Map()
+    numbers: chatroom.Map[int] = chatroom.Map()
+    # What `act` and `look` do.
+    _action = None
+
+    def act(self, ctx):
+        return self._action(ctx)
+
+    @chatroom.query
+    def look(self, ctx):
+        return self._action(ctx)
+
+
+class Maps(unittest.TestCase):
+    def setUp(self):
+        self.harness = chatroom.Harness(Book)
+        self.stored = self.harness._servers.entities["Book", "a"]
+
+    def act(self, action, handler="act"):
+        Book._action = action
+        return getattr(self.harness.get(Book, "a"), handler)()
+
+    def test_it_behaves_as_a_sorted_dict(self):
+        chance, model = random.Random(1), {}
+
+        def key():
+            return chance.choice(["", "a", "é"]) + str(chance.randrange(60))
+
+        def step(numbers):
+            some, value = key(), chance.randrange(100)
+            start, stop = (chance.choice([None, "", key(), key() + "\0", key() + "\tx"]) for _ in range(2))
+            reverse, limit = chance.random() < 0.5, chance.choice([None, 0, 1, 40])
+            selected = [item for item in sorted(model.items(), reverse=reverse) if (start or "") <= item[0]]
+            selected = [item for item in selected if stop is None or item[0] < stop][:limit]
+            roll = chance.random()
+            if roll < 0.4:
+                numbers[some] = model[some] = value
+            elif roll < 0.55:
+                self.assertEqual(numbers.pop(some, None), model.pop(some, None))
+            elif roll < 0.7:
+                self.assertEqual((numbers.get(some), len(numbers)), (model.get(some), len(model)))
+            elif roll < 0.998:
+                self.assertEqual(list(numbers.items(start=start, stop=stop, reverse=reverse, limit=limit)), selected)
+            else:
+                numbers.clear()
+                model.clear()
+
+        for _ in range(150):
+            self.act(lambda book, ctx: [step(book.numbers) for _ in range(20)])
+            self.assertEqual(list(self.harness.state(Book, "a").numbers.items()), sorted(model.items()))
+
+    def test_a_call_reads_only_what_it_needs_and_only_once(self):
+        self.act(lambda book, ctx: book.numbers.update({f"{n:05}": n for n in range(5000)}))
+        for action, limits in [
+            (lambda numbers: numbers.update(a=1), []),
+            (lambda numbers: [numbers["00007"], numbers["00007"], "x" in numbers, numbers.get("x")], [1, 1]),
+            (lambda numbers: [len(numbers), len(numbers)], [0]),
+            (lambda numbers: [list(numbers.values(reverse=True, limit=3)) for _ in range(2)], [3]),
+            (lambda numbers: [next(reversed(numbers)), len(numbers)], [32]),
+            (lambda numbers: sum(numbers[key] for key in numbers), [32, 64, 128, 256, 512, *[1000] * 5]),
+            (lambda numbers: numbers.clear() or list(numbers), []),
+        ]:
+            with mock.patch.object(self.stored, "read", wraps=self.stored.read) as read:
+                self.act(lambda book, ctx, action=action: action(book.numbers))
+            self.assertEqual([int(call.args[0][-1]) for call in read.call_args_list], limits)
+
+    def test_a_loop_may_remove_items(self):
+        def halve(book, ctx):
+            for key, number in book.numbers.items():
+                del book.numbers[key], book.numbers[f"{number + 1:03}"]
+            return len(book.numbers)
+
+        self.act(lambda book, ctx: book.numbers.update({f"{n:03}": n for n in range(100)}))
+        self.assertEqual(self.act(halve), 0)
+
+    def test_only_a_changed_value_is_stored_and_it_keeps_the_fields_of_newer_code(self):
+        self.act(lambda book, ctx: book.lines.setdefault("a", Line([])).words.append("x"))
+        self.assertEqual(self.harness.state(Book, "a").lines, {"a": Line(["x"])})
+        items, text = self.stored.maps["lines"], '{"new": 1, "words": []}'
+        items.put("a", text)
+        for handler in ("act", "look"):
+            self.act(lambda book, ctx: book.lines["a"].words, handler)
+        self.assertEqual(items.values["a"], text)
+        with self.assertRaisesRegex(ValueError, "Book.lines: expected no change in a query"):
+            self.act(lambda book, ctx: book.lines["a"].words.append("y"), "look")
+        self.act(lambda book, ctx: book.lines["a"].words.append("y"))
+        self.assertEqual(items.values["a"], '{"words":["y"],"stars":0,"new":1}')
+
+    def test_an_unreadable_item_leaves_the_call_waiting_even_if_it_is_caught(self):
+        def swallow(book, ctx):
+            try:
+                return book.numbers["a"]
+            except chatroom.Retry:
+                return ctx.publish("went on")
+
+        self.stored.maps["numbers"].put("a", '"one"')
+        self.assertRaisesRegex(ValueError, r"Book.numbers\['a'\]: expected an integer", self.act, swallow)
+        self.assertEqual((len(self.stored.mailbox), self.stored.events), (1, []))
+
+    def test_a_query_overtakes_a_stuck_call(self):
+        self.act(lambda book, ctx: book.numbers.update(a=1))
+        Book._action = mock.Mock(side_effect=chatroom.Retry)
+        self.harness.start(Book, "a").act()
+        self.assertEqual(self.act(lambda book, ctx: dict(book.numbers), "look"), {"a": 1})
+
+    def test_a_mistake_fails_its_call(self):
+        for message, mistake in {
+            r"Book.numbers\['a'\]: expected an integer, got 'x'": lambda book, ctx: book.numbers.update(a="x"),
+            r"Book.lines\['a'\].words\[0\]": lambda book, ctx: book.lines.setdefault("a", Line([])).words.append(1),
+            "a key of Book.numbers: expected a string .* got 1": lambda book, ctx: book.numbers.update({1: 1}),
+            "Book.numbers: expected a string as the key, got 1": lambda book, ctx: book.numbers.get(1),
+            "Book.numbers: limit: .* got -1": lambda book, ctx: book.numbers.keys(limit=-1),
+            "Book.numbers: start: expected a string, got 1": lambda book, ctx: book.numbers.keys(start=1),
+            "Book.numbers: expected no assignment": lambda book, ctx: setattr(book, "numbers", {}),
+            "the result of Book.act.* got <the Map Book.numbers>": lambda book, ctx: book.numbers,
+        }.items():
+            with self.subTest(message):
+                self.assertRaisesRegex(ValueError, message, self.act, mistake)
+        self.assertIsNone(self.harness.state(Book, "a"))
+
+    def test_a_change_after_the_end_raises_and_is_reported(self):
+        kept = []
+        self.act(lambda book, ctx: kept.append(book.numbers))
+        self.assertRaisesRegex(RuntimeError, "a change of Book.numbers came after", kept[0].update, a=1)
+        self.assertRaises(RuntimeError, self.harness.advance, 0)
+
+    def test_a_wrong_declaration_is_explained(self):
+        filled = chatroom.Map()
+        filled["a"] = 1
+        for message, hints, default in [
+            ("T.items: .*only as a field of an entity", {"items": list[chatroom.Map[int]]}, []),
+            ("T.items: .*only as a field of an entity", {"items": Optional[chatroom.Map[int]]}, None),
+            ("T.items: .*only as a field of an entity", {"items": chatroom.Map[chatroom.Map[int]]}, chatroom.Map()),
+            ("T.items: .*keys are always strings", {"items": chatroom.Map[str, int]}, chatroom.Map()),
+            ("T.items: expected the default chatroom.Map", {"items": chatroom.Map[int]}, filled),
+            ("T.items would be shared", {}, chatroom.Map()),
+        ]:
+            with self.subTest(message), self.assertRaisesRegex(TypeError, message):
+                chatroom.entity(type("T", (), {"__annotations__": hints, "items": default}))
