@@ -12,6 +12,7 @@
 
 mod chores;
 mod collation;
+mod dates;
 mod dead_letters;
 mod effects;
 mod events;
@@ -23,10 +24,13 @@ mod idempotency;
 mod indexes;
 mod injected_bugs;
 mod inspect;
+mod jobs;
 mod json;
 mod mailbox;
 mod maps;
+mod pending;
 mod ports;
+mod posts;
 pub(crate) mod quota;
 mod reads;
 mod records;
@@ -38,7 +42,9 @@ mod sizes;
 #[cfg(test)]
 mod tests;
 mod timers;
+pub(crate) mod traces;
 
+pub(crate) use dates::MAX_FIRED;
 pub(crate) use findings::Findings;
 #[cfg(not(feature = "_server-only"))]
 pub use flawed::ENTITY_BUGS;
@@ -53,6 +59,7 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::job_messages::JobRequest;
 use chatroom_entity_protocol::{
     AgentCall, Command, Failure, Operation, Report, Syntax, Wakeup, reply,
 };
@@ -60,6 +67,7 @@ use injected_bugs::Bug;
 use mailbox::Setback;
 use records::Records;
 use repair::Bulk;
+use retries::Awaits;
 
 const SNAPSHOT_VERSION: u8 = 1;
 
@@ -101,6 +109,11 @@ impl Entities {
         self.records.used()
     }
 
+    /// Returns whether a delay that the application has chosen is running.
+    pub(crate) const fn has_delays(&self) -> bool {
+        self.records.has_delays()
+    }
+
     const fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -116,7 +129,12 @@ impl Entities {
             Origin::Agent(_, reply_port) if reply_port.is_empty() => {
                 self.receive_reply(turn, message);
             }
-            Origin::Agent(..) => self.receive_call(turn, AgentCall::parse(message)?),
+            Origin::Agent(..) => match JobRequest::parse(message) {
+                Some(request) if turn.format >= Format::V3 => {
+                    self.receive_job_request(turn, request?);
+                }
+                Some(_) | None => self.receive_call(turn, AgentCall::parse(message)?),
+            },
             Origin::Timer => match Wakeup::parse(message)? {
                 Wakeup::Alarm => self.handle_alarm(turn),
                 Wakeup::Retention => self.follow_retention(turn),
@@ -142,6 +160,8 @@ impl Entities {
             Command::NoRoom { key, reason, .. } => self.hold_off(turn, key, reason),
             Command::Index(index) => self.add_index(turn, index),
             Command::Unindex { field } => self.drop_index(turn, field),
+            Command::Date { today } => self.fire_dates(turn, today),
+            Command::Plan { key, plan } => self.plan(turn, key, plan),
             Command::Forget { client } => self.forget_client(client),
         }
         turn.reply(reply::OK);
@@ -156,7 +176,11 @@ impl Entities {
         operation: Operation<'_>,
     ) -> Result<(), Failure> {
         let result = match operation {
-            Operation::Call(call) => return self.admit_call(turn, key, call),
+            Operation::Call(call) => return self.admit_call(turn, key, call, Awaits::Result),
+            Operation::Submit(call) => return self.admit_call(turn, key, call, Awaits::Admission),
+            Operation::Result { id, waits, caller } => {
+                return self.fetch_result(turn, &retries::scoped(key, id, caller), waits);
+            }
             Operation::Events(position) => return self.poll_events(turn, key, position),
             Operation::Show => self.show(turn.epoch, key),
             Operation::Dead { after } => self.list_dead_letters(turn, key, after),
@@ -165,12 +189,13 @@ impl Entities {
             Operation::Redrive(numbers) => self.repair_in_bulk(turn, key, Bulk::Redrive, numbers),
             Operation::Drop(numbers) => self.repair_in_bulk(turn, key, Bulk::Drop, numbers),
             Operation::Purge(numbers) => self.repair_in_bulk(turn, key, Bulk::Purge, numbers),
-            Operation::Submit(_)
-            | Operation::Result { .. }
-            | Operation::Pending { .. }
-            | Operation::Hold(_)
-            | Operation::Emit(..)
-            | Operation::End(..) => todo!(),
+            Operation::Pending { after } => self.list_pending(turn, key, after)?,
+            Operation::Hold(hold) => self.hold(turn, key, hold),
+            Operation::Emit(lease, progress) => self.emit(turn, key, lease, progress)?,
+            Operation::End(lease, ending) => {
+                self.end_lease(turn, key, lease, ending);
+                reply::OK.into()
+            }
         };
         turn.reply(result);
         Ok(())

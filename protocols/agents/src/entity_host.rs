@@ -14,11 +14,14 @@
 //!
 //! A call of a handler that only reads takes a shorter way, through [`queries`].
 //!
+//! Jobs and timers for dates take another way, through the [`agenda`].
+//!
 //! Nothing here must survive a crash. Clients repeat their requests, and a ticket stays valid until
 //! one report is applied, so a lost task only runs again.
 //!
 //! [`EntityHost`] owns its state, and knows the rest of its server only as a [`Server`].
 
+mod agenda;
 mod calls;
 mod connections;
 mod declarations;
@@ -44,6 +47,7 @@ use crate::format::Format;
 use crate::keys::GroupId;
 use crate::query::QueryResult;
 use crate::reply::Reply;
+use agenda::Agenda;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use calls::{Calls, EntityRequest};
@@ -51,7 +55,7 @@ use chatroom_core::ErrorCode;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
-    Access, Code, Failure, Inbound, RawRequest, Report, Request, TaskId,
+    Access, Code, Failure, Inbound, Operation, RawRequest, Report, Request, Syntax, TaskId,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use connections::{Connections, send};
@@ -82,6 +86,7 @@ pub(crate) struct EntityHost {
     indexer: Indexer,
     executors: Executors,
     dispatcher: Dispatcher,
+    agenda: Agenda,
     sweeps_at: Option<Instant>,
 }
 
@@ -203,8 +208,19 @@ impl EntityHost {
                 self.indexer.note_declaration();
                 connections.answer(cx, waiter, OK);
             }
-            Request::Recent { .. } | Request::Next { .. } => todo!(),
-            Request::Ping { .. } => connections.answer(cx, waiter, OK),
+            Request::Recent { .. } => todo!(),
+            Request::Next { question, date } => {
+                self.agenda
+                    .answer(cx, server, waiter.client, question, date);
+                connections.answer(cx, waiter, OK);
+            }
+            Request::Ping { date } => {
+                if let Some(date) = date {
+                    self.supervisors.tell_date(waiter.client, date);
+                    self.agenda.note_date();
+                }
+                connections.answer(cx, waiter, OK);
+            }
             Request::Bye => {
                 self.calls.visits.say_goodbye(cx, server, waiter.client);
                 connections.answer(cx, waiter, OK);
@@ -289,7 +305,9 @@ impl EntityHost {
         reply: Reply,
     ) {
         self.indexer.end_logging(request);
-        if !self.dispatcher.end_logging(server, request) {
+        if !self.dispatcher.end_logging(server, request)
+            && !self.agenda.end_logging(request, &reply)
+        {
             self.calls.finish(cx, &mut self.connections, request, reply);
         }
     }
@@ -367,8 +385,11 @@ impl EntityHost {
                 connections.fail(cx, &open.waiter, &failure);
             }
         }
-        self.dispatcher
+        let changed = self
+            .dispatcher
             .dispatch(cx, server, &self.executors, &mut self.supervisors);
+        self.agenda
+            .serve(cx, server, &self.executors, &mut self.supervisors, changed);
     }
 
     pub(crate) const fn next_timeout(&self) -> Option<Instant> {
@@ -387,6 +408,7 @@ impl EntityHost {
         self.indexer.sweep(server, &self.executors);
         self.dispatcher.release(self.supervisors.sweep());
         self.dispatcher.release_unsettled();
+        self.agenda.sweep();
         let is_needed = self.connections.have_open() || self.supervisors.are_present();
         self.sweeps_at = is_needed.then(|| cx.now() + SWEEP);
     }
@@ -407,7 +429,8 @@ fn check_request(
     if let Some(reason) = cx.refusal(client, role, request.verb.name().as_bytes()) {
         return Err(Failure::new(Code::Forbidden, reason));
     }
-    if request.verb.since() > server.format().into() {
+    let syntax = server.format().into();
+    if request.verb.since() > syntax || syntax < Syntax::V3 && has_caller(request) {
         let reason = "the grid is starting, or not all of its servers have version 0.1.1 or later";
         return Err(Failure::new(Code::Unavailable, reason));
     }
@@ -416,6 +439,14 @@ fn check_request(
         return Err(Failure::new(Code::Unavailable, reason));
     }
     Ok(())
+}
+
+/// Version 0.1.0 would ignore the caller, on which a handler may rely.
+fn has_caller(request: RawRequest<'_>) -> bool {
+    matches!(
+        request.parse(Syntax::V3),
+        Ok(Request::Entity { operation: Operation::Call(call), .. }) if !call.lineage.caller.is_empty()
+    )
 }
 
 fn entity_types(directory: &Directory) -> impl Iterator<Item = &str> {

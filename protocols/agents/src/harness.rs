@@ -14,6 +14,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
+const OWN_ADDRESS: BucketAddress = BucketAddress {
+    agent: 0,
+    bucket: 0,
+};
+
 /// Runs a single agent in a unit test, without servers, on a clock that the test advances.
 ///
 /// ```
@@ -46,6 +51,9 @@ pub struct Alone<A> {
     answered: BTreeSet<u64>,
     /// Whether to panic if the agent reads an attribute that it has not declared.
     checks_attributes: bool,
+    /// The replies to the messages that [`loop_back`](Self::loop_back) has delivered, with their ports.
+    #[cfg(test)]
+    own_replies: Vec<(String, Vec<u8>)>,
 }
 
 /// Identifies a timer. Timers fire in this order.
@@ -109,14 +117,23 @@ impl<A: Agent> Alone<A> {
         answers
     }
 
+    /// Delivers the agent's messages to itself, as if all its routes led there, and then the replies.
+    #[cfg(test)]
+    pub(crate) fn loop_back(&mut self) {
+        let sender = |port: &str| Address::new(Origin::Agent(OWN_ADDRESS, port.into()));
+        for (route, message) in core::mem::take(&mut self.sent) {
+            self.handle("", sender(&route), &message);
+        }
+        for (port, reply) in core::mem::take(&mut self.own_replies) {
+            self.handle(&port, sender(""), &reply);
+        }
+    }
+
     fn handle(&mut self, port: &str, sender: Address, message: &[u8]) -> Vec<String> {
         let (index, mut outputs) = (self.index, Vec::new());
         let mut turn = Turn {
             format: Format::LATEST,
-            address: BucketAddress {
-                agent: 0,
-                bucket: 0,
-            },
+            address: OWN_ADDRESS,
             epoch: 1,
             index,
             now: self.now,
@@ -135,6 +152,10 @@ impl<A: Agent> Alone<A> {
         for output in outputs {
             match output {
                 Output::Answer(Address(Origin::Timer, _), _) => {}
+                #[cfg(test)]
+                Output::Answer(Address(Origin::Agent(OWN_ADDRESS, port), _), text) => {
+                    self.own_replies.push((port.into(), text));
+                }
                 Output::Answer(to, text) => {
                     // Servers join the answers that a request gets in its own turn.
                     if let Origin::Client { request, .. } = to.0 {

@@ -27,9 +27,11 @@ const ACK_DELAY: Duration = Duration::from_millis(100);
 const MAX_ACKS: usize = 256;
 /// While a timer is pending, the leader logs the time after `1 / TIME_STEPS` of the remaining
 /// delay, but at most once per [`MIN_TIME_STEP`]. If all replicas restart, the timer loses at most
-/// that much progress.
+/// that much progress. From [`Format::V3`] on, a delay that an application has chosen loses at most
+/// [`MAX_TIME_STEP`].
 const TIME_STEPS: u64 = 16;
 const MIN_TIME_STEP: Duration = Duration::from_millis(1_000);
+const MAX_TIME_STEP: Duration = Duration::from_millis(5_000);
 
 /// How far a leader has got with holding its log still for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,7 +206,15 @@ impl Proposals {
         }
         let acks = (!self.acks.is_empty()).then(|| self.acks_since + ACK_DELAY);
         let timer = state.next_timer().filter(|at| *at > self.last);
-        let step = |at: u64| ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
+        let step = |at: u64| {
+            let step = ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
+            let most = MAX_TIME_STEP.as_micros();
+            if step > most && state.format >= Format::V3 && state.has_delays() {
+                most
+            } else {
+                step
+            }
+        };
         let timer =
             timer.and_then(|at| self.clock.when(at.min(self.last.saturating_add(step(at)))));
         let comparison = self.compare_at.filter(|_| !self.is_draining);

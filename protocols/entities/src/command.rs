@@ -1,8 +1,10 @@
 //! The messages in the log of a shard of entities. The second field of each is the key by which it
 //! is routed, unless its server logs it for a bucket of its own choice.
 
+use crate::dates::Plan;
 use crate::fields::{Fields, Invocation};
 use crate::find::Index;
+use crate::lineage::Lineage;
 use crate::operation::{Operation, OperationKind, Syntax};
 use crate::outcome::Failure;
 use crate::report::{Report, ReportKind};
@@ -10,6 +12,8 @@ use core::fmt;
 
 const NO_ROOM: &str = "full";
 const FORGET: &str = "forget";
+const DATE: &str = "date";
+const PLAN: &str = "plan";
 const INDEX: &str = "index";
 const UNINDEX: &str = "unindex";
 
@@ -72,6 +76,18 @@ pub enum Command<'a> {
         /// The indexed field.
         field: &'a str,
     },
+    /// Fires the first timers of a bucket whose dates have come.
+    Date {
+        /// What the server's supervisors have told it.
+        today: u64,
+    },
+    /// Sets the next date of a schedule.
+    Plan {
+        /// The entity.
+        key: &'a str,
+        /// The schedule and its date.
+        plan: Plan<'a>,
+    },
     /// Drops the results that a bucket keeps for a client, which has said goodbye.
     Forget {
         /// The name under which it has numbered its calls.
@@ -109,6 +125,13 @@ impl<'a> Command<'a> {
             }),
             INDEX if syntax >= Syntax::V3 => Index::parse(key, &mut fields).map(Self::Index),
             UNINDEX if syntax >= Syntax::V3 => Ok(Self::Unindex { field: key }),
+            DATE if syntax >= Syntax::V3 => Ok(Self::Date {
+                today: Fields::new(key).number("date")?,
+            }),
+            PLAN if syntax >= Syntax::V3 => Ok(Self::Plan {
+                key,
+                plan: Plan::parse(fields)?,
+            }),
             FORGET if syntax >= Syntax::V3 => Ok(Self::Forget { client: key }),
             _ => Err(Failure::unexpected("request", word, "one for entities")),
         }
@@ -141,6 +164,8 @@ impl fmt::Display for Command<'_> {
             } => write!(f, "{NO_ROOM}\t{key}\t{ticket}\t{reason}"),
             Self::Index(index) => write!(f, "{INDEX}\t{index}"),
             Self::Unindex { field } => write!(f, "{UNINDEX}\t{field}"),
+            Self::Date { today } => write!(f, "{DATE}\t{today}"),
+            Self::Plan { key, plan } => write!(f, "{PLAN}\t{key}\t{plan}"),
             Self::Forget { client } => write!(f, "{FORGET}\t{client}"),
         }
     }
@@ -155,6 +180,8 @@ pub struct AgentCall<'a> {
     pub invocation: Invocation<'a>,
     /// Whether the sender gets the result.
     pub wants_reply: bool,
+    /// What it inherits.
+    pub lineage: Lineage<'a>,
 }
 
 impl<'a> AgentCall<'a> {
@@ -176,6 +203,8 @@ impl<'a> AgentCall<'a> {
             key: fields.name("key")?,
             invocation: fields.invocation()?,
             wants_reply,
+            // Version 0.1.0 ignores further fields, so they are no error.
+            lineage: Lineage::parse(&mut fields, Syntax::V3).unwrap_or_default(),
         })
     }
 }
@@ -187,6 +216,7 @@ impl fmt::Display for AgentCall<'_> {
         } else {
             Self::SEND
         };
-        write!(f, "{word}\t{}\t{}", self.key, self.invocation)
+        write!(f, "{word}\t{}\t{}", self.key, self.invocation)?;
+        self.lineage.write_if_any(f)
     }
 }

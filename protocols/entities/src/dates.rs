@@ -1,7 +1,8 @@
 //! Dates, in milliseconds since 1970. Servers have no calendar: supervisors tell them the date with
 //! each [ping](crate::Request::Ping), and when a schedule is due next.
 
-use crate::fields::Fields;
+use crate::command::Ticket;
+use crate::fields::{Fields, Optional};
 use crate::outcome::Failure;
 use core::fmt;
 
@@ -71,5 +72,36 @@ impl fmt::Display for When<'_> {
             after,
         } = self;
         write!(f, "{WHEN}\t{question}\t{schedule}\t{after}")
+    }
+}
+
+/// A supervisor's answer to a [`When`], as its server [logs](crate::Command::Plan) it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Plan<'a> {
+    /// Is valid until the schedule changes.
+    pub ticket: Ticket,
+    /// The schedule's name.
+    pub name: &'a str,
+    /// The date at which the server asked.
+    pub today: u64,
+    /// The schedule's next date, unless the supervisor knows none.
+    pub next: Option<u64>,
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn parse(mut fields: Fields<'a>) -> Result<Self, Failure> {
+        Ok(Self {
+            ticket: Ticket::parse(&mut fields)?,
+            name: fields.name("timer")?,
+            today: fields.number("date")?,
+            next: fields.optional_number("date")?,
+        })
+    }
+}
+
+impl fmt::Display for Plan<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let next = Optional(self.next);
+        write!(f, "{}\t{}\t{}\t{next}", self.ticket, self.name, self.today)
     }
 }

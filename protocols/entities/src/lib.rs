@@ -15,6 +15,7 @@
 //! | supervisor | server | [`Report`], read as an [`Inbound`] |
 //! | server | log | [`Command`] |
 //! | entity or agent | entity | [`AgentCall`] |
+//! | the owner of a job | its type, and back | [`job_messages`] |
 //! | an agent's timer | its bucket of entities | [`Wakeup`] |
 //!
 //! Parsed messages borrow their text, so no state or argument is copied. Encoders check nothing:
@@ -35,6 +36,7 @@ mod fields;
 pub mod find;
 mod inbound;
 pub mod job;
+pub mod job_messages;
 pub mod limits;
 mod lineage;
 mod operation;

@@ -26,6 +26,7 @@ pub(super) fn readable(message: &[u8]) -> Option<String> {
             Report::Crashed { reason } => format!("{key} crashed: {reason}"),
         },
         Ok(Command::Index(_) | Command::Unindex { .. }) => return None,
+        Ok(Command::Date { .. } | Command::Plan { .. }) => return None,
         Err(_) if message == Wakeup::Alarm.to_string() => return None,
         Ok(Command::Client { .. } | Command::NoRoom { .. } | Command::Forget { .. }) | Err(_) => {
             spaced(&message)

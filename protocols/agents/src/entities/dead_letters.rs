@@ -6,6 +6,7 @@
 //! its share evicts about as many bytes as it adds.
 
 use super::mailbox::{Call, Caller, MAX_KEPT_REASON};
+use super::posts::{History, Post};
 use super::records::{Counter, Kind, number_of, text};
 use super::{Bug, Entities};
 use crate::agent::Turn;
@@ -16,7 +17,9 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::{EffectKind, Fields, Invocation, Outcome, reply};
+use chatroom_entity_protocol::{
+    EffectKind, Fields, Invocation, Lineage, OriginKind, Outcome, reply,
+};
 
 /// The size in bytes at which a listing takes no more letters.
 const PAGE: usize = 32 << 10;
@@ -29,6 +32,8 @@ pub(super) enum Work<'a> {
     Call(Call<'a>),
     /// A message to an agent, which has replied with an error.
     Ask { route: &'a str, message: &'a str },
+    /// A job without a callback, which has failed or was refused.
+    Job(Post<'a>),
 }
 
 impl<'a> Work<'a> {
@@ -36,6 +41,7 @@ impl<'a> Work<'a> {
     const fn describe(&self) -> (&'static str, Invocation<'a>) {
         match self {
             Self::Call(call) => (call.caller.origin().kind().name(), call.invocation),
+            Self::Job(post) => (OriginKind::Job.name(), post.invocation),
             Self::Ask { route, message } => {
                 let invocation = Invocation {
                     handler: route,
@@ -70,6 +76,10 @@ impl<'a> DeadLetter<'a> {
                 out.bytes(route.as_bytes());
                 out.bytes(message.as_bytes());
             }
+            Work::Job(post) => {
+                out.push(2);
+                out.extend(post.encode());
+            }
         }
         out
     }
@@ -81,6 +91,7 @@ impl<'a> DeadLetter<'a> {
                 error: from.text()?,
                 work: match from.byte()? {
                     0 => Work::Call(Call::decode(from)),
+                    2 => Work::Job(Post::decode(from)),
                     _ => Work::Ask {
                         route: from.text()?,
                         message: from.text()?,
@@ -115,7 +126,11 @@ impl Entities {
             "the key {key:?} has a dead letter, {handler} ({origin}), {}. `chatroom entity dead-letters` lists it",
             error.replacen('\t', ": ", 1)
         );
-        let is_repaired = matches!(&work, Work::Call(call) if call.is_repaired);
+        let is_repaired = match &work {
+            Work::Call(call) => call.is_repaired,
+            Work::Job(post) => post.history.is_repaired,
+            Work::Ask { .. } => false,
+        };
         let letter = DeadLetter {
             time: turn.now().as_micros(),
             error: &error,
@@ -171,12 +186,13 @@ impl Entities {
         letter
     }
 
-    /// Runs a dead letter again. A call keeps its id, by which outside services recognise it.
+    /// Runs a dead letter again. A call or a job keeps its id, by which outside services recognise it.
     pub(super) fn redrive(&mut self, turn: &mut Turn<'_>, key: &str, number: u64) {
         let letter = self.take_dead_letter(key, number);
         match DeadLetter::decode(&letter).work {
             Work::Call(mut call) => {
-                // The timer's name may belong to another timer by now.
+                // Its name may have another holder by now.
+                call.details.name = "";
                 if let Caller::Timer { record } = &mut call.caller {
                     *record = &[];
                 }
@@ -184,7 +200,15 @@ impl Entities {
                 let number = self.next_number();
                 self.append(key, number, &call);
             }
-            Work::Ask { route, message } => self.ask(turn, key, route, message, None),
+            Work::Ask { route, message } => {
+                self.ask(turn, key, route, message, None, Lineage::default())
+            }
+            Work::Job(mut post) => {
+                post.name = "";
+                post.history = History::default();
+                post.history.is_repaired = true;
+                self.post(turn, key, 0, post);
+            }
         }
     }
 

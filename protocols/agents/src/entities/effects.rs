@@ -1,15 +1,18 @@
 //! Commits the effects of a handler: all of them, or none if one is invalid.
 
-use super::Entities;
 use super::dead_letters::Work;
 use super::mailbox::{Call, Caller};
+use super::posts::{History, Post, Target};
 use super::records::Kind;
-use super::timers::due_time;
+use super::timers::{Timer, due_time};
+use super::traces::passed_on;
+use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::limits::MAX_PENDING;
 use chatroom_entity_protocol::{AgentCall, Code, Effect, Failure, Outcome};
 
@@ -48,6 +51,11 @@ impl Entities {
         if call.caller.listens() || matches!(result, Outcome::Ok(_)) {
             self.answer(turn, &call.caller, result);
         } else {
+            if let Caller::Timer { record } = call.caller
+                && self.injected_bug == Some(Bug::FailureEndsSchedule)
+            {
+                self.cancel_timer(record);
+            }
             self.keep_dead_letter(turn, key, Work::Call(call), result);
         }
     }
@@ -56,9 +64,12 @@ impl Entities {
     /// with these effects. Only that call can change them, so this may precede the log.
     pub(crate) fn check_limits(&self, key: &str, effects: &[Effect<'_>]) -> Result<(), Failure> {
         self.check_maps(key, effects)?;
-        let grows = effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Timer { .. } | Effect::Defer));
+        let grows = effects.iter().any(|effect| {
+            matches!(
+                effect,
+                Effect::Timer { .. } | Effect::At { .. } | Effect::Every { .. } | Effect::Defer
+            )
+        });
         if !grows {
             return Ok(());
         }
@@ -67,12 +78,18 @@ impl Entities {
         };
         // Whether each record that the call touches exists after it.
         let mut touched = BTreeMap::new();
-        if let Caller::Timer { record } = call.caller {
+        if let Caller::Timer { record } = call.caller
+            && !self.is_schedule(record)
+        {
             touched.insert(record.to_vec(), false);
         }
         touched.extend(effects.iter().filter_map(|effect| match effect {
-            Effect::Timer { name, .. } => Some((Kind::Timer.with(key, name), true)),
-            Effect::Cancel(name) => Some((Kind::Timer.with(key, name), false)),
+            Effect::Timer { name, .. } | Effect::At { name, .. } | Effect::Every { name, .. } => {
+                Some((Kind::Timer.with(key, name), true))
+            }
+            Effect::Cancel(name) | Effect::Post { name, .. } | Effect::Start { name, .. } => {
+                Some((Kind::Timer.with(key, name), false))
+            }
             Effect::Defer => Some((Kind::Deferred.with(key, call.id), true)),
             Effect::Reply { id, .. } => Some((Kind::Deferred.with(key, id), false)),
             Effect::Return(_)
@@ -80,13 +97,11 @@ impl Entities {
             | Effect::Delete
             | Effect::Send { .. }
             | Effect::Ask { .. }
-            | Effect::Event(_) => None,
-            Effect::At { .. }
-            | Effect::Every { .. }
-            | Effect::Post { .. }
-            | Effect::Start { .. }
-            | Effect::Trace(_) => todo!(),
-            Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => None,
+            | Effect::Event(_)
+            | Effect::Trace(_)
+            | Effect::Put { .. }
+            | Effect::Remove { .. }
+            | Effect::Clear(_) => None,
         }));
         for (what, kind) in [
             ("timers", Kind::Timer),
@@ -114,10 +129,23 @@ impl Entities {
         let mut events = Vec::new();
         let mut is_deleted = false;
         let mut earlier_timers = 0;
+        let mut starts = 0;
+        let mut lineage = call.details.lineage;
+        let trace;
+        if turn.format >= Format::V3 {
+            trace = passed_on(call.id, lineage.trace, effects);
+            lineage.trace = &trace;
+        }
+        if self.injected_bug == Some(Bug::CallerNotInherited) {
+            lineage.caller = "";
+        }
         for effect in effects {
+            if let Some(name) = self.freed_name(key, effect) {
+                self.cancel(turn, key, name);
+            }
             match *effect {
                 Effect::Return(result) => self.answer(turn, &call.caller, result),
-                Effect::Defer => {}
+                Effect::Defer | Effect::Cancel(_) | Effect::Trace(_) => {}
                 Effect::Reply { id, result } => {
                     self.answer_deferred(turn, &Kind::Deferred.with(key, id), result);
                     self.finish_unheard(turn, key, &Kind::Unheard.with(key, id), result);
@@ -134,6 +162,7 @@ impl Entities {
                         key: receiver,
                         invocation,
                         wants_reply: callback.is_some(),
+                        lineage,
                     };
                     self.send(turn, key, route, call, callback);
                 }
@@ -141,23 +170,89 @@ impl Entities {
                     route,
                     message,
                     callback,
-                } => self.ask(turn, key, route, message, callback),
+                } => self.ask(turn, key, route, message, callback, lineage),
                 Effect::Timer {
                     name,
                     millis,
                     invocation,
                 } => {
                     let due = due_time(turn, millis, earlier_timers);
-                    self.set_timer(&Kind::Timer.with(key, name), due, invocation);
+                    let timer = Timer::new(invocation, lineage, None);
+                    self.store_timer(&Kind::Timer.with(key, name), &timer, due);
                     earlier_timers += 1;
                 }
-                Effect::Cancel(name) => self.cancel_timer(&Kind::Timer.with(key, name)),
                 Effect::Event(event) => events.push(event),
-                Effect::At { .. }
-                | Effect::Every { .. }
-                | Effect::Post { .. }
-                | Effect::Start { .. }
-                | Effect::Trace(_) => todo!(),
+                Effect::At {
+                    name,
+                    date,
+                    invocation,
+                } => {
+                    self.set_dated(
+                        &Kind::Timer.with(key, name),
+                        date,
+                        None,
+                        invocation,
+                        lineage,
+                    );
+                }
+                Effect::Every {
+                    name,
+                    schedule,
+                    invocation,
+                } => {
+                    let record = Kind::Timer.with(key, name);
+                    if !self.repeats(&record, schedule, invocation) {
+                        self.set_dated(&record, schedule.from, Some(schedule), invocation, lineage);
+                    }
+                }
+                Effect::Post {
+                    name,
+                    delay,
+                    timeout,
+                    route,
+                    key: receiver,
+                    invocation,
+                    callback,
+                } => {
+                    let target = Target::Entity {
+                        key: receiver,
+                        timeout,
+                    };
+                    let history = History::default();
+                    let post = Post {
+                        name,
+                        route,
+                        target,
+                        invocation,
+                        callback,
+                        lineage,
+                        history,
+                    };
+                    self.post(turn, key, delay, post);
+                }
+                Effect::Start {
+                    name,
+                    delay,
+                    policy,
+                    invocation,
+                    callback,
+                } => {
+                    starts += 1;
+                    let id = &format!("{}.{starts}", call.id);
+                    let route = &[JOB_TYPE_PREFIX, invocation.handler].concat();
+                    let target = Target::Job { id, policy };
+                    let history = History::default();
+                    let post = Post {
+                        name,
+                        route,
+                        target,
+                        invocation,
+                        callback,
+                        lineage,
+                        history,
+                    };
+                    self.post(turn, key, delay, post);
+                }
                 Effect::Put {
                     map,
                     key: item,
@@ -172,6 +267,36 @@ impl Entities {
         }
         if is_deleted {
             self.delete(turn, key);
+        }
+    }
+
+    /// Returns the name whose present holder an effect cancels.
+    fn freed_name<'a>(&self, key: &str, effect: &Effect<'a>) -> Option<&'a str> {
+        match *effect {
+            Effect::Every {
+                name,
+                schedule,
+                invocation,
+            } => {
+                (!self.repeats(&Kind::Timer.with(key, name), schedule, invocation)).then_some(name)
+            }
+            Effect::Cancel(name)
+            | Effect::Timer { name, .. }
+            | Effect::At { name, .. }
+            | Effect::Post { name, .. }
+            | Effect::Start { name, .. } => Some(name),
+            Effect::Return(_)
+            | Effect::Defer
+            | Effect::Reply { .. }
+            | Effect::State(_)
+            | Effect::Delete
+            | Effect::Send { .. }
+            | Effect::Ask { .. }
+            | Effect::Event(_)
+            | Effect::Put { .. }
+            | Effect::Remove { .. }
+            | Effect::Clear(_)
+            | Effect::Trace(_) => None,
         }
     }
 
@@ -234,6 +359,7 @@ impl Entities {
         while let Some(unheard) = self.records.first(&Kind::Unheard.key(key)) {
             self.finish_unheard(turn, key, &Vec::from(unheard.key), result);
         }
+        self.orphan_posts(key);
         self.close_stream(turn, key);
     }
 }

@@ -49,6 +49,36 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         "query-reads-later",
         created_by(|| with(Bug::QueryReadsLater)),
     ),
+    ("calls-back-twice", created_by(|| with(Bug::CallsBackTwice))),
+    (
+        "exceeds-concurrency",
+        created_by(|| with(Bug::ExceedsConcurrency)),
+    ),
+    (
+        "lease-not-awaited",
+        created_by(|| with(Bug::LeaseNotAwaited)),
+    ),
+    (
+        "cancel-misses-result",
+        created_by(|| with(Bug::CancelMissesResult)),
+    ),
+    (
+        "late-reply-delivered",
+        created_by(|| with(Bug::LateReplyDelivered)),
+    ),
+    ("date-early", created_by(|| with(Bug::DateEarly))),
+    (
+        "failure-ends-schedule",
+        created_by(|| with(Bug::FailureEndsSchedule)),
+    ),
+    (
+        "caller-not-inherited",
+        created_by(|| with(Bug::CallerNotInherited)),
+    ),
+    (
+        "submitted-result-lost",
+        created_by(|| with(Bug::SubmittedResultLost)),
+    ),
 ];
 
 const fn created_by(new: fn() -> Box<dyn AnyAgent>) -> AgentType {

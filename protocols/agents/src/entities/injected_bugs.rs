@@ -23,6 +23,24 @@ pub(super) enum Bug {
     FullRefusesReads,
     /// A subscriber that began before the first event continues at the oldest retained one.
     SkipsFirstEvent,
+    /// A job that is cancelled calls back at once, and again when it has stopped.
+    CallsBackTwice,
+    /// A function has one slot more than its limit.
+    ExceedsConcurrency,
+    /// A lease lapses while its holder may still run the attempt.
+    LeaseNotAwaited,
+    /// A cancelled post keeps its result if that was already in the mailbox.
+    CancelMissesResult,
+    /// A reply that comes after its timeout calls back too.
+    LateReplyDelivered,
+    /// A timer fires before its date.
+    DateEarly,
+    /// A run that fails ends its schedule.
+    FailureEndsSchedule,
+    /// Sends, timers, jobs and callbacks have no caller.
+    CallerNotInherited,
+    /// The result of a submitted call is dropped if nobody waits for it.
+    SubmittedResultLost,
     /// A state that changes keeps its old entries in the indexes.
     StaleIndexEntry,
     /// Each step of a backfill leaves out its last state.

@@ -1,11 +1,11 @@
 //! What operators and metrics can read of entities.
 
 use super::Entities;
-use super::mailbox::Head;
-use super::records::{Kind, owner_of};
+use super::jobs::Job;
+use super::records::{Kind, number_of, owner_of};
 use alloc::string::{String, ToString};
-use chatroom_entity_protocol::Filter;
 use chatroom_entity_protocol::reply::{Status, Summary};
+use chatroom_entity_protocol::{Filter, Invocation};
 use chatroom_store::{Scan, ScanPage};
 
 /// Returns the prefix of the records that a listing of keys with this filter reads.
@@ -20,14 +20,35 @@ pub(crate) const fn list_prefix(filter: Filter) -> u8 {
 }
 
 impl Entities {
+    /// Returns the status of a mailbox, or of the jobs of a function.
+    fn status(&self, key: &str) -> Status {
+        let has = |kind: Kind| self.records.first(&kind.key(key)).is_some();
+        match self.head(key) {
+            Some(head) => head.status(),
+            None if has(Kind::Stuck) => Status::Retrying,
+            None if has(Kind::Job) => Status::Busy,
+            None => Status::Idle,
+        }
+    }
+
+    /// Returns the oldest job of a function that is stuck, or else the oldest of all.
+    fn notable_job(&self, function: &str) -> Option<Job<'_>> {
+        let stuck = self
+            .records
+            .numbered(Kind::Stuck, function, 0..=u64::MAX)
+            .next();
+        let oldest = number_of(self.records.first(&Kind::Job.key(function))?.key);
+        self.job(function, stuck.map_or(oldest, |(number, _)| number))
+    }
+
     /// Returns the reply to the request `show`.
     pub(super) fn show(&self, epoch: u64, key: &str) -> String {
         let head = self.head(key);
         let count = |kind: Kind| self.records.count(kind.key(key)) as u64;
-        let summary = Summary {
+        let mut summary = Summary {
             state: self.state(key),
-            status: head.as_ref().map_or(Status::Idle, Head::status).name(),
-            calls: count(Kind::Call),
+            status: self.status(key).name(),
+            calls: count(Kind::Call) + count(Kind::Job),
             timers: count(Kind::Timer),
             deferred: count(Kind::Deferred),
             last_event: self.last_event(epoch, key),
@@ -36,6 +57,13 @@ impl Entities {
             dead_letters: count(Kind::Dead),
             maps: self.map_sizes(key),
         };
+        if let Some(job) = self.notable_job(key).filter(|_| head.is_none()) {
+            summary.reason = job.reason;
+            summary.oldest = Some(Invocation {
+                handler: key,
+                arguments: job.arguments,
+            });
+        }
         summary.encode()
     }
 
@@ -56,11 +84,7 @@ impl Entities {
                     .to_string()
                     .into_bytes()
             } else {
-                self.head(key)
-                    .unwrap_or_default()
-                    .status()
-                    .name()
-                    .as_bytes()
+                self.status(key).name().as_bytes()
             };
             if !page.insert(key.as_bytes(), detail) {
                 break;

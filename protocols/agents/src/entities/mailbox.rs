@@ -4,17 +4,19 @@
 //! the ticket, and the call gets a new one after a backoff. A *parked* call gets none until an
 //! operator retries it.
 
-use super::records::{Counter, Kind, number_of, text};
+use super::records::{Counter, Kind, number_of, owner_of, text};
 use super::sizes::size_of_call;
+use super::traces::{self, read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_CRASHES, MIN_BACKOFF};
 use chatroom_entity_protocol::reply::Status;
-use chatroom_entity_protocol::{Invocation, Origin, Outcome, Task, Ticket};
+use chatroom_entity_protocol::{Invocation, Lineage, Origin, Outcome, Task, Ticket};
 use chatroom_machine::Duration;
 use core::num::NonZeroU64;
 
@@ -102,6 +104,53 @@ impl<'a> Caller<'a> {
     }
 }
 
+pub(super) fn write_invocation(out: &mut Vec<u8>, invocation: Invocation<'_>) {
+    out.bytes(invocation.handler.as_bytes());
+    out.bytes(invocation.arguments.as_bytes());
+}
+
+pub(super) fn read_invocation<'a>(from: &mut &'a [u8]) -> Option<Invocation<'a>> {
+    Some(Invocation {
+        handler: from.text()?,
+        arguments: from.text()?,
+    })
+}
+
+/// What only some calls have, and none before [`Format::V3`].
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Details<'a> {
+    pub(super) lineage: Lineage<'a>,
+    /// The date at which its timer was due.
+    pub(super) date: Option<u64>,
+    /// The name of the post whose callback it is, while that name can cancel it.
+    pub(super) name: &'a str,
+}
+
+impl<'a> From<Lineage<'a>> for Details<'a> {
+    fn from(lineage: Lineage<'a>) -> Self {
+        Self {
+            lineage,
+            ..Self::default()
+        }
+    }
+}
+
+impl<'a> Details<'a> {
+    fn write(&self, out: &mut Vec<u8>) {
+        write_lineage(out, self.lineage);
+        out.numbers(self.date.as_slice());
+        out.bytes(self.name.as_bytes());
+    }
+
+    fn read(from: &mut &'a [u8]) -> Option<Self> {
+        Some(Self {
+            lineage: read_lineage(from)?,
+            date: from.numbers()?.pop(),
+            name: from.text()?,
+        })
+    }
+}
+
 /// A call in a mailbox.
 pub(super) struct Call<'a> {
     pub(super) id: &'a str,
@@ -111,6 +160,7 @@ pub(super) struct Call<'a> {
     pub(super) caller: Caller<'a>,
     /// Whether an operator has moved it. Its dead letter is then no new load, and evicts no other.
     pub(super) is_repaired: bool,
+    pub(super) details: Details<'a>,
 }
 
 impl<'a> Call<'a> {
@@ -118,10 +168,12 @@ impl<'a> Call<'a> {
         let mut out = Vec::with_capacity(self.invocation.arguments.len() + 160);
         out.bytes(self.id.as_bytes());
         out.number(self.time);
-        out.bytes(self.invocation.handler.as_bytes());
-        out.bytes(self.invocation.arguments.as_bytes());
+        write_invocation(&mut out, self.invocation);
         self.caller.write(&mut out);
-        out.extend(self.is_repaired.then_some(1));
+        if self.is_repaired || self.details != Details::default() {
+            out.push(self.is_repaired.into());
+            self.details.write(&mut out);
+        }
         out
     }
 
@@ -130,12 +182,10 @@ impl<'a> Call<'a> {
             Some(Self {
                 id: from.text()?,
                 time: from.number()?,
-                invocation: Invocation {
-                    handler: from.text()?,
-                    arguments: from.text()?,
-                },
+                invocation: read_invocation(&mut from)?,
                 caller: Caller::read(&mut from)?,
-                is_repaired: from.byte().is_some(),
+                is_repaired: from.flag().unwrap_or(false),
+                details: Details::read(&mut from).unwrap_or_default(),
             })
         };
         read().expect("the call was encoded here")
@@ -209,7 +259,13 @@ impl Entities {
         key: &str,
         invocation: Invocation<'_>,
         caller: Caller<'_>,
+        mut details: Details<'_>,
     ) -> u64 {
+        if turn.format < Format::V3 {
+            details = Details::default();
+        } else if !traces::is_valid(details.lineage.trace) {
+            details.lineage.trace = "";
+        }
         let number = self.next_number();
         let address = turn.address;
         let call = Call {
@@ -222,6 +278,7 @@ impl Entities {
             invocation,
             caller,
             is_repaired: false,
+            details,
         };
         self.append(key, number, &call);
         number
@@ -244,10 +301,14 @@ impl Entities {
 
     /// Removes the first call whose record's key has a prefix, and returns it encoded.
     pub(super) fn take_call(&mut self, prefix: &[u8]) -> Vec<u8> {
-        let (_, encoded) = self.records.pop_first(prefix).expect("the call exists");
+        let (record, encoded) = self.records.pop_first(prefix).expect("the call exists");
         let call = Call::decode(&encoded);
+        if !call.details.name.is_empty() {
+            self.records
+                .remove(&Kind::Name.with(owner_of(&record), call.details.name));
+        }
         match call.caller {
-            Caller::Timer { record } => self.records.remove(record),
+            Caller::Timer { record } => self.end_timer(record),
             Caller::Client {
                 uses_reserve: true, ..
             } => {
@@ -316,8 +377,8 @@ impl Entities {
             origin: call.caller.origin(),
             invocation: call.invocation,
             state: self.state(key),
-            lineage: Default::default(),
-            date: None,
+            lineage: call.details.lineage,
+            date: call.details.date,
         })
     }
 

@@ -4,12 +4,13 @@
 //! its key and its callback to the route's name, so a reply finds its handler although the receiver
 //! knows nothing of entities.
 
-use chatroom_entity_protocol::{Fields, Invocation};
+use chatroom_entity_protocol::{Fields, Invocation, Lineage};
 use core::fmt;
 
 const FROM_ENTITY: &str = "e";
 const FROM_AGENT: &str = "a";
 const UNHEARD: &str = "u";
+const POST: &str = "p";
 
 /// What a message goes to. An entity's reply is a result, and an agent's must be converted to one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,21 @@ pub(super) struct Receipt {
     pub(super) epoch: u64,
 }
 
+impl Receipt {
+    fn parse(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self {
+            number: fields.number("callback").ok()?,
+            epoch: u64::from_str_radix(fields.text(), 16).ok()?,
+        })
+    }
+}
+
+impl fmt::Display for Receipt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}\t{:x}", self.number, self.epoch)
+    }
+}
+
 /// The handler of the entity `key` that waits for a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Callback<'a> {
@@ -33,6 +49,7 @@ pub(super) struct Callback<'a> {
     pub(super) invocation: Invocation<'a>,
     /// There is none before [`Format::V3`](crate::format::Format::V3).
     pub(super) receipt: Option<Receipt>,
+    pub(super) lineage: Lineage<'a>,
 }
 
 impl<'a> Callback<'a> {
@@ -40,17 +57,14 @@ impl<'a> Callback<'a> {
         let mut fields = Fields::new(text);
         let key = fields.name("key").ok()?;
         let invocation = fields.invocation().ok()?;
-        let receipt = match fields.number("callback") {
-            Ok(number) => Some(Receipt {
-                number,
-                epoch: u64::from_str_radix(fields.text(), 16).ok()?,
-            }),
-            Err(_) => None,
-        };
         Some(Self {
             key,
             invocation,
-            receipt,
+            receipt: Receipt::parse(&mut fields),
+            lineage: Lineage {
+                caller: fields.text(),
+                trace: fields.text(),
+            },
         })
     }
 }
@@ -58,8 +72,9 @@ impl<'a> Callback<'a> {
 impl fmt::Display for Callback<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\t{}", self.key, self.invocation)?;
+        let Lineage { caller, trace } = self.lineage;
         match self.receipt {
-            Some(Receipt { number, epoch }) => write!(f, "\t{number}\t{epoch:x}"),
+            Some(receipt) => write!(f, "\t{receipt}\t{caller}\t{trace}"),
             None => Ok(()),
         }
     }
@@ -71,6 +86,8 @@ pub(super) enum OnReply<'a> {
     /// Nothing. The port is then the bare route.
     Ignore,
     Call(Receiver, Callback<'a>),
+    /// The [post](super::posts) of the entity with this key decides.
+    Post(&'a str, Receipt),
     /// The entity `key` has sent `message` to an agent without a callback, so an error becomes a
     /// dead letter.
     Unheard {
@@ -94,6 +111,10 @@ impl<'a> Port<'a> {
                 key,
                 message: fields.rest(),
             }),
+            POST => {
+                let key = fields.text();
+                Receipt::parse(&mut fields).map(|receipt| OnReply::Post(key, receipt))
+            }
             FROM_ENTITY => call(Receiver::Entity, fields.rest()),
             _ => call(Receiver::Agent, fields.rest()),
         };
@@ -111,6 +132,7 @@ impl fmt::Display for Port<'_> {
             OnReply::Ignore => Ok(()),
             OnReply::Call(Receiver::Entity, callback) => write!(f, "\t{FROM_ENTITY}\t{callback}"),
             OnReply::Call(Receiver::Agent, callback) => write!(f, "\t{FROM_AGENT}\t{callback}"),
+            OnReply::Post(key, receipt) => write!(f, "\t{POST}\t{key}\t{receipt}"),
             OnReply::Unheard { key, message } => write!(f, "\t{UNHEARD}\t{key}\t{message}"),
         }
     }

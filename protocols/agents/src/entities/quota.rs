@@ -94,6 +94,21 @@ impl Entities {
         Err(Failure::new(Code::Full, reason))
     }
 
+    /// Checks that the result of a submitted call can be kept under the key `record`, even if it is
+    /// only that the call has found no room.
+    pub(super) fn check_room_for_result(
+        &self,
+        turn: &Turn<'_>,
+        record: &[u8],
+    ) -> Result<(), Failure> {
+        let quota = Store::quota(turn.attributes);
+        if self.is_full(turn) && !self.has_reserve_for(record, quota) {
+            let reason = no_room(turn.used_by_others + self.used(), quota);
+            return Err(Failure::new(Code::Full, reason));
+        }
+        Ok(())
+    }
+
     fn allowance(&self, call: &Call<'_>, deletes: bool, quota: usize) -> Option<Allowance> {
         let size = size_of_call(call.invocation);
         let between_entities = |freed| Allowance {
@@ -119,8 +134,9 @@ impl Entities {
             Caller::Timer { .. } if self.injected_bug == Some(Bug::TimersIgnoreQuota) => {
                 return None;
             }
-            Caller::Timer { .. } => Allowance {
-                freed: size,
+            Caller::Timer { record } => Allowance {
+                // A schedule makes its call again.
+                freed: if self.is_schedule(record) { 0 } else { size },
                 keeps_result: false,
                 limit: ACCEPTED_LIMIT,
                 held_at: Backpressure::Agents,
@@ -144,7 +160,7 @@ impl Entities {
             match *effect {
                 Effect::State(state) => new_state = state,
                 Effect::Return(result) if allowance.keeps_result => added += result.size(),
-                Effect::Return(_) | Effect::Delete => {}
+                Effect::Return(_) | Effect::Delete | Effect::Trace(_) => {}
                 Effect::Defer if call.caller.listens() => added += OVERHEAD,
                 Effect::Defer => added += size_of_call(call.invocation),
                 Effect::Reply { result, .. } => added += result.size(),
@@ -162,7 +178,29 @@ impl Entities {
                     added += size_of_text(message) + callback.map_or(0, size_of_call);
                     sends = true;
                 }
+                Effect::Post {
+                    name,
+                    invocation,
+                    callback,
+                    ..
+                }
+                | Effect::Start {
+                    name,
+                    invocation,
+                    callback,
+                    ..
+                } => {
+                    added += size_of_call(invocation) + callback.map_or(0, size_of_call);
+                    freed += self.pending_timer(key, name).map_or(0, size_of_call);
+                    sends = true;
+                }
                 Effect::Timer {
+                    name, invocation, ..
+                }
+                | Effect::At {
+                    name, invocation, ..
+                }
+                | Effect::Every {
                     name, invocation, ..
                 } => {
                     added += size_of_call(invocation);
@@ -172,11 +210,6 @@ impl Entities {
                     freed += self.pending_timer(key, name).map_or(0, size_of_call);
                 }
                 Effect::Event(event) => added += size_of_text(event),
-                Effect::At { .. }
-                | Effect::Every { .. }
-                | Effect::Post { .. }
-                | Effect::Start { .. }
-                | Effect::Trace(_) => todo!(),
                 Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => {}
             }
         }

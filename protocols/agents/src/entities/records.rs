@@ -8,6 +8,7 @@ use crate::codec::{Read, Write};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::read::Direction;
 use chatroom_store::{Pair, Pairs};
+use core::hash::{Hash, Hasher};
 use core::ops::{Range, RangeInclusive};
 
 /// The bytes that a record counts towards the quota, in addition to its key and value.
@@ -24,12 +25,34 @@ pub(super) enum Kind {
     Call = b'm',
     /// The attempts at the oldest call of a mailbox. The deadline ends a backoff.
     Head = b'h',
-    /// Marks a mailbox whose oldest call has had a failed attempt.
+    /// Marks a mailbox whose oldest call has had a failed attempt or, by its number, a job whose
+    /// last attempt was postponed.
     Stuck = b'k',
     /// The key of a call that may run, by its ticket. It has no owner.
     Ready = b'q',
     /// A timer, by its name. It has a deadline until it fires.
     Timer = b't',
+    /// The key of a timer's record, by its date and its number. It has no owner.
+    Date = b'D',
+    /// The key of a schedule's record, by the date on which it was planned, or the highest date if
+    /// it is not, and its number. It has no owner.
+    Plan = b'P',
+    /// A send or a job that the entity has begun, by its number; see `posts.rs`.
+    Post = b'O',
+    /// The number of a post, or of the call of its callback, by the post's name.
+    Name = b'A',
+    /// The number up to which an entity's posts are older than its deletion.
+    Orphans = b'W',
+    /// A job of a function, the owner, by its number. The deadline ends a pause.
+    Job = b'J',
+    /// The number of such a job, by its id.
+    JobId = b'K',
+    /// Marks such a job that waits for a slot, by its number.
+    Queued = b'Q',
+    /// The slot of such a job, by its ticket. The deadline ends its lease.
+    Slot = b'S',
+    /// The function of a slot that nobody holds, by its ticket. It has no owner.
+    Offer = b'F',
     /// A caller who waits for a later reply, by the id of the call.
     Deferred = b'l',
     /// A deferred call that has no such caller, by its id. An error makes it a dead letter.
@@ -40,7 +63,7 @@ pub(super) enum Kind {
     Result = b'r',
     /// The result of a call with an idempotency key. It has no owner; see `idempotency.rs`.
     Idempotent = b'i',
-    /// A callback that waits for its reply, by its route, the owner, and its number.
+    /// A callback or a post that waits for its reply, by its route, the owner, and its number.
     Awaited = b'y',
     /// The number up to which the callbacks of a removed route, the owner, have been failed.
     Abandoned = b'z',
@@ -127,6 +150,11 @@ pub(super) fn number_of(record: &[u8]) -> u64 {
     u64::from_be_bytes(*record.last_chunk().expect("the key is numbered"))
 }
 
+/// Returns the suffix of a key whose suffix is a name.
+pub(super) fn name_of(record: &[u8]) -> &str {
+    text(&record[owner_of(record).len() + 2..])
+}
+
 pub(super) fn text(value: &[u8]) -> &str {
     str::from_utf8(value).expect("it was stored as text")
 }
@@ -137,18 +165,37 @@ fn deadline_key(deadline: u64, record: &[u8]) -> Vec<u8> {
     key
 }
 
+/// Returns whether a record's deadline ends a delay that the application has chosen.
+fn is_delay(record: &[u8], deadline: u64) -> bool {
+    let kinds = [Kind::Timer, Kind::Post, Kind::Job];
+    deadline != 0 && kinds.iter().any(|kind| kind.is_kind_of(record))
+}
+
 const fn size(pair: Pair<'_>) -> usize {
     pair.key.len() + pair.value.len() + OVERHEAD
 }
 
-#[derive(Clone, Debug, Default, Hash)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Records {
     /// A pair's tag is its deadline, or 0.
     pairs: Pairs,
     used: usize,
+    /// How many records have [a delay](is_delay).
+    delays: usize,
+}
+
+// Replicas compare this hash with those of version 0.1.0, which counts no delays.
+impl Hash for Records {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.pairs, self.used).hash(state);
+    }
 }
 
 impl Records {
+    pub(super) const fn has_delays(&self) -> bool {
+        self.delays > 0
+    }
+
     pub(super) const fn used(&self) -> usize {
         self.used
     }
@@ -175,6 +222,17 @@ impl Records {
         self.put_until(key, value, 0);
     }
 
+    pub(super) fn put_number(&mut self, key: &[u8], number: u64) {
+        let mut value = Vec::new();
+        value.number(number);
+        self.put(key, &value);
+    }
+
+    /// Stores a record, and keeps its deadline.
+    pub(super) fn replace(&mut self, key: &[u8], value: &[u8]) {
+        self.put_until(key, value, self.deadline(key).unwrap_or(0));
+    }
+
     pub(super) fn put_until(&mut self, key: &[u8], value: &[u8], deadline: u64) {
         let pair = Pair::new(key, value, deadline);
         let (freed, before) = self
@@ -194,6 +252,8 @@ impl Records {
     }
 
     fn move_deadline(&mut self, key: &[u8], old: u64, new: u64) {
+        self.delays += usize::from(is_delay(key, new));
+        self.delays -= usize::from(is_delay(key, old));
         if old != new && old != 0 {
             self.remove(&deadline_key(old, key));
         }
@@ -289,9 +349,7 @@ impl Records {
         if total == 0 {
             return self.remove(&counter.key());
         }
-        let mut value = Vec::new();
-        value.number(total as u64);
-        self.put(&counter.key(), &value);
+        self.put_number(&counter.key(), total as u64);
     }
 
     /// Removes the first record with a prefix, and returns its key and value.
@@ -335,6 +393,7 @@ impl Records {
         while !from.is_empty() && length - from.len() <= most {
             let pair = Pair::decode(from)?;
             self.used += size(pair);
+            self.delays += usize::from(is_delay(pair.key, pair.tag));
             pairs.push(pair);
         }
         self.pairs.append(&pairs).then_some(())

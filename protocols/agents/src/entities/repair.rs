@@ -20,7 +20,7 @@ pub(super) enum Bulk {
     Redrive,
     /// Removes a dead letter.
     Drop,
-    /// Fails a call in the mailbox.
+    /// Fails a call in the mailbox, or a job that does not run.
     Purge,
 }
 
@@ -33,13 +33,35 @@ impl Entities {
         })
     }
 
+    fn stuck_jobs<'a>(&'a self, function: &'a str) -> impl Iterator<Item = u64> {
+        self.waiting_jobs(Kind::Stuck, function, 0..=u64::MAX)
+    }
+
     pub(super) fn retry(&mut self, key: &str) -> Result<(), Failure> {
+        if self.stuck_jobs(key).next().is_some() {
+            let is_paused = |job: &u64| {
+                self.records
+                    .deadline(&Kind::Job.numbered(key, *job))
+                    .is_some()
+            };
+            for job in Vec::from_iter(self.stuck_jobs(key).filter(is_paused).take(MAX_BATCH)) {
+                self.queue_job(key, job);
+            }
+            return Ok(());
+        }
         self.stuck_head(key)?;
         self.start_oldest(key);
         Ok(())
     }
 
     pub(super) fn skip(&mut self, turn: &mut Turn<'_>, key: &str) -> Result<(), Failure> {
+        let stuck_job = self.stuck_jobs(key).next();
+        if let Some(number) = stuck_job {
+            let reason = self.job(key, number).map_or("", |job| job.reason);
+            let reason = format!("an operator skipped the task: {reason}");
+            self.fail_job(turn, key, number, &reason);
+            return Ok(());
+        }
         let reason = self.stuck_head(key)?.reason;
         let reason = format!("an operator skipped the call: {reason}");
         self.fail_oldest(turn, key, Code::Failed, &reason);
@@ -62,7 +84,11 @@ impl Entities {
             Bulk::Purge => Kind::Call,
         };
         let records = self.records.numbered(kind, key, range.first..=last);
-        let numbers = Vec::from_iter(records.map(|(number, _)| number).take(MAX_BATCH));
+        let mut numbers = Vec::from_iter(records.map(|(number, _)| number).take(MAX_BATCH));
+        if kind == Kind::Call {
+            let jobs = self.waiting_jobs(Kind::Job, key, range.first..=last);
+            numbers.extend(jobs.take(MAX_BATCH - numbers.len()));
+        }
         for &number in &numbers {
             match bulk {
                 Bulk::Redrive => self.redrive(turn, key, number),
@@ -76,6 +102,9 @@ impl Entities {
 
     fn purge(&mut self, turn: &mut Turn<'_>, key: &str, number: u64) {
         let record = Kind::Call.numbered(key, number);
+        if self.records.get(&record).is_none() {
+            return self.fail_job(turn, key, number, "an operator purged the tasks");
+        }
         let oldest = self.records.first(&Kind::Call.key(key));
         let is_oldest = oldest.is_some_and(|oldest| oldest.key == record);
         let call = self.take_call(&record);

@@ -19,7 +19,7 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::{CallId, ClientCall, Code, Failure, Invocation, Outcome};
+use chatroom_entity_protocol::{CallId, ClientCall, Code, Failure, Invocation, Outcome, reply};
 use chatroom_machine::Duration;
 
 /// How many attempts of one call wait for its result. A further one replaces the oldest, whose
@@ -30,6 +30,13 @@ const MAX_WAITERS: usize = 16;
 const MIN_RETENTION: Duration = HOUR;
 const MAX_RETENTION: Duration = HOUR.times(24);
 
+/// What a client's request waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaits {
+    Result,
+    Admission,
+}
+
 /// What is kept of a client's call.
 struct Kept {
     /// A hash of the call, which reveals an idempotency key that is reused for another call.
@@ -39,6 +46,8 @@ struct Kept {
     waiters: Vec<Address>,
     /// Whether the shard was full when the result came, so that it counts against the reserve.
     uses_reserve: bool,
+    /// Whether a client was told that the call is accepted, and may fetch its result later.
+    is_submitted: bool,
 }
 
 impl Kept {
@@ -48,7 +57,10 @@ impl Kept {
         out.checksum(self.fingerprint);
         out.bytes(result.as_bytes());
         out.list(&self.waiters, |out, waiter| waiter.write(out));
-        out.extend(self.uses_reserve.then_some(1));
+        if self.uses_reserve || self.is_submitted {
+            out.push(self.uses_reserve.into());
+        }
+        out.extend(self.is_submitted.then_some(1));
         out
     }
 
@@ -59,8 +71,25 @@ impl Kept {
                 .filter(|result| !result.is_empty())
                 .map(String::from),
             waiters: from.list(Address::read)?,
-            uses_reserve: from.byte().is_some(),
+            uses_reserve: from.flag().unwrap_or(false),
+            is_submitted: from.flag().unwrap_or(false),
         })
+    }
+
+    fn add_waiter(&mut self, waiter: &Address) {
+        if self.waiters.len() == MAX_WAITERS {
+            self.waiters.remove(0);
+        }
+        self.waiters.push(waiter.clone());
+    }
+}
+
+/// Returns the name under which an idempotency key is kept. It applies to one entity and one caller.
+pub(super) fn scoped(key: &str, id: &str, caller: &str) -> String {
+    if caller.is_empty() {
+        [key, id].join("\t")
+    } else {
+        [key, id, caller].join("\t")
     }
 }
 
@@ -79,6 +108,7 @@ impl Entities {
         turn: &mut Turn<'_>,
         key: &str,
         call: ClientCall<'_>,
+        awaits: Awaits,
     ) -> Result<(), Failure> {
         let invocation = call.invocation;
         // Earlier formats treat an idempotency key as a client whose single call has the number 0.
@@ -86,7 +116,7 @@ impl Entities {
         let (client, number) = match call.id {
             CallId::Numbered { client, number } => (client, number.get()),
             CallId::Idempotent(name) => {
-                scoped_key = [key, name].join("\t");
+                scoped_key = scoped(key, name, call.lineage.caller);
                 (&*scoped_key, 0)
             }
         };
@@ -97,7 +127,7 @@ impl Entities {
         {
             let record = self.idempotent_record(client);
             let fingerprint = fingerprint(key, invocation, hash_json);
-            if self.attach(turn, key, invocation, &record, fingerprint)? {
+            if self.attach(turn, key, call, awaits, &record, fingerprint)? {
                 self.renew_idempotent(turn, &record);
             }
             return Ok(());
@@ -113,7 +143,7 @@ impl Entities {
         }
         let record = Kind::Result.numbered(client, number);
         let fingerprint = fingerprint(key, invocation, |text| hash(text.as_bytes()));
-        self.attach(turn, key, invocation, &record, fingerprint)?;
+        self.attach(turn, key, call, awaits, &record, fingerprint)?;
         self.remember_client(turn, client, oldest);
         Ok(())
     }
@@ -124,7 +154,8 @@ impl Entities {
         &mut self,
         turn: &mut Turn<'_>,
         key: &str,
-        invocation: Invocation<'_>,
+        call: ClientCall<'_>,
+        awaits: Awaits,
         record: &[u8],
         fingerprint: u64,
     ) -> Result<bool, Failure> {
@@ -137,29 +168,59 @@ impl Entities {
             }
             None => {
                 self.check_room(turn, key)?;
+                if awaits == Awaits::Admission {
+                    self.check_room_for_result(turn, record)?;
+                }
                 let caller = Caller::Client {
                     record,
                     uses_reserve: self.is_full(turn),
                 };
-                self.enqueue(turn, key, invocation, caller);
+                self.enqueue(turn, key, call.invocation, caller, call.lineage.into());
                 Kept {
                     fingerprint,
                     result: None,
                     waiters: Vec::new(),
                     uses_reserve: false,
+                    is_submitted: false,
                 }
             }
         };
-        if let Some(result) = kept.result {
-            turn.reply(result);
-            return Ok(true);
+        match (awaits, &kept.result) {
+            (Awaits::Admission, _) => turn.reply(reply::OK),
+            (Awaits::Result, Some(result)) => turn.reply(&**result),
+            (Awaits::Result, None) => kept.add_waiter(turn.sender),
         }
-        if kept.waiters.len() == MAX_WAITERS {
-            kept.waiters.remove(0);
+        if kept.result.is_none() {
+            kept.is_submitted |= awaits == Awaits::Admission;
+            self.records.put(record, &kept.encode());
         }
-        kept.waiters.push(turn.sender.clone());
-        self.records.put(record, &kept.encode());
-        Ok(false)
+        Ok(kept.result.is_some())
+    }
+
+    /// Handles the request `result` for a [`scoped`] idempotency key.
+    pub(super) fn fetch_result(
+        &mut self,
+        turn: &mut Turn<'_>,
+        name: &str,
+        waits: bool,
+    ) -> Result<(), Failure> {
+        // Calls from before `Format::V3` have the second kind of record.
+        let records = [self.idempotent_record(name), Kind::Result.numbered(name, 0)];
+        let read = |record: Vec<u8>| Some((self.records.read(&record, Kept::read)?, record));
+        let Some((mut kept, record)) = records.into_iter().find_map(read) else {
+            let reason =
+                "no call of this entity and caller has that id, or its result is no longer kept";
+            return Err(Failure::new(Code::Expired, reason));
+        };
+        match kept.result {
+            Some(result) => turn.reply(result),
+            None if waits => {
+                kept.add_waiter(turn.sender);
+                self.records.put(&record, &kept.encode());
+            }
+            None => return Err(Failure::new(Code::Pending, "the call has no result yet")),
+        }
+        Ok(())
     }
 
     /// Renews a client's record, and drops its results with numbers below `oldest`.
@@ -227,6 +288,12 @@ impl Entities {
         let Some(mut kept) = self.records.read(record, Kept::read) else {
             return;
         };
+        if kept.is_submitted
+            && self.injected_bug == Some(Bug::SubmittedResultLost)
+            && kept.waiters.is_empty()
+        {
+            return self.records.remove(record);
+        }
         let result = result.encode();
         for waiter in kept.waiters.drain(..) {
             turn.answer(&waiter, &*result);
@@ -244,9 +311,14 @@ impl Entities {
         }
     }
 
-    /// Ends a call as if it had never been admitted, so that its client may make it again.
+    /// Ends a call as if it had never been admitted, so that its client may make it again. A submitted
+    /// call was accepted, so it keeps the refusal as its result.
     pub(super) fn refuse_client(&mut self, turn: &mut Turn<'_>, record: &[u8], refusal: &Failure) {
         if let Some(kept) = self.records.read(record, Kept::read) {
+            if kept.is_submitted {
+                let reason = refusal.plain_reason();
+                return self.answer_client(turn, record, Outcome::Error(refusal.code, &reason));
+            }
             for waiter in &kept.waiters {
                 turn.answer(waiter, refusal.to_result());
             }

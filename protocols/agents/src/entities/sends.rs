@@ -7,16 +7,19 @@ use super::Entities;
 use super::dead_letters::Work;
 use super::mailbox::Caller;
 use super::ports::{Callback, OnReply, Port, Receipt, Receiver};
+use super::posts::POST_MARK;
 use super::records::{Kind, owner_of, text};
 use super::timers::{HOUR, coarse_deadline};
 use crate::agent::{Turn, is_error};
-use crate::codec::{Read, Write as _};
+use crate::codec::Read;
 use crate::format::Format;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
-use chatroom_entity_protocol::{AgentCall, Code, Failure, Fields, Invocation, Outcome, Wakeup};
+use chatroom_entity_protocol::{
+    AgentCall, Code, Failure, Fields, Invocation, Lineage, Outcome, Wakeup,
+};
 use chatroom_machine::Duration;
 use core::fmt::Write;
 
@@ -36,7 +39,9 @@ impl Entities {
         callback: Option<Invocation<'_>>,
     ) {
         let on_reply = match callback {
-            Some(callback) => self.await_reply(turn, key, route, Receiver::Entity, callback),
+            Some(callback) => {
+                self.await_reply(turn, key, route, Receiver::Entity, callback, call.lineage)
+            }
             None => OnReply::Ignore,
         };
         turn.send(&Port { route, on_reply }.to_string(), call.to_string());
@@ -50,9 +55,12 @@ impl Entities {
         route: &str,
         message: &str,
         callback: Option<Invocation<'_>>,
+        lineage: Lineage<'_>,
     ) {
         let on_reply = match callback {
-            Some(callback) => self.await_reply(turn, key, route, Receiver::Agent, callback),
+            Some(callback) => {
+                self.await_reply(turn, key, route, Receiver::Agent, callback, lineage)
+            }
             None if turn.format >= Format::V3 => OnReply::Unheard { key, message },
             None => OnReply::Ignore,
         };
@@ -67,11 +75,13 @@ impl Entities {
         route: &str,
         receiver: Receiver,
         invocation: Invocation<'a>,
+        lineage: Lineage<'a>,
     ) -> OnReply<'a> {
         let mut callback = Callback {
             key,
             invocation,
             receipt: None,
+            lineage,
         };
         if turn.format >= Format::V3 {
             let number = self.next_number();
@@ -125,13 +135,21 @@ impl Entities {
         }
         for (number, callback) in awaited {
             self.records.remove(&Kind::Awaited.numbered(route, number));
-            let mut abandoned = Vec::new();
-            abandoned.number(number);
-            self.records.put(&Kind::Abandoned.key(route), &abandoned);
+            if let Some(key) = callback.strip_prefix(POST_MARK) {
+                self.abandon_post(turn, &Kind::Post.numbered(key, number), result);
+                continue;
+            }
+            self.records.put_number(&Kind::Abandoned.key(route), number);
             // A worker may name a callback that no handler can have. It gets no reply either.
             if let Some(callback) = Callback::parse(&callback) {
                 let caller = Caller::Callback { result };
-                self.enqueue(turn, callback.key, callback.invocation, caller);
+                self.enqueue(
+                    turn,
+                    callback.key,
+                    callback.invocation,
+                    caller,
+                    callback.lineage.into(),
+                );
             }
         }
     }
@@ -140,7 +158,13 @@ impl Entities {
     /// limit may refuse it. The leader of a shard that is far over its quota delays it instead.
     pub(super) fn receive_call(&mut self, turn: &Turn<'_>, call: AgentCall<'_>) {
         let reply_to = call.wants_reply.then(|| turn.sender.clone());
-        self.enqueue(turn, call.key, call.invocation, Caller::Entity(reply_to));
+        self.enqueue(
+            turn,
+            call.key,
+            call.invocation,
+            Caller::Entity(reply_to),
+            call.lineage.into(),
+        );
     }
 
     /// Adds a call of the callback that a reply's port names. An error without one becomes a dead
@@ -153,6 +177,7 @@ impl Entities {
                 self.keep_dead_letter(turn, key, work, AgentReply::new(reply).outcome());
             }
             OnReply::Unheard { .. } | OnReply::Ignore => {}
+            OnReply::Post(key, receipt) => self.receive_post_reply(turn, key, receipt, reply),
             OnReply::Call(receiver, callback) => {
                 if self.take_receipt(turn, route, receiver, callback) {
                     self.call_back(turn, receiver, callback, reply);
@@ -207,7 +232,13 @@ impl Entities {
             converted.outcome()
         };
         let caller = Caller::Callback { result };
-        self.enqueue(turn, callback.key, callback.invocation, caller);
+        self.enqueue(
+            turn,
+            callback.key,
+            callback.invocation,
+            caller,
+            callback.lineage.into(),
+        );
     }
 }
 

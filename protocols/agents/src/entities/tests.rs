@@ -1,7 +1,10 @@
 //! The limits and expiry of entities' records, with `|` in place of tabs.
 
+mod callers;
+mod dates;
 mod dead_letters;
 mod find;
+mod jobs;
 mod maps;
 mod quota;
 

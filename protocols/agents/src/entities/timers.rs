@@ -2,16 +2,19 @@
 //!
 //! The timers of an agent can't be cancelled, so only the earliest deadline gets one, the *alarm*.
 
-use super::mailbox::Caller;
-use super::records::{Kind, owner_of};
+use super::dates::Dated;
+use super::mailbox::{Caller, Details, read_invocation, write_invocation};
+use super::records::{Kind, number_of, owner_of};
+use super::traces::{read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::dates::Schedule;
 use chatroom_entity_protocol::limits::MAX_DELAY;
-use chatroom_entity_protocol::{Invocation, Wakeup};
+use chatroom_entity_protocol::{Invocation, Lineage, Wakeup};
 use chatroom_machine::Duration;
 
 pub(super) const MINUTE: Duration = Duration::from_millis(60_000);
@@ -39,36 +42,106 @@ pub(super) fn due_time(turn: &Turn<'_>, millis: u64, earlier: u64) -> u64 {
     due.as_micros().max(1) + rank
 }
 
-/// A timer's record has the number of its call once it has fired. Before, it has 0, a handler and
-/// arguments.
-fn read_timer(mut from: &[u8]) -> Option<Invocation<'_>> {
-    from.number().filter(|call| *call == 0)?;
-    Some(Invocation {
-        handler: from.text()?,
-        arguments: from.text()?,
-    })
+/// The record of a timer. Once it has fired it has only the number of its call, unless it is a
+/// schedule.
+pub(super) struct Timer<'a> {
+    /// The number of its call in the mailbox, or 0.
+    pub(super) call: u64,
+    pub(super) invocation: Invocation<'a>,
+    lineage: Lineage<'a>,
+    pub(super) dated: Option<Dated<'a>>,
+}
+
+impl<'a> Timer<'a> {
+    pub(super) const fn new(
+        invocation: Invocation<'a>,
+        lineage: Lineage<'a>,
+        dated: Option<Dated<'a>>,
+    ) -> Self {
+        Self {
+            call: 0,
+            invocation,
+            lineage,
+            dated,
+        }
+    }
+
+    pub(super) fn schedule(&self) -> Option<Schedule<'a>> {
+        self.dated?.schedule
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.number(self.call);
+        write_invocation(&mut out, self.invocation);
+        if self.lineage != Lineage::default() || self.dated.is_some() {
+            write_lineage(&mut out, self.lineage);
+        }
+        if let Some(dated) = self.dated {
+            dated.write(&mut out);
+        }
+        out
+    }
+
+    /// Returns `None` if only the number of its call is left.
+    pub(super) fn decode(mut from: &'a [u8]) -> Option<Self> {
+        Some(Self {
+            call: from.number()?,
+            invocation: read_invocation(&mut from)?,
+            lineage: read_lineage(&mut from).unwrap_or_default(),
+            dated: Dated::read(&mut from),
+        })
+    }
 }
 
 impl Entities {
-    /// Returns what a timer will call, unless it has fired.
-    pub(super) fn pending_timer(&self, key: &str, name: &str) -> Option<Invocation<'_>> {
-        read_timer(self.records.get(&Kind::Timer.with(key, name))?)
+    pub(super) fn timer(&self, record: &[u8]) -> Option<Timer<'_>> {
+        Timer::decode(self.records.get(record)?)
     }
 
-    pub(super) fn set_timer(&mut self, record: &[u8], due: u64, invocation: Invocation<'_>) {
-        self.cancel_timer(record);
-        let mut timer = Vec::new();
-        timer.number(0);
-        timer.bytes(invocation.handler.as_bytes());
-        timer.bytes(invocation.arguments.as_bytes());
-        self.records.put_until(record, &timer, due);
+    pub(super) fn is_schedule(&self, record: &[u8]) -> bool {
+        self.timer(record)
+            .is_some_and(|timer| timer.schedule().is_some())
+    }
+
+    /// Returns what a timer will call, unless it has fired for the last time.
+    pub(super) fn pending_timer(&self, key: &str, name: &str) -> Option<Invocation<'_>> {
+        Some(self.timer(&Kind::Timer.with(key, name))?.invocation)
+    }
+
+    /// Stores a timer with a deadline, or with 0 for none.
+    pub(super) fn store_timer(&mut self, record: &[u8], timer: &Timer<'_>, deadline: u64) {
+        self.remove_timer(record);
+        for entry in timer.dated.iter().flat_map(Dated::index_keys) {
+            self.records.put(&entry, record);
+        }
+        self.records.put_until(record, &timer.encode(), deadline);
+    }
+
+    fn remove_timer(&mut self, record: &[u8]) {
+        let entries = self
+            .timer(record)
+            .and_then(|timer| Some(timer.dated?.index_keys()));
+        for entry in entries.into_iter().flatten() {
+            self.records.remove(&entry);
+        }
+        self.records.remove(record);
+    }
+
+    /// Handles the end of a timer's call.
+    pub(super) fn end_timer(&mut self, record: &[u8]) {
+        if self.is_schedule(record) {
+            self.unplan(record);
+        } else {
+            self.records.remove(record);
+        }
     }
 
     /// Removes a timer, and its call if it has fired. That call can't be running, because only a
     /// call of the same entity cancels a timer.
     pub(super) fn cancel_timer(&mut self, record: &[u8]) {
         if let Some(call) = self.records.read(record, Read::number) {
-            self.records.remove(record);
+            self.remove_timer(record);
             if self.injected_bug != Some(Bug::CancelMissesMailbox) {
                 self.records
                     .remove(&Kind::Call.numbered(owner_of(record), call));
@@ -76,13 +149,21 @@ impl Entities {
         }
     }
 
-    fn fire_timer(&mut self, turn: &Turn<'_>, record: &[u8]) -> Option<()> {
-        let timer = Vec::from(self.records.get(record)?);
-        let invocation = read_timer(&timer)?;
-        let mut fired = Vec::new();
-        fired.number(self.enqueue(turn, owner_of(record), invocation, Caller::Timer { record }));
-        self.records.put(record, &fired);
-        Some(())
+    /// Adds a timer's call to its mailbox, and returns the call's number.
+    pub(super) fn fire_timer(&mut self, turn: &Turn<'_>, record: &[u8]) -> u64 {
+        let encoded = Vec::from(self.records.get(record).expect("the timer exists"));
+        let timer = Timer::decode(&encoded).expect("it has not fired");
+        let details = Details {
+            date: timer.dated.map(|dated| dated.date),
+            ..timer.lineage.into()
+        };
+        let caller = Caller::Timer { record };
+        let call = self.enqueue(turn, owner_of(record), timer.invocation, caller, details);
+        if timer.schedule().is_none() {
+            self.remove_timer(record);
+            self.records.put_number(record, call);
+        }
+        call
     }
 
     pub(super) fn handle_alarm(&mut self, turn: &mut Turn<'_>) {
@@ -93,9 +174,16 @@ impl Entities {
                 Some(_) | None => break,
             };
             let owner = owner_of(&record);
-            if Kind::Timer.is_kind_of(&record) {
-                self.fire_timer(turn, &record)
-                    .expect("the timer was encoded here");
+            if Kind::Timer.is_kind_of(&record) && self.is_schedule(&record) {
+                self.unplan(&record);
+            } else if Kind::Timer.is_kind_of(&record) {
+                self.fire_timer(turn, &record);
+            } else if Kind::Post.is_kind_of(&record) {
+                self.advance_post(turn, &record);
+            } else if Kind::Job.is_kind_of(&record) {
+                self.queue_job(owner, number_of(&record));
+            } else if Kind::Slot.is_kind_of(&record) {
+                self.lapse(turn, &record);
             } else if Kind::Head.is_kind_of(&record) {
                 self.issue_ticket(owner, self.head(owner).expect("it has a deadline"));
             } else if Kind::Stream.is_kind_of(&record) {

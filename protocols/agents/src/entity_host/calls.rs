@@ -9,6 +9,7 @@ use super::executors::Executors;
 use super::goodbyes::Visits;
 use super::server::{Server, Shard};
 use crate::agent::BucketAddress;
+use crate::bounds::Backpressure;
 use crate::event::Cx;
 use crate::gateway::Availability;
 use crate::reply::Reply;
@@ -172,6 +173,17 @@ impl Calls {
         }
         if let Some(reason) = server.obstacle(address) {
             return Err(Failure::new(Code::Unavailable, reason));
+        }
+        if matches!(request.operation, Operation::Emit(..))
+            && let Some(Shard { agent, state, .. }) = server.local_shard(address)
+            && let Some(bounds) = state.bounds
+            && state.backlog.pressure(bounds.high_water) >= Backpressure::Clients
+        {
+            // A job's events must not pile up while its owner's shard is down.
+            return Err(Failure::new(
+                Code::Unavailable,
+                state.backlog.refusal(&agent.name),
+            ));
         }
         if let Operation::Call(call) = request.operation
             && let CallId::Numbered { client, .. } = call.id

@@ -9,7 +9,9 @@ use super::executors::Executors;
 use super::server::Server;
 use super::supervisors::{Run, Supervisors};
 use crate::agent::BucketAddress;
+use crate::entities::traces::trace_of;
 use crate::event::Cx;
+use crate::format::Format;
 use crate::keys::GroupId;
 use crate::replica::Replica;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -45,17 +47,20 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
+    /// Returns the buckets that have changed since the last call, of the groups that this server
+    /// executes.
     pub(super) fn dispatch(
         &mut self,
         cx: &mut Cx<'_>,
         server: &mut impl Server,
         executors: &Executors,
         supervisors: &mut Supervisors,
-    ) {
+    ) -> Vec<(GroupId, u16)> {
         if !supervisors.are_present() {
-            return;
+            return Vec::new();
         }
-        self.collect_backlog(server, executors);
+        let changed = self.collect_changes(server, executors);
+        self.backlog.extend(&changed);
         for _ in 0..self.backlog.len() {
             if !supervisors.have_room(cx) {
                 break;
@@ -78,10 +83,15 @@ impl Dispatcher {
                 self.backlog.remove(&(id, bucket));
             }
         }
+        changed
     }
 
-    /// Adds the changed buckets of the groups that this server executes to the backlog.
-    fn collect_backlog(&mut self, server: &mut impl Server, executors: &Executors) {
+    fn collect_changes(
+        &mut self,
+        server: &mut impl Server,
+        executors: &Executors,
+    ) -> Vec<(GroupId, u16)> {
+        let mut changes = Vec::new();
         if core::mem::take(&mut self.must_rescan) {
             for group in 0..server.directory().groups.len() {
                 server.mark_changed(group);
@@ -92,9 +102,10 @@ impl Dispatcher {
                 && executors.is_local(server, group)
             {
                 let changed = server.take_changed(group).into_iter();
-                self.backlog.extend(changed.map(|bucket| (id, bucket)));
+                changes.extend(changed.map(|bucket| (id, bucket)));
             }
         }
+        changes
     }
 
     fn next_bucket(&mut self) -> Option<(GroupId, u16)> {
@@ -141,9 +152,13 @@ impl Dispatcher {
                 return false;
             };
             self.taken.insert((address, ticket));
-            let task = entities
+            let mut task = entities
                 .task(&agent.name, key)
                 .expect("a ticket has a call");
+            let trace = trace_of(task.id, task.lineage.trace);
+            if state.format >= Format::V3 {
+                task.lineage.trace = &trace;
+            }
             send(cx, client, Assignment { id, task }.to_string().into());
         }
         true

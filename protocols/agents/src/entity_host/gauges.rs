@@ -40,8 +40,18 @@ pub(crate) fn gauges(
             Entities::count_calls,
         ),
         gauge(
+            "entity_tasks",
+            "Tasks that wait, pause between attempts, or are running",
+            Entities::count_jobs,
+        ),
+        gauge(
+            "entity_tasks_running",
+            "Tasks on which a supervisor has a lease",
+            Entities::count_running_jobs,
+        ),
+        gauge(
             "entity_stuck",
-            "Entities whose oldest call is parked or being retried",
+            "Entities whose oldest call is parked or being retried, and tasks that can't begin",
             Entities::count_stuck,
         ),
         gauge(

@@ -9,14 +9,17 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use chatroom_entity_protocol::{Code, Command, Effect, Failure, Outcome, Report};
+use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
+use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
+use chatroom_entity_protocol::{Code, Command, Effect, Failure, Outcome, Report, is_type_name};
 
 /// Why a report is not logged as it is.
 enum Objection {
     /// Running the handler again would not help, so the call fails.
     Invalid(Failure),
-    /// A message has no route yet. The call waits for the change of the grid that adds it.
-    NoRoute(Failure),
+    /// A message has no route yet, or an effect is too new for some server. The call waits for the
+    /// change of the grid that mends this.
+    NotYet(Failure),
     /// The effects would grow a shard that is full.
     NoRoom(String),
 }
@@ -69,7 +72,7 @@ impl Checker<'_> {
                 let effects = Effect::Return(Outcome::Error(Code::Failed, &reason)).to_string();
                 encode(Report::Done { effects: &effects })
             }
-            Err(Objection::NoRoute(Failure { ref reason, .. })) => {
+            Err(Objection::NotYet(Failure { ref reason, .. })) => {
                 self.warn(cx, "waits", reason);
                 encode(Report::Again { reason })
             }
@@ -94,10 +97,21 @@ impl Checker<'_> {
     /// Returns by how many bytes the effects grow the shard.
     fn check_effects(&self, effects: &str) -> Result<usize, Objection> {
         let effects = Effect::parse_all(effects)?;
+        let syntax = self.shard.state.format.into();
+        if let Some(new) = effects.iter().find(|effect| effect.kind().since() > syntax) {
+            let reason = format!(
+                "the effect `{}` needs version 0.1.1 or later on all servers",
+                new.kind()
+            );
+            return Err(Objection::NotYet(Failure::new(Code::Unavailable, reason)));
+        }
         self.shard.entities.check_limits(&self.run.key, &effects)?;
         for effect in &effects {
             match *effect {
-                Effect::Send { route, .. } => self.check_route(route, Receiver::Entity)?,
+                Effect::Send { route, .. } | Effect::Post { route, .. } => {
+                    self.check_route(route, Receiver::Entity)?
+                }
+                Effect::Start { invocation, .. } => self.check_function(invocation.handler)?,
                 Effect::Ask { route, .. } => self.check_route(route, Receiver::Agent)?,
                 Effect::Return(_)
                 | Effect::Defer
@@ -106,16 +120,32 @@ impl Checker<'_> {
                 | Effect::Delete
                 | Effect::Timer { .. }
                 | Effect::Cancel(_)
-                | Effect::Event(_) => {}
-                Effect::At { .. }
+                | Effect::Event(_)
+                | Effect::At { .. }
                 | Effect::Every { .. }
-                | Effect::Post { .. }
-                | Effect::Start { .. }
-                | Effect::Trace(_) => todo!(),
-                Effect::Put { .. } | Effect::Remove { .. } | Effect::Clear(_) => {}
+                | Effect::Trace(_)
+                | Effect::Put { .. }
+                | Effect::Remove { .. }
+                | Effect::Clear(_) => {}
             }
         }
         self.check_room(&effects)
+    }
+
+    /// Checks that the grid has the type that keeps the jobs of a function.
+    fn check_function(&self, function: &str) -> Result<(), Objection> {
+        let route = [JOB_TYPE_PREFIX, function].concat();
+        if !is_type_name(&route) {
+            let most = MAX_TYPE_NAME - JOB_TYPE_PREFIX.len();
+            let expected = format!("at most {most} ASCII letters, digits, `_` and `-`");
+            return Err(Failure::unexpected("task", function, &expected).into());
+        }
+        // The function's name comes from the code, so it is not misspelt.
+        self.check_route(&route, Receiver::Entity)
+            .map_err(|objection| match objection {
+                Objection::Invalid(failure) => Objection::NotYet(failure),
+                Objection::NotYet(_) | Objection::NoRoom(_) => objection,
+            })
     }
 
     /// Checks that a route leads to the right kind of receiver. The sender's other effects rely on
@@ -146,7 +176,7 @@ impl Checker<'_> {
             || targets.is_some();
         let failure = wrong_route(agent, route, receiver);
         Err(if may_come {
-            Objection::NoRoute(failure)
+            Objection::NotYet(failure)
         } else {
             Objection::Invalid(failure)
         })
@@ -187,7 +217,7 @@ enum Receiver {
 
 fn wrong_route(sender: &Agent, route: &str, receiver: Receiver) -> Failure {
     let expected = match receiver {
-        Receiver::Entity => "an entity type of the grid's file".into(),
+        Receiver::Entity => "an entity type of the grid's file; `chatroom run` adds those that its main file defines or imports by name".into(),
         Receiver::Agent => format!(
             "a route of agent.{} in the grid's file, to an agent that is no entity type",
             sender.name

@@ -2,6 +2,7 @@
 
 use crate::agent::BucketAddress;
 use crate::event::Cx;
+use crate::keys::mix;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -31,6 +32,8 @@ pub(super) struct Supervisor {
     /// Those of them that are queries, which have no [`Run`].
     queries: BTreeSet<TaskId>,
     silence: u32,
+    /// The date in its last ping.
+    pub(super) date: Option<u64>,
 }
 
 /// What the host remembers of a task: one run of the oldest call of an entity.
@@ -100,6 +103,43 @@ impl Supervisors {
         if let Some(supervisor) = self.by_client.get_mut(&client) {
             self.have_changed |= core::mem::take(&mut supervisor.silence) >= MAX_SILENCE;
         }
+    }
+
+    /// Notes the date that a client has told, if it is a supervisor.
+    pub(super) fn tell_date(&mut self, client: Conn, date: u64) {
+        if let Some(supervisor) = self.by_client.get_mut(&client) {
+            supervisor.date = Some(date);
+        }
+    }
+
+    fn active_for<'a>(
+        &'a self,
+        entity_type: &'a str,
+    ) -> impl Iterator<Item = (Conn, &'a Supervisor)> + Clone {
+        let all = self.by_client.iter().map(|(client, each)| (*client, each));
+        all.filter(|(_, each)| each.is_active() && each.types.contains(entity_type))
+    }
+
+    /// Returns the earliest date that the supervisors of a type have told, and who has told it. So
+    /// one clock that is ahead fires nothing early.
+    pub(super) fn date(&self, entity_type: &str) -> Option<(Conn, u64)> {
+        let active = self.active_for(entity_type);
+        let dates = active.filter_map(|(client, each)| Some((client, each.date?)));
+        dates.min_by_key(|(_, date)| *date)
+    }
+
+    /// Returns where to send the offer of a job, and under which id. The choice varies, so that
+    /// another supervisor gets what one does not take.
+    pub(super) fn choose_for_offer(
+        &mut self,
+        cx: &Cx<'_>,
+        entity_type: &str,
+    ) -> Option<(Conn, TaskId)> {
+        let clients = self.active_for(entity_type).map(|(client, _)| client);
+        let clients = Vec::from_iter(clients.filter(|client| !cx.is_backpressured(*client)));
+        let index = mix(self.last_task.0, 0).checked_rem(clients.len() as u64)?;
+        self.last_task.0 += 1;
+        Some((clients[index as usize], self.last_task))
     }
 
     /// Returns whether any supervisor can take another task now.

@@ -81,6 +81,13 @@ impl State {
         }
     }
 
+    /// Returns whether a pending timer may end a delay that an application has chosen. Most timers of
+    /// entities only remove what has expired, and may be late.
+    pub(crate) fn has_delays(&self) -> bool {
+        let mut buckets = self.buckets.values();
+        buckets.any(|bucket| bucket.agent_as().is_none_or(Entities::has_delays))
+    }
+
     /// Returns whether this is a shard of entities whose servers check each result against its
     /// limits. Holding off all work instead would refuse the results that drain the shard.
     pub(crate) fn limits_each_result(&self) -> bool {

@@ -4,6 +4,7 @@ use chatroom_entity_protocol::activity::{Pending, Recent};
 use chatroom_entity_protocol::dates::When;
 use chatroom_entity_protocol::find::Found;
 use chatroom_entity_protocol::job::Held;
+use chatroom_entity_protocol::job_messages::{JobRequest, News};
 use chatroom_entity_protocol::read::{History, Items, Read};
 use chatroom_entity_protocol::reply::{self, Batch, DeadLetter, Events, Summary};
 use chatroom_entity_protocol::testing::{Answer, Question};
@@ -168,7 +169,32 @@ fn each_command_keeps_its_text_and_needs_its_syntax() {
     for text in ["alarm", "retention", "abandon|Bank|9|why"].map(tabs) {
         assert_eq!(Wakeup::parse(text.as_bytes()).unwrap().to_string(), text);
     }
-    for text in ["call|ann|add|{}", "send|ann|add|{}"].map(tabs) {
+    for text in [
+        "date|5",
+        "plan|ann|1|7|report|5|9",
+        "plan|ann|1|7|report|5|",
+    ]
+    .map(tabs)
+    {
+        let parse = |syntax| Command::parse(text.as_bytes(), syntax);
+        assert_eq!(parse(Syntax::V3).unwrap().to_string(), text);
+        assert!(parse(Syntax::V2).is_err());
+    }
+    for text in [
+        "start|f|7.1|ann|5|600|1|3|{}|bob|",
+        "cancel|f|7.1",
+        "check|f|7.1",
+    ]
+    .map(tabs)
+    {
+        let request = JobRequest::parse(text.as_bytes()).unwrap();
+        assert_eq!(request.unwrap().to_string(), text);
+        assert_eq!(Command::routing_key(text.as_bytes()), b"f");
+    }
+    for text in ["ended|timeout|why", "events|1|2", "setback|why", "lost"].map(tabs) {
+        assert_eq!(News::parse(text.as_bytes()).unwrap().to_string(), text);
+    }
+    for text in ["call|ann|add|{}", "send|ann|add|{}", "send|ann|add|{}|bob|"].map(tabs) {
         assert_eq!(AgentCall::parse(text.as_bytes()).unwrap().to_string(), text);
         assert_eq!(Command::routing_key(text.as_bytes()), b"ann");
     }

@@ -1,6 +1,7 @@
 //! The protocol of entities, with `|` in place of tabs.
 
 mod data;
+mod work;
 
 use super::{End, Grid, spec};
 use crate::AgentSpec;
@@ -45,11 +46,12 @@ impl Grid {
     }
 }
 
-/// Returns the fields of each task from its count of crashes on.
+/// Returns the fields of each task from its count of crashes on, without the trace that it must have.
 fn calls(tasks: &[String]) -> Vec<&str> {
     tasks
         .iter()
         .map(|task| task.splitn(7, '|').last().unwrap())
+        .map(|call| call.rsplit_once("|00-").unwrap().0.trim_end_matches('|'))
         .collect()
 }
 
@@ -241,6 +243,8 @@ fn metrics_count_a_stuck_call() {
         [
             ("entity_keys", 0_u64),
             ("entity_calls", 1),
+            ("entity_tasks", 0),
+            ("entity_tasks_running", 0),
             ("entity_stuck", 1),
             ("entity_dead_letters", 0),
             ("entity_dead_letters_evicted", 0)

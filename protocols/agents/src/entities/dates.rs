@@ -1,0 +1,246 @@
+//! Timers for a date, and schedules.
+//!
+//! Replicas have no calendar. A server logs that a date has come, and which date of a schedule is
+//! next, as its supervisors tell it. The present date is not stored, so a clock that was wrong
+//! leaves no trace, except in the plans that were made by it. Those are made again.
+
+use super::records::{Kind, name_of, number_of, owner_of};
+use super::timers::{MINUTE, Timer};
+use super::{Bug, Entities};
+use crate::agent::Turn;
+use crate::codec::{Read, Write};
+use alloc::vec::Vec;
+use chatroom_entity_protocol::dates::{Plan, Schedule};
+use chatroom_entity_protocol::{Invocation, Lineage};
+
+/// How many timers one command fires. The rest need another, so that other work goes on.
+pub(crate) const MAX_FIRED: usize = 64;
+/// A schedule that fires at most this many milliseconds late has missed no date.
+const GRACE: u64 = 2_000;
+/// A clock that goes back by more milliseconds than this has been corrected, and schedules follow
+/// it. After a smaller step they wait, and so repeat no run.
+const CORRECTION: u64 = 3 * 3_600_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It waits for its date.
+    Planned,
+    /// A schedule's call is in the mailbox.
+    Fired,
+    /// A schedule waits for a supervisor to tell its next date.
+    Unplanned,
+    /// The supervisor knew none. The question is repeated at the timer's deadline.
+    Unanswered,
+}
+
+/// What a timer for a date has beside its call.
+#[derive(Clone, Copy)]
+pub(super) struct Dated<'a> {
+    /// Is new in each stage, so that a late plan is ignored. It also orders equal dates.
+    number: u64,
+    pub(super) stage: Stage,
+    /// When it is due if it is planned, and otherwise the date after which it is due next.
+    pub(super) date: u64,
+    /// The date on which a schedule was last planned.
+    planned_on: u64,
+    pub(super) schedule: Option<Schedule<'a>>,
+}
+
+impl<'a> Dated<'a> {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        for number in [self.number, self.stage as u64, self.date, self.planned_on] {
+            out.number(number);
+        }
+        out.list(self.schedule, |out, schedule| {
+            out.bytes(schedule.rule.as_bytes());
+            out.bytes(schedule.zone.as_bytes());
+            out.number(schedule.from);
+        });
+    }
+
+    pub(super) fn read(from: &mut &'a [u8]) -> Option<Self> {
+        const STAGES: [Stage; 4] = [
+            Stage::Planned,
+            Stage::Fired,
+            Stage::Unplanned,
+            Stage::Unanswered,
+        ];
+        let read_schedule = |from: &mut &'a [u8]| {
+            Some(Schedule {
+                rule: from.text()?,
+                zone: from.text()?,
+                from: from.number()?,
+            })
+        };
+        Some(Self {
+            number: from.number()?,
+            stage: *STAGES.get(from.small::<usize>()?)?,
+            date: from.number()?,
+            planned_on: from.number()?,
+            schedule: from.list(read_schedule)?.pop(),
+        })
+    }
+
+    /// Returns the keys of the records through which the timer is found.
+    pub(super) fn index_keys(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let (due, planned_on) = match self.stage {
+            Stage::Planned => (Some(self.date), self.schedule.map(|_| self.planned_on)),
+            Stage::Unplanned => (None, Some(u64::MAX)),
+            Stage::Fired | Stage::Unanswered => (None, None),
+        };
+        let due = due.map(|date| index_key(Kind::Date, date, self.number));
+        due.into_iter()
+            .chain(planned_on.map(|date| index_key(Kind::Plan, date, self.number)))
+    }
+}
+
+fn index_key(kind: Kind, date: u64, number: u64) -> Vec<u8> {
+    kind.with("", [date, number].map(u64::to_be_bytes).as_flattened())
+}
+
+/// A schedule that needs its next date.
+pub(crate) struct Unplanned<'a> {
+    /// What the plan must quote.
+    pub(crate) number: u64,
+    pub(crate) key: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) schedule: Schedule<'a>,
+    pub(crate) after: u64,
+}
+
+impl Entities {
+    /// Sets a timer for `date` or, with a schedule, for each of its dates after `date`.
+    pub(super) fn set_dated(
+        &mut self,
+        record: &[u8],
+        date: u64,
+        schedule: Option<Schedule<'_>>,
+        invocation: Invocation<'_>,
+        mut lineage: Lineage<'_>,
+    ) {
+        if schedule.is_some() {
+            // Each run begins a trace of its own.
+            lineage.trace = "";
+        }
+        let dated = Dated {
+            number: self.next_number(),
+            stage: schedule.map_or(Stage::Planned, |_| Stage::Unplanned),
+            date,
+            planned_on: 0,
+            schedule,
+        };
+        let timer = Timer::new(invocation, lineage, Some(dated));
+        self.store_timer(record, &timer, 0);
+    }
+
+    /// Returns whether the timer under the key `record` already makes this call on this schedule.
+    pub(super) fn repeats(&self, record: &[u8], new: Schedule<'_>, call: Invocation<'_>) -> bool {
+        self.timer(record).is_some_and(|timer| {
+            let old = timer.schedule().map(|old| (old.rule, old.zone));
+            timer.invocation == call && old == Some((new.rule, new.zone))
+        })
+    }
+
+    /// Changes a schedule, which gets a new number.
+    fn advance(
+        &mut self,
+        record: &[u8],
+        call: u64,
+        deadline: u64,
+        change: impl FnOnce(&mut Dated<'_>),
+    ) {
+        let encoded = Vec::from(self.records.get(record).expect("the schedule exists"));
+        let mut timer = Timer::decode(&encoded).expect("a schedule keeps its call");
+        let dated = timer.dated.as_mut().expect("a schedule has dates");
+        dated.number = self.next_number();
+        change(dated);
+        timer.call = call;
+        self.store_timer(record, &timer, deadline);
+    }
+
+    /// Lets a schedule wait for its next date.
+    pub(super) fn unplan(&mut self, record: &[u8]) {
+        self.advance(record, 0, 0, |dated| dated.stage = Stage::Unplanned);
+    }
+
+    /// Handles a supervisor's answer for a schedule of `key`, unless that has changed meanwhile.
+    pub(super) fn plan(&mut self, turn: &Turn<'_>, key: &str, plan: Plan<'_>) {
+        let record = Kind::Timer.with(key, plan.name);
+        let is_asked = |dated: Dated<'_>| {
+            dated.number == plan.ticket.number
+                && dated.schedule.is_some()
+                && dated.stage != Stage::Fired
+        };
+        let dated = self.timer(&record).and_then(|timer| timer.dated);
+        if plan.ticket.epoch != turn.epoch || !dated.is_some_and(is_asked) {
+            return;
+        }
+        let (stage, deadline) = match plan.next {
+            Some(_) => (Stage::Planned, 0),
+            None => (Stage::Unanswered, (turn.now() + MINUTE).as_micros()),
+        };
+        self.advance(&record, 0, deadline, |dated| {
+            dated.stage = stage;
+            dated.date = plan.next.unwrap_or(dated.date);
+            dated.planned_on = plan.today;
+        });
+    }
+
+    /// Returns whether any timer waits for a date or a plan.
+    pub(crate) fn needs_dates(&self) -> bool {
+        let has = |kind: Kind| self.records.first(&[kind as u8]).is_some();
+        has(Kind::Date) || has(Kind::Plan)
+    }
+
+    /// Returns the key of the record of the first timer that is due `today`.
+    pub(crate) fn first_due(&self, mut today: u64) -> Option<&[u8]> {
+        if self.injected_bug == Some(Bug::DateEarly) {
+            today = today.saturating_add(2_000);
+        }
+        let first = self.records.first(&[Kind::Date as u8])?;
+        (*first.key <= *index_key(Kind::Date, today, u64::MAX)).then_some(first.value)
+    }
+
+    /// Fires the first timers that are due `today`.
+    pub(super) fn fire_dates(&mut self, turn: &Turn<'_>, today: u64) {
+        for _ in 0..MAX_FIRED {
+            let Some(record) = self.first_due(today).map(Vec::from) else {
+                break;
+            };
+            let call = self.fire_timer(turn, &record);
+            if self.is_schedule(&record) {
+                self.advance(&record, call, 0, |dated| {
+                    dated.stage = Stage::Fired;
+                    if today.saturating_sub(dated.date) > GRACE {
+                        dated.date = today;
+                    }
+                });
+            }
+        }
+    }
+
+    /// Returns the schedules that need a date. With `corrects`, those that were planned long after
+    /// `today` are among them.
+    pub(crate) fn unplanned(
+        &self,
+        today: u64,
+        corrects: bool,
+    ) -> impl Iterator<Item = Unplanned<'_>> {
+        let future = today.saturating_add(CORRECTION);
+        let first = index_key(Kind::Plan, if corrects { future } else { u64::MAX }, 0);
+        let entries = self.records.starting_at(&first);
+        let entries = entries.take_while(|entry| Kind::Plan.is_kind_of(entry.key));
+        entries.filter_map(move |entry| {
+            let dated = self.timer(entry.value)?.dated?;
+            let schedule = dated.schedule?;
+            let is_wrong = dated.stage == Stage::Planned || dated.date > future;
+            Some(Unplanned {
+                number: number_of(entry.key),
+                key: owner_of(entry.value),
+                name: name_of(entry.value),
+                schedule,
+                after: schedule.from.max(if is_wrong { today } else { dated.date }),
+            })
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! Timers for dates, and schedules.
+
+use super::jobs::commit;
+use super::{HOUR, MINUTE, ask, report};
+use crate::entities::Entities;
+use crate::harness::Alone;
+use alloc::format;
+use alloc::vec::Vec;
+
+const DAY: u64 = 86_400_000;
+
+/// Plans the first schedule that needs it for the next multiple of `period`, and returns that.
+fn plan(host: &mut Alone<Entities>, today: u64, period: u64) -> Option<u64> {
+    let first = host.agent.unplanned(today, true).next()?;
+    let next = (first.after + 1).next_multiple_of(period);
+    let command = format!("plan|ann|1|{}|{}|{today}|{next}", first.number, first.name);
+    ask(host, &command);
+    Some(next)
+}
+
+/// Tells the date, ends the calls that it causes with `result`, and returns their dates.
+fn fire(host: &mut Alone<Entities>, today: u64, result: &str) -> Vec<u64> {
+    ask(host, &format!("date|{today}"));
+    let mut dates = Vec::new();
+    while let Some(task) = host.agent.task("A", "ann") {
+        assert_eq!(task.lineage.caller, "bob");
+        dates.push(task.date.unwrap());
+        report(host, "done", &format!("return|{result}"));
+    }
+    dates
+}
+
+#[test]
+fn dates_fire_in_order_in_steps_and_never_early() {
+    let host = &mut Alone::default();
+    let timers = (0..100).map(|name| format!("at|{name}|{}|ring|{{}}", 200 - name));
+    commit(host, &(Vec::from_iter(timers).join("|") + "|cancel|0"));
+    assert!(!host.agent.has_delays());
+    host.wait(HOUR);
+    assert!(fire(host, 100, "ok|0").is_empty());
+    assert_eq!(fire(host, 101, "ok|0"), [101]);
+    assert_eq!(fire(host, 900, "ok|0"), Vec::from_iter(102..166));
+    assert_eq!(fire(host, 900, "ok|0"), Vec::from_iter(166..200));
+    assert_eq!(host.agent.used(), 0);
+}
+
+#[test]
+fn a_schedule_outlasts_failures_and_fires_once_for_an_outage() {
+    let host = &mut Alone::default();
+    commit(host, "every|s|1000|UTC|0|tick|{}");
+    assert_eq!(plan(host, 0, 1_000), Some(1_000));
+    commit(host, "every|s|1000|UTC|500|tick|{}");
+    assert_eq!(plan(host, 500, 1_000), None);
+    assert!(ask(host, "pending|ann").ends_with("|schedule|s|tick||1000|every 1000 ms"));
+    // A short lag misses no date.
+    assert_eq!(fire(host, 2_100, "failed|boom"), [1_000]);
+    assert_eq!(plan(host, 2_100, 1_000), Some(2_000));
+    assert_eq!(fire(host, 60_500, "ok|0"), [2_000]);
+    assert_eq!(plan(host, 60_500, 1_000), Some(61_000));
+    ask(host, "date|61000");
+    ask(host, "purge|ann|0");
+    ask(host, "drop|ann|0");
+    assert_eq!(plan(host, 61_000, 1_000), Some(62_000));
+    commit(host, "delete");
+    assert_eq!(host.agent.used(), 0);
+}
+
+#[test]
+fn a_schedule_follows_a_corrected_clock_but_repeats_no_run_after_a_small_step() {
+    let host = &mut Alone::default();
+    commit(host, "every|s|@daily|UTC|0|tick|{}");
+    plan(host, 0, DAY);
+    assert_eq!(fire(host, 900 * DAY, "ok|0"), [DAY]);
+    assert_eq!(plan(host, 900 * DAY, DAY), Some(901 * DAY));
+    assert_eq!(plan(host, 900 * DAY - 3_600_000, DAY), None);
+    assert_eq!(plan(host, DAY + 5, DAY), Some(2 * DAY));
+    assert_eq!(plan(host, DAY + 5, DAY), None);
+}
+
+#[test]
+fn a_late_plan_is_ignored_and_one_without_a_date_is_asked_for_again() {
+    let host = &mut Alone::default();
+    let asked = |host: &Alone<Entities>| Some(host.agent.unplanned(0, true).next()?.number);
+    commit(host, "every|s|old|UTC|0|tick|{}");
+    let old = asked(host).unwrap();
+    commit(host, "every|s|new|UTC|0|tick|{}");
+    ask(host, &format!("plan|ann|1|{old}|s|0|5"));
+    let new = asked(host).unwrap();
+    ask(host, &format!("plan|ann|1|{new}|s|0|"));
+    assert_eq!(asked(host), None);
+    host.wait(MINUTE);
+    assert_eq!(plan(host, 0, 7), Some(7));
+}

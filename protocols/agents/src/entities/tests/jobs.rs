@@ -1,0 +1,320 @@
+//! Posts and jobs, between an owner and the type that keeps its jobs.
+
+use super::{HOUR, MINUTE, ask, report};
+use crate::entities::Entities;
+use crate::harness::Alone;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_entity_protocol::Origin;
+use chatroom_machine::Duration;
+
+const SECOND: Duration = Duration::from_millis(1_000);
+
+/// Lets the entity `ann` commit some effects in a call for the user `bob`.
+pub(super) fn commit(host: &mut Alone<Entities>, effects: &str) {
+    ask(host, "forget|c");
+    ask(host, "call|ann|h|{}|c|1|1|bob");
+    report(host, "done", &format!("return|ok|0|{effects}"));
+    ask(host, "forget|c");
+}
+
+/// Runs the calls in the mailbox of `ann`, and returns each handler with its result, if any.
+fn callbacks(host: &mut Alone<Entities>) -> Vec<String> {
+    let mut calls = Vec::new();
+    while let Some(task) = host.agent.task("A", "ann") {
+        assert_eq!(task.lineage.caller, "bob");
+        let result = if let Origin::Callback(result) = task.origin {
+            result.encode().replace('\t', "|")
+        } else {
+            String::new()
+        };
+        calls.push(format!("{}|{result}", task.invocation.handler));
+        report(host, "done", "return|ok|0");
+    }
+    calls
+}
+
+/// A bucket whose messages return to itself, so that it also keeps the jobs of `f`.
+#[derive(Default)]
+struct Loop(Alone<Entities>);
+
+impl Loop {
+    fn commit(&mut self, effects: &str) {
+        commit(&mut self.0, effects);
+        self.0.loop_back();
+    }
+
+    fn ask(&mut self, request: &str) -> String {
+        let reply = ask(&mut self.0, request);
+        self.0.loop_back();
+        reply
+    }
+
+    fn wait(&mut self, time: Duration) {
+        self.0.wait(time);
+        self.0.loop_back();
+    }
+
+    fn offers(&self) -> Vec<u64> {
+        self.0.agent.offers(0).map(|(ticket, _)| ticket).collect()
+    }
+
+    /// Takes the first offer.
+    fn hold(&mut self) -> u64 {
+        let ticket = self.offers()[0];
+        assert_eq!(
+            self.ask(&format!("hold|f|s|1|{ticket}")),
+            format!("ok|{ticket}|")
+        );
+        ticket
+    }
+
+    fn attempt(&mut self, ending: &str) {
+        let ticket = self.hold();
+        self.ask(&format!("end|f|s|1|{ticket}|{ending}"));
+    }
+
+    fn assert_empty(&mut self) {
+        self.wait(HOUR.times(2));
+        assert_eq!(self.0.agent.used(), 0, "{:?}", self.0.agent);
+        assert!(!self.0.agent.has_delays());
+    }
+}
+
+#[test]
+fn a_send_times_out_after_its_delay_and_its_late_reply_is_dropped() {
+    let host = &mut Alone::default();
+    commit(host, "post|p|60000|60000|B|bob|pay|{}|paid|{}");
+    assert!(ask(host, "pending|ann").ends_with("|send|p|B.pay|60000||to bob"));
+    assert!(host.sent.is_empty());
+    host.wait(MINUTE);
+    let (port, message) = host.sent.remove(0);
+    assert!(message.starts_with(b"call\tbob\tpay\t{}\tbob\t00-"));
+    host.wait(MINUTE);
+    host.tell(&port, "ok\t1");
+    let [result] = &*callbacks(host) else {
+        panic!()
+    };
+    assert!(result.starts_with("paid|timeout|"), "{result}");
+    assert_eq!(host.agent.used(), 0);
+}
+
+#[test]
+fn a_cancelled_send_says_how_far_it_had_come() {
+    let host = &mut Alone::default();
+    commit(
+        host,
+        "post|p|5||B|bob|pay|{}|one|{}|post|p|0||B|bob|pay|{}|two|{}|timer|p|5|ring|{}",
+    );
+    host.wait(MINUTE);
+    assert_eq!(
+        callbacks(host),
+        [
+            "one|cancelled|cancelled before it began",
+            "two|cancelled|cancelled after it had begun, so it may have had its effect",
+            "ring|"
+        ]
+    );
+    commit(host, "post|p|0||B|bob|pay|{}|three|{}");
+    ask(host, "call|ann|h|{}|c|1|1");
+    for (port, _) in core::mem::take(&mut host.sent) {
+        host.tell(&port, "ok\t1");
+    }
+    report(host, "done", "return|ok|0|cancel|p|cancel|p");
+    assert_eq!(
+        callbacks(host),
+        ["three|cancelled|cancelled after it had ended with ok"]
+    );
+    ask(host, "forget|c");
+    assert_eq!(host.agent.used(), 0);
+}
+
+#[test]
+fn a_job_that_pauses_takes_no_slot_and_its_last_failure_calls_back() {
+    let mut grid = Loop::default();
+    grid.commit("start||0|2|9|1000|1|f|[1]|one|{}|start||0|2|9|1000|1|f|[2]|two|{}");
+    assert_eq!(grid.offers().len(), 1);
+    grid.attempt("crashed|boom");
+    assert!(
+        grid.ask("pending|ann")
+            .contains("attempt 1 of 2 has failed: boom")
+    );
+    let second = grid.hold();
+    grid.wait(SECOND);
+    assert!(grid.offers().is_empty());
+    for _ in 0..2 {
+        grid.ask(&format!("end|f|s|1|{second}|ok|2"));
+    }
+    grid.attempt("timeout|slow");
+    assert_eq!(
+        callbacks(&mut grid.0),
+        [
+            "two|ok|2",
+            "one|timeout|attempt 2 of 2 may have had its effect: slow"
+        ]
+    );
+    grid.assert_empty();
+}
+
+#[test]
+fn a_lower_limit_withdraws_offers() {
+    let mut grid = Loop::default();
+    grid.commit(&["start||0|1|9|0|3|f|{}||"; 3].join("|"));
+    grid.hold();
+    grid.commit("start||0|1|9|0|2|f|{}||");
+    assert_eq!(grid.offers().len(), 1);
+}
+
+#[test]
+fn a_lease_excludes_other_holders_until_it_lapses() {
+    let mut grid = Loop::default();
+    grid.commit("start||0|2|9|0|1|f|{}|then|{}");
+    let ticket = grid.hold();
+    for _ in 0..3 {
+        grid.wait(SECOND.times(14));
+        assert_eq!(grid.ask(&format!("hold|f|other|1|{ticket}")), "ok||");
+        assert_eq!(grid.ask(&format!("hold|f|s|2|{ticket}")), "ok||");
+        grid.ask(&format!("end|f|other|1|{ticket}|ok|1"));
+        assert_eq!(
+            grid.ask(&format!("hold|f|s|1|{ticket}")),
+            format!("ok|{ticket}|")
+        );
+    }
+    grid.wait(SECOND.times(16));
+    grid.ask(&format!("end|f|s|1|{ticket}|ok|1"));
+    grid.attempt("ok|2");
+    assert_eq!(callbacks(&mut grid.0), ["then|ok|2"]);
+}
+
+#[test]
+fn progress_is_published_once_and_a_cancelled_job_calls_back_when_it_has_stopped() {
+    let mut grid = Loop::default();
+    grid.commit("start|j|0|5|9|0|1|f|{}|then|{}");
+    let ticket = grid.hold();
+    for events in ["0|1|2", "0|1|2", "1|2|3"] {
+        grid.ask(&format!("emit|f|s|1|{ticket}|{events}"));
+    }
+    assert!(
+        grid.ask(&format!("emit|f|s|1|{ticket}|4|5"))
+            .starts_with("unavailable|")
+    );
+    // These are on their way while the owner cancels.
+    ask(&mut grid.0, &format!("emit|f|s|1|{ticket}|3|4"));
+    grid.commit("cancel|j");
+    assert_eq!(
+        grid.ask(&format!("emit|f|s|1|{ticket}|4|5")),
+        format!("ok||{ticket}")
+    );
+    assert_eq!(grid.ask("events|ann|0"), "ok|3|1|2|3");
+    assert!(callbacks(&mut grid.0).is_empty());
+    grid.ask(&format!("end|f|s|1|{ticket}|ok|1"));
+    assert_eq!(
+        callbacks(&mut grid.0),
+        ["then|cancelled|cancelled after it had ended with ok"]
+    );
+}
+
+#[test]
+fn the_events_of_a_job_whose_owner_is_deleted_expire() {
+    let mut grid = Loop::default();
+    grid.commit("start||0|1|9|0|1|f|{}|||delete");
+    let ticket = grid.hold();
+    grid.ask(&format!("emit|f|s|1|{ticket}|0|1"));
+    grid.ask(&format!("end|f|s|1|{ticket}|ok|1"));
+    assert_eq!(grid.ask("events|ann|0"), "ok|1|1");
+    grid.assert_empty();
+}
+
+#[test]
+fn a_failed_job_without_a_callback_is_a_dead_letter_that_keeps_its_id_and_caller() {
+    let mut grid = Loop::default();
+    grid.commit("start|a|0|1|9|0|1|f|[1]|||start|b|0|1|9|0|1|f|[2]|||cancel|b");
+    let offered = |grid: &Loop| {
+        let number = grid.offers()[0];
+        let ticket = chatroom_entity_protocol::Ticket { epoch: 1, number };
+        let task = grid.0.agent.job_task("task-f", "f", ticket).unwrap();
+        format!("{} {} {}", task.id, task.invocation, task.lineage.caller)
+    };
+    let first = offered(&grid);
+    assert!(first.ends_with(".1 f\t[1] bob"), "{first}");
+    grid.attempt("refused|no");
+    assert!(grid.ask("dead|ann|0").ends_with("|task|f|[1]|refused|no"));
+    assert!(grid.ask("redrive|ann|0").starts_with("ok|1|"));
+    assert_eq!(offered(&grid), first);
+    grid.attempt("ok|1");
+    grid.assert_empty();
+}
+
+#[test]
+fn a_job_that_keeps_being_postponed_is_stuck_until_an_operator_ends_it() {
+    let mut grid = Loop::default();
+    grid.commit("start||0|1|9|0|1|f|[1]|one|{}");
+    assert_eq!(grid.ask("show|f"), "ok||busy|1|0|0|0|f|[1]|");
+    for _ in 0..3 {
+        grid.attempt("again|no such function");
+        assert_eq!(
+            grid.ask("show|f"),
+            "ok||retrying|1|0|0|0|f|[1]|no such function"
+        );
+        assert!(grid.offers().is_empty());
+        assert_eq!(grid.ask("retry|f"), "ok");
+    }
+    assert_eq!(grid.0.agent.count_stuck(), 1);
+    assert!(
+        grid.ask("pending|f")
+            .ends_with("attempt 1 for ann waits, after: no such function")
+    );
+    grid.commit("start||0|1|9|0|1|f|[2]|two|{}");
+    assert_eq!(grid.ask("skip|f"), "ok");
+    assert!(grid.ask("purge|f|0").starts_with("ok|1|"));
+    assert_eq!(
+        callbacks(&mut grid.0),
+        [
+            "one|failed|an operator skipped the task: no such function",
+            "two|failed|an operator purged the tasks"
+        ]
+    );
+    grid.assert_empty();
+}
+
+#[test]
+fn a_job_that_its_type_has_lost_fails_after_a_lease_and_one_that_waits_does_not() {
+    let mut grid = Loop::default();
+    commit(&mut grid.0, "start||0|1|9|0|1|f|[1]|lost|{}");
+    grid.0.sent.clear();
+    grid.commit("start||0|1|9|0|1|f|[2]|kept|{}");
+    grid.wait(MINUTE);
+    grid.wait(SECOND.times(14));
+    assert!(callbacks(&mut grid.0).is_empty());
+    for _ in 0..3 {
+        grid.wait(HOUR);
+    }
+    grid.attempt("ok|1");
+    let results = callbacks(&mut grid.0);
+    assert!(results[0].starts_with("lost|failed|the type that kept the task"));
+    assert_eq!(results[1..], ["kept|ok|1"]);
+    grid.assert_empty();
+}
+
+#[test]
+fn pending_work_is_listed_in_pages() {
+    let host = &mut Alone::default();
+    let timers = (0..1_000).map(|name| format!("timer|{name}|9|h|{{}}"));
+    let posts = (0..2_000).map(|_| "post||9||B|bob|pay|{}||".into());
+    commit(host, &Vec::from_iter(timers.chain(posts)).join("|"));
+    let mut cursors: Vec<String> = Vec::new();
+    loop {
+        let page = ask(
+            host,
+            &format!("pending|ann|{}", cursors.last().map_or("", |last| last)),
+        );
+        if page == "ok" {
+            break;
+        }
+        assert!(page.len() < 33 << 10);
+        cursors.extend(page.split('|').skip(1).step_by(7).map(String::from));
+    }
+    assert_eq!(cursors.len(), 3_000);
+    assert!(ask(host, "pending|ann|post:x").starts_with("invalid|cursor"));
+}
