@@ -63,7 +63,7 @@ class Spans(unittest.TestCase):
         self.harness._servers.enqueue(Call(self.call(PARENT), mock.Mock()))
         with self.assertLogs("chatroom"):
             self.harness.advance(0)
-        send, post, attempt, callback = spans = self.exporter.get_finished_spans()
+        send, _, attempt, callback = spans = self.exporter.get_finished_spans()
         self.assertEqual([span.name for span in spans], ["Parcel.send", "post", "task ship", "Parcel.shipped"])
         self.assertEqual({f"{span.context.trace_id:032x}" for span in spans}, {TRACE_ID})
         parents = [0xB7AD6B7169203331, attempt.context.span_id, send.context.span_id, send.context.span_id]

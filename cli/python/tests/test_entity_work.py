@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import unittest
+from dataclasses import field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
@@ -26,7 +27,7 @@ async def charge(task, amount: Decimal, failures: int = 0) -> Decimal:
 
 @chatroom.entity
 class Desk:
-    results: list[str] = []
+    results: list[str] = field(default_factory=list)
     # What `act` does.
     _action = None
 
