@@ -1,6 +1,8 @@
 //! `chatroom entity`: calls, inspects and repairs entities from a shell.
 
 mod dead_letters;
+mod find;
+mod pending;
 
 use super::client_options::ClientOptions;
 use crate::people::escape::escape_untrusted;
@@ -8,6 +10,7 @@ use chatroom_cli::failure::Failure;
 use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
 use clap::{Args, Subcommand};
 use dead_letters::{Listing, Selection};
+use find::Search;
 use serde_json::{Map, Value};
 use std::io::{self, ErrorKind, IsTerminal, Write, stdout};
 use std::process::ExitCode;
@@ -28,6 +31,7 @@ const UNCERTAIN: u8 = 4;
 #[command(after_long_help = "\
 EXAMPLE
     chatroom entity call Account ann deposit '{\"amount\": 5}'
+    chatroom entity find Order owner=ann --sort placed
     chatroom entity keys --stuck
     chatroom entity show Account ann
     chatroom entity dead-letters
@@ -74,6 +78,10 @@ enum Action {
         #[command(flatten)]
         client: ClientOptions,
     },
+    /// Print the keys whose indexed fields meet all conditions.
+    Find(Search),
+    /// Print `NAME KIND TARGET WHEN DETAIL` for each timer, send and task that an entity waits for.
+    Pending(Target),
     /// Print an entity's state and status, its oldest call, and why that call is stuck.
     Show {
         /// Print only the state as JSON, or `null` if there is none.
@@ -88,6 +96,12 @@ enum Action {
         /// be repeated safely for 24 hours, or the type's attrs.retention.
         #[arg(long, value_name = "TEXT")]
         idempotency_key: Option<String>,
+        /// The user for whom the call is made, whom handlers see as `ctx.caller`.
+        #[arg(long, value_name = "NAME")]
+        caller: Option<String>,
+        /// Print an id for `chatroom entity result` once the call is accepted, and do not wait.
+        #[arg(long)]
+        no_wait: bool,
         #[command(flatten)]
         target: Target,
         /// The handler's name.
@@ -96,6 +110,17 @@ enum Action {
         /// A JSON object, with each argument under its name.
         #[arg(default_value = "{}", value_parser = arguments, help_heading = None)]
         arguments: String,
+    },
+    /// Wait for the result of an earlier call, and print it as JSON.
+    Result {
+        /// The caller of that call.
+        #[arg(long, value_name = "NAME")]
+        caller: Option<String>,
+        #[command(flatten)]
+        target: Target,
+        /// What `call --no-wait` has printed, or the call's idempotency key.
+        #[arg(help_heading = None)]
+        id: String,
     },
     /// Print `NUMBER EVENT` for each retained event of an entity.
     Events {
@@ -169,10 +194,13 @@ impl Action {
             Self::Types(client) | Self::Keys { client, .. } => client,
             Self::Show { target, .. }
             | Self::Call { target, .. }
+            | Self::Result { target, .. }
             | Self::Events { target, .. }
+            | Self::Pending(target)
             | Self::Retry(target)
             | Self::Skip(target)
             | Self::Purge(target) => &target.client,
+            Self::Find(search) => &search.client,
             Self::DeadLetters(listing) => &listing.client,
             Self::Redrive(selection) | Self::Drop(selection) => &selection.client,
         }
@@ -200,6 +228,8 @@ impl Action {
                         .try_for_each(|name| print_keys(client, name, filter, &[name])),
                 }
             }
+            Self::Find(search) => search.run(client),
+            Self::Pending(target) => pending::print_all(client, target),
             Self::Show { state, target } => {
                 let summary = client.show(&target.entity_type, &target.key)?;
                 if *state {
@@ -210,11 +240,19 @@ impl Action {
             }
             Self::Call {
                 idempotency_key,
+                caller,
+                no_wait,
                 target,
                 handler,
                 arguments,
             } => {
-                let result = client.call(
+                let request = if *no_wait {
+                    Entities::submit
+                } else {
+                    Entities::call
+                };
+                let result = request(
+                    &client.with_caller(caller.as_deref().unwrap_or_default()),
                     &target.entity_type,
                     &target.key,
                     handler,
@@ -222,6 +260,10 @@ impl Action {
                     idempotency_key.as_deref(),
                 )?;
                 print(&[&result])
+            }
+            Self::Result { caller, target, id } => {
+                let client = client.with_caller(caller.as_deref().unwrap_or_default());
+                print(&[&client.result(&target.entity_type, &target.key, id)?])
             }
             Self::Events {
                 after,
@@ -264,6 +306,7 @@ impl Action {
                 "the call may still take effect: see `chatroom entity show`. Only a call with \
                  --idempotency-key is safe to repeat"
             }
+            (Code::Uncertain, Self::Result { .. }) => "the call has not ended yet: ask again",
             (Code::Uncertain, Self::Redrive(_) | Self::Drop(_)) => {
                 "`chatroom entity dead-letters` lists the ones that are left"
             }
@@ -280,6 +323,9 @@ impl Action {
             }
             (Code::Rejected, Self::Redrive(_) | Self::Drop(_)) => {
                 "`chatroom entity dead-letters` lists the numbers"
+            }
+            (Code::Expired, Self::Result { .. }) => {
+                "give the key and the --caller of the call; its result is kept for attrs.retention"
             }
             (Code::Expired, Self::Events { .. }) => {
                 "without --after, the output begins at the oldest retained event"
@@ -344,8 +390,13 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
         let oldest = dead_letters::describe(oldest);
         dead_letters = format!("{}; the oldest is {oldest}", summary.dead_letters);
     }
+    let maps = summary
+        .maps
+        .iter()
+        .map(|(name, count)| format!("{count} in {name}"));
     let rows = [
         ("state:", summary.state.as_deref().unwrap_or("none")),
+        ("items:", &Vec::from_iter(maps).join(", ")),
         ("status:", &summary.status),
         ("pending calls:", &summary.calls.to_string()),
         ("timers:", &summary.timers.to_string()),

@@ -43,6 +43,8 @@ pub struct Summary {
     pub reason: String,
     /// The number of dead letters.
     pub dead_letters: u64,
+    /// Each map that has items, with their number.
+    pub maps: Vec<(String, u64)>,
 }
 
 /// A send, timer or callback that has failed with nobody to tell.
@@ -128,6 +130,7 @@ pub(super) fn parse_summary(reply: &str) -> Result<Summary, Error> {
         arguments: summary.oldest.map_or("", |call| call.arguments).into(),
         reason: summary.reason.into(),
         dead_letters: summary.dead_letters,
+        maps: Vec::from_iter(summary.maps.iter().map(|&(map, items)| (map.into(), items))),
     })
 }
 
