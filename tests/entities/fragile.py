@@ -24,6 +24,9 @@ class Counter:
     def postpone(self, ctx: chatroom.Context) -> None:
         raise chatroom.Retry("the supplier is closed")
 
+    def refuse_later(self, ctx: chatroom.Context) -> None:
+        ctx.after(0).add(-1)
+
     def divide(self, ctx: chatroom.Context, by: int) -> None:
         self.total //= by
 

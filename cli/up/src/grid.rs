@@ -12,7 +12,6 @@ use crate::networks::Networks;
 use crate::plan::ActionLog;
 use crate::server::{Server, Status};
 use crate::settings::{Foreign, Settings, Source};
-use chatroom_client::entities::Entities;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Change;
 use chatroom_tls::Role;
@@ -93,8 +92,8 @@ pub(crate) struct Grid {
     pub(crate) is_ending: Cell<bool>,
     pub(crate) links: ForeignLinks,
     pub(crate) agents: RefCell<AgentsState>,
-    /// The client for the grid's entities, or the reason why there is none.
-    pub(crate) entities: Result<Entities, String>,
+    /// The clients for the grid's entities, or the reason why there are none.
+    pub(crate) entities: Result<crate::entities::Clients, String>,
     /// Set if the grid runs the demo shop of agents.
     pub(crate) shop_servers: Option<ShopServers>,
 }

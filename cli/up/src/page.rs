@@ -14,14 +14,17 @@ use std::time::{Duration, Instant};
 
 const BODY: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPTS: [&str; 10] = [
+const SCRIPTS: [&str; 13] = [
     include_str!("page/model.js"),
     include_str!("page/stage.js"),
     include_str!("page/panels.js"),
     include_str!("page/agents.js"),
     include_str!("page/queries.js"),
     include_str!("page/filter.js"),
+    include_str!("page/runs.js"),
+    include_str!("page/work.js"),
     include_str!("page/entities.js"),
+    include_str!("page/overview.js"),
     include_str!("page/rooms.js"),
     include_str!("page/chat.js"),
     include_str!("page/page.js"),

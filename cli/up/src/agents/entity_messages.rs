@@ -8,7 +8,7 @@ use chatroom_entity_protocol::{
 /// Returns the readable form of a message to an entity type, such as `ann.deposit({"amount":5})`.
 ///
 /// Returns `None` for what would bury the calls: subscribers' long polls, the web UI's own
-/// inspections, and the timer and the indexes that all keys of a bucket share.
+/// inspections, the leases on tasks, and the timer and the indexes that all keys of a bucket share.
 pub(super) fn readable(message: &[u8]) -> Option<String> {
     let message = String::from_utf8_lossy(message);
     // A client's call begins like an agent's, and the rest is bookkeeping.
@@ -17,7 +17,12 @@ pub(super) fn readable(message: &[u8]) -> Option<String> {
     }
     Some(match Command::parse(message.as_bytes(), Syntax::V3) {
         Ok(Command::Client {
-            operation: Operation::Events(_) | Operation::Show,
+            operation:
+                Operation::Events(_)
+                | Operation::Show
+                | Operation::Dead { .. }
+                | Operation::Pending { .. }
+                | Operation::Hold(_),
             ..
         }) => return None,
         Ok(Command::Report { key, report, .. }) => match report {

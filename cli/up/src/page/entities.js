@@ -1,8 +1,8 @@
 // The tab "Entities": the keys of a type, one entity's state, and the repair of its stuck call.
 // It polls the grid while it is visible, so it always shows the present, unlike the timeline's tabs.
 
-/* global $, clean, fill, make, may, poller, query, showNotice */
-/* exported listenEntities, refreshEntities, showEntitiesTab */
+/* global $, clean, fill, make, may, offerOverview, poller, query, showNotice, showRuns, showView, showWork */
+/* exported listenEntities, openEntity, refreshEntities, showEntitiesTab */
 
 // Deeper levels of a state are not indented further, which bounds the size of the text.
 const MAX_INDENT = 16;
@@ -72,6 +72,7 @@ function showEntity(summary) {
     setText(`entity-${field}`, clean(String(summary[field])));
   }
   setText("entity-state", summary.state === null ? "This key has no state." : indentJson(summary.state));
+  showWork(summary);
   setText("entity-call", clean(`${summary.handler}(${summary.arguments})`));
   setText("entity-advice", STUCK_STATUSES[summary.status] ?? "");
   $("oldest-call").hidden = !summary.handler;
@@ -98,11 +99,16 @@ const refreshSelected = poller(() => areEntitiesVisible() && selectedEntity, "en
   showEntity(await query("entities/show", selectedEntity, signal));
 });
 
-// The three parts load separately, so that an unavailable shard blocks only those that need it.
+const refreshRuns = poller(() => areEntitiesVisible() && selectedEntity, "runs-error", async (signal) => {
+  showRuns("entity-runs", await query("entities/recent", { ...selectedEntity, trace: "" }, signal), false);
+});
+
+// The parts load separately, so that an unavailable shard blocks only those that need it.
 function refreshEntities() {
   refreshTypes();
   refreshKeys();
   refreshSelected();
+  refreshRuns();
 }
 
 function turnToPage(starts) {
@@ -116,8 +122,20 @@ function selectEntity(entity) {
   selectedEntity = entity;
   setText("entity-name", clean(`${entity.type} ${entity.key}`));
   $("entity-summary").hidden = true;
+  showRuns("entity-runs", [], false);
   refreshKeys();
   refreshSelected();
+  refreshRuns();
+}
+
+// Switches to this tab from another, with an entity selected.
+function openEntity(entity) {
+  // The types may not have been listed yet.
+  if (![...$("entity-type").options].some(({ value }) => value === entity.type)) $("entity-type").add(new Option(entity.type));
+  $("entity-type").value = entity.type;
+  showView("entities");
+  turnToPage([""]);
+  selectEntity(entity);
 }
 
 async function repairEntity(verb, outcome) {
@@ -133,9 +151,11 @@ async function repairEntity(verb, outcome) {
   refreshEntities();
 }
 
-// Offers the tab once the placement table has an entity type, or if this page may not read that table.
+// Offers the tabs once the placement table has an entity type, or if this page may not read that table.
 function showEntitiesTab(table) {
-  if (table.refusal || table.agents?.some(({ type }) => type === "entity")) $("tab-entities").hidden = false;
+  if (!table.refusal && !table.agents?.some(({ type }) => type === "entity")) return;
+  $("tab-entities").hidden = false;
+  offerOverview(!table.refusal);
 }
 
 function listenEntities() {

@@ -6,7 +6,7 @@ const KEYS = [
   ["r", "restart it", "restart"], ["i", "isolate it, or restore its links", "cut"], ["/", "enter a text for it", "say"], ["Space", "pause or resume"],
   [", .", "the previous or next message"], ["l", "back to live"], ["h", "heal all faults", "heal"],
 ];
-const VIEWS = ["composed", "entities", "grid", "chat"];
+const VIEWS = ["overview", "composed", "entities", "grid", "chat"];
 // The last text that was said, until its server answers.
 let lastSaid = null;
 let about = null, now = newState(), shown = now, selected = 0;
@@ -44,7 +44,7 @@ const handleAbout = (json) => {
   $("views").hidden = !about.agents && (!about.rooms || !may("say"));
   $("tab-composed").hidden = !about.agents;
   $("tab-chat").hidden = about.agents;
-  if (about.agents && !ready) showView("composed");
+  if (about.agents && !ready && $("tab-overview").hidden) showView("composed");
   rowsOf = -1;
   playing = null;
   layOut(about.servers);
@@ -163,7 +163,7 @@ const draw = (at) => {
   requestAnimationFrame(draw);
   if (!shown.servers.length) return;
   if (!$("chat").hidden) return showChat();
-  if (!$("entities").hidden) return;
+  if (!$("entities").hidden || !$("overview").hidden) return;
   playOn(at);
   if ($("composed").hidden) drawStage(shown, at);
   if (changed) {
@@ -217,16 +217,17 @@ const showView = (name) => {
     tab.setAttribute("aria-selected", String(on));
     tab.tabIndex = on ? 0 : -1;
   }
-  $("tools").hidden = document.querySelector("footer").hidden = name === "chat" || name === "entities";
+  $("tools").hidden = document.querySelector("footer").hidden = name === "chat" || name === "entities" || name === "overview";
   $("rates").hidden = name === "chat" || about.agents;
   changed = true;
   if (name === "chat") openChat();
   else if (name === "entities") refreshEntities();
+  else if (name === "overview") refreshOverview();
   else layOut(about.servers);
 };
 
 const press = (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog") || (event.target.closest("[role=tablist]") && /^(Arrow.*|Enter| )$/.test(event.key)) || !$("chat").hidden || !$("entities").hidden) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog") || (event.target.closest("[role=tablist]") && /^(Arrow.*|Enter| )$/.test(event.key)) || !$("chat").hidden || !$("entities").hidden || !$("overview").hidden) return;
   // The other keys concern the selected server.
   if ($("grid").hidden && !["?", " ", "h", "l"].includes(event.key)) return;
   const turn = (by) => {
