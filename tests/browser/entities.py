@@ -1,4 +1,4 @@
-"""Uses the live page on entities, and the page of examples/rooms: `entities.py BINARY [SHOTS]`.
+"""Uses the live page on entities, and the examples' pages: `entities.py BINARY [SHOTS]`.
 
 AXE names a file with axe-core, which then checks the pages' accessibility."""
 
@@ -75,10 +75,11 @@ class LivePage(PageTest):
         self.browser.open(self.page.address)
         self.expect("#tab-entities", "Entities")
 
-    def call(self, kind, key, handler, **arguments):
+    def call(self, kind, key, handler, *options, **arguments):
         # With more servers, the client would repeat a slow call at the next one, and the page would list it twice.
         server = self.app.addresses[0]
-        done = self.app.chatroom("entity", "call", "--server", server, kind, key, handler, json.dumps(arguments))
+        done = self.app.chatroom("entity", "call", "--server", server, *options, kind, key, handler,
+                                 json.dumps(arguments))
         return done.stdout + done.stderr
 
     def select_request(self, text):
@@ -153,6 +154,39 @@ class LivePage(PageTest):
         self.expect("#no-keys, #entity-status", "There are no such keys.", "idle")
         self.assertEqual(self.browser.console_errors(), [])
 
+    def test_the_overview_shows_what_needs_an_operator(self):
+        self.watch("read")
+        self.expect("#problems h3, #problems p", "Counter", "No problem", "Note", "No problem")
+        self.callers.submit(self.call, "Counter", MARKUP, "crash", until=str(self.app.folder / "never"))
+        self.call("Counter", "bob", "refuse_later")
+        self.expect("#problems .failure li", f"{MARKUP} is stuck: parked", "bob has 1 dead letter")
+        self.check_looks("overview")
+        self.browser.click("#problems .failure li:last-child button")
+        self.expect("#entity-name", "Counter bob")
+        self.expect_part("#entity-letters", "refused")
+        self.assertEqual(self.browser.console_errors(), [])
+
+    def test_an_order_shows_its_date_and_its_chain_of_calls(self):
+        self.app = App(self, ROOT / "examples/webshop/main.py", servers=3)
+        self.open_page(self.app.grid, "read")
+        self.call("Order", "ann/1", "place", "--caller=ann", item="piano")
+        self.call("Order", "ann/2", "place", "--caller=ann", item="lamp")
+        self.browser.click("#tab-entities")
+        self.expect_part("#entity-type", "Order")
+        self.enter("#entity-key", "ann/1")
+        self.expect("#entity-work td:nth-child(-n+3)", "step", "date", "end")
+        self.expect("#entity-runs td:nth-child(2)", "reserved", "place")
+        self.check_looks("entities-order")
+        self.enter("#entity-key", "ann/2")
+        self.expect("#entity-runs td:nth-child(2)", "charged", "reserved", "place")
+        self.browser.click("#entity-runs button")
+        saga = ["Order ann/2 place", "Stock lamp take", "Order ann/2 reserved", "task-charge charge charge",
+                "Order ann/2 charged", "Sales all add"]
+        until(lambda: [call for call in self.texts("#chain td:first-child") if "User" not in call] == saga, "the chain")
+        self.assertEqual(len(self.texts("#chain .caused")), len(saga))
+        self.check_looks("entities-chain")
+        self.assertEqual(self.browser.console_errors(), [])
+
     def test_a_repair_needs_the_role_the_token_and_the_origin(self):
         self.watch("write")
         self.callers.submit(self.call, "Counter", "ann", "postpone")
@@ -196,6 +230,7 @@ class LivePage(PageTest):
 
     def test_requests_are_readable_and_can_be_filtered(self):
         self.watch("read", servers=3)
+        self.browser.click("#tab-composed")
         until(lambda: len(self.texts(".box.up")) == 3, "all servers are traced")
         self.call("Counter", "ann", "add", amount=5)
         self.call("Counter", "bob", "add", amount=-1)
@@ -266,6 +301,52 @@ class Rooms(PageTest):
         self.expect("li p", "Another room")
         self.switch_to(ann)
         self.expect("li p", *said)
+
+
+class Shop(PageTest):
+    def log_in(self, name, password):
+        self.browser.type("#name", name)
+        self.enter("#password", password)
+        self.expect("#logout", f"Log out {name}")
+
+    def log_out(self):
+        self.browser.click("#logout")
+        self.expect("#login button", "Log in")
+
+    def test_orders_are_placed_approved_and_cancelled_by_their_users_alone(self):
+        example = ROOT / "examples/webshop"
+        app = App(self, example / "main.py", "--static", example / "static", http=True, env={"SHOP_SECRET": "s3cret"})
+        self.addCleanup(self.browser.open, "about:blank")
+        self.browser.open(app.url)
+        self.log_in("ann", "pw")
+        for count, item in enumerate(["lamp", "piano", "piano", "piano"], 1):
+            self.browser.click(f"[value={item}]")
+            until(lambda: len(self.texts("#orders li")) == count, "the order is listed")
+        self.expect("#orders output", "approving", "approving", "approving", "paid")
+        self.browser.click("#orders button")
+        self.expect("#orders output", "cancelled", "approving", "approving", "paid")
+        # The list also follows what happens elsewhere, and across a restart.
+        app.stop()
+        app.start()
+        oldest = app.chatroom("entity", "find", "Order", "status=approving", "--sort=placed", "--limit=1").stdout.strip()
+        app.chatroom("entity", "call", "Order", oldest, "decide", '{"approve": false}')
+        self.expect("#orders output", "cancelled", "approving", "rejected", "paid")
+        self.check_looks("webshop")
+
+        self.log_out()
+        self.log_in("bob", "pw")
+        status = self.browser.call("POST", "/execute/async", {"args": [oldest], "script": """fetch(
+            `/Order/${encodeURIComponent(arguments[0])}/get`, { method: "POST" }).then(({ status }) => arguments[1](status))"""})
+        self.assertEqual((status, self.texts("#orders li")), (403, []))
+        self.log_out()
+        self.log_in("manager", "s3cret")
+        self.expect("#orders button", "Approve", "Reject")
+        self.browser.click("#orders button")
+        self.expect("#orders output", "paid")
+        self.log_out()
+        self.browser.type("#name", "ann")
+        self.enter("#password", "wrong")
+        self.expect("#error", "wrong name or password")
 
 
 if __name__ == "__main__":

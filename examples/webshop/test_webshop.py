@@ -1,0 +1,63 @@
+"""What must be true of the shop. Run `chatroom test webshop/main.py`, or `pytest`."""
+
+import random
+from decimal import Decimal
+
+from chatroom import testing
+
+from . import main
+from .orders import Order
+from .reports import Sales
+from .stock import PRICES, Stock
+
+
+@testing.mock("webshop.payments.post")
+class Provider:
+    """Takes each idempotency key once, declines some cards, and sometimes loses its reply."""
+
+    def __init__(self) -> None:
+        self.charges: dict[str, tuple[str, bool]] = {}
+        self.refunded: set[str] = set()
+
+    def __call__(self, path: str, idempotency_key: str, body: dict[str, str]) -> bool:
+        is_accepted = True
+        if path == "refunds":
+            self.refunded.add(body["payment"])
+        else:
+            _, is_accepted = self.charges.setdefault(idempotency_key, (body["order"], random.random() < 0.8))
+        if random.random() < 0.3:
+            raise TimeoutError("no reply")
+        return is_accepted
+
+
+@testing.workload
+def customers(client: testing.Client) -> None:
+    name = random.choice(["ann", "bob"])
+    order = client.get(Order, f"{name}/{random.randrange(8)}", caller=name)
+    order.place(random.choice(sorted(PRICES)))
+    random.choice([order.get, order.cancel, lambda: order.decide(random.random() < 0.7)])()
+
+
+@testing.at_rest
+def paid_orders_are_charged_once(world: testing.World) -> None:
+    provider = world.mock(Provider)
+    kept = [order for key, (order, made) in provider.charges.items() if made and key not in provider.refunded]
+    assert sorted(kept) == sorted(key for key, order in world.states(Order).items() if order.status == "paid")
+
+
+@testing.at_rest
+def only_paid_orders_keep_their_item(world: testing.World) -> None:
+    for item, stock in world.states(Stock).items():
+        sold = sum(order.item == item and order.status == "paid" for order in world.states(Order).values())
+        assert stock.count + sold == Stock.count
+
+
+@testing.at_rest
+def each_sale_is_reported_once(world: testing.World) -> None:
+    paid = sum(order.total for order in world.states(Order).values() if order.status == "paid")
+    sales = world.states(Sales).values()
+    assert sum((sum(each.by_day.values(), each.unreported) for each in sales), Decimal(0)) == paid
+
+
+def test_webshop() -> None:
+    testing.simulate(main.__file__, seeds=20)
