@@ -33,6 +33,7 @@ mod goodbyes;
 mod indexer;
 mod listings;
 mod queries;
+mod recent;
 mod reports;
 mod server;
 mod supervisors;
@@ -66,6 +67,7 @@ use finds::Finding;
 use indexer::Indexer;
 use listings::Listings;
 use queries::Queries;
+use recent::{Ended, RecentRuns, Verdict};
 use reports::Checker;
 use supervisors::Supervisors;
 
@@ -87,6 +89,7 @@ pub(crate) struct EntityHost {
     executors: Executors,
     dispatcher: Dispatcher,
     agenda: Agenda,
+    recent: RecentRuns,
     sweeps_at: Option<Instant>,
 }
 
@@ -187,9 +190,11 @@ impl EntityHost {
                 };
                 if Queries::can_run(server, &self.supervisors, &self.declarations, &request) {
                     self.queries.start(cx, server, waiter, request)?;
-                } else {
+                } else if let Some(logged) =
                     self.calls
-                        .submit(cx, server, connections, waiter, &request)?;
+                        .submit(cx, server, connections, waiter, &request)?
+                {
+                    self.recent.note_request(cx.now(), server, &request, logged);
                 }
             }
             Request::Keys { filter, after, .. } => {
@@ -208,7 +213,11 @@ impl EntityHost {
                 self.indexer.note_declaration();
                 connections.answer(cx, waiter, OK);
             }
-            Request::Recent { .. } => todo!(),
+            Request::Recent {
+                entity_type,
+                key,
+                trace,
+            } => connections.answer(cx, waiter, self.recent.list(entity_type, key, trace)),
             Request::Next { question, date } => {
                 self.agenda
                     .answer(cx, server, waiter.client, question, date);
@@ -218,6 +227,7 @@ impl EntityHost {
                 if let Some(date) = date {
                     self.supervisors.tell_date(waiter.client, date);
                     self.agenda.note_date();
+                    self.recent.note_date(date, cx.now());
                 }
                 connections.answer(cx, waiter, OK);
             }
@@ -273,9 +283,13 @@ impl EntityHost {
         report: Result<Report<'_>, Failure>,
     ) {
         if self.supervisors.take_query(client, id) {
-            return self
+            if let Some(run) = self
                 .queries
-                .handle_report(cx, &mut self.connections, id, report);
+                .handle_report(cx, &mut self.connections, id, report)
+            {
+                self.recent.add(run);
+            }
+            return;
         }
         let Some((run, supervisor)) = self.supervisors.take_run(client, id) else {
             return;
@@ -292,7 +306,14 @@ impl EntityHost {
             coming: self.dispatcher.growth_of(group),
         };
         let (command, growth) = checker.command_for(cx, report);
+        let task = shard.entities.task(&shard.agent.name, &run.key);
+        let ended = task
+            .filter(|_| shard.entities.is_valid(run.ticket.number))
+            .map(|task| Ended::new(&task, run.began, cx.now(), Verdict::of_command(&command)));
         let request = server.submit(cx, client, run.address, command.as_bytes());
+        if let Some(ended) = ended {
+            self.recent.begin_logging(request, ended);
+        }
         self.dispatcher.begin_logging(request, run, group, growth);
     }
 
@@ -305,6 +326,7 @@ impl EntityHost {
         reply: Reply,
     ) {
         self.indexer.end_logging(request);
+        self.recent.end_logging(request, &reply);
         if !self.dispatcher.end_logging(server, request)
             && !self.agenda.end_logging(request, &reply)
         {
@@ -409,6 +431,7 @@ impl EntityHost {
         self.dispatcher.release(self.supervisors.sweep());
         self.dispatcher.release_unsettled();
         self.agenda.sweep();
+        self.recent.sweep(cx.now());
         let is_needed = self.connections.have_open() || self.supervisors.are_present();
         self.sweeps_at = is_needed.then(|| cx.now() + SWEEP);
     }

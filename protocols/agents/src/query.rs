@@ -38,13 +38,8 @@ pub(crate) enum Query {
     Scan { scan: Scan, buckets: Vec<u16> },
     /// An encoded `find` in all buckets of entities, beyond the position `after`. Needs format 3.
     Find { request: String, after: Vec<u8> },
-    /// A look at an entity for the call `number` of a client. Needs format 3.
-    Entity {
-        bucket: u16,
-        key: String,
-        client: String,
-        number: u64,
-    },
+    /// A look at the entity that the `command` of a client's call names. Needs format 3.
+    Entity { bucket: u16, command: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +84,8 @@ pub(crate) enum QueryResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sighting {
     pub(crate) state: String,
-    /// Whether the log has had the call, and so must answer it. The state is then left out.
+    /// Whether the log has had the call, perhaps when its handler still wrote, and so must answer its
+    /// retry.
     pub(crate) is_logged: bool,
     /// The history of the entity's bucket, and how many messages it had handled.
     pub(crate) epoch: u64,
@@ -138,7 +134,7 @@ impl Query {
                     scan.prefix.len() + scan.after.len() + size_of_val(&**buckets)
                 }
                 Self::Find { request, after } => request.len() + after.len(),
-                Self::Entity { key, client, .. } => key.len() + client.len(),
+                Self::Entity { command, .. } => command.len(),
             }
     }
 
@@ -186,17 +182,10 @@ impl Query {
                 out.bytes(request.as_bytes());
                 out.bytes(after);
             }
-            Self::Entity {
-                bucket,
-                key,
-                client,
-                number,
-            } => {
+            Self::Entity { bucket, command } => {
                 out.push(4);
                 out.number((*bucket).into());
-                out.bytes(key.as_bytes());
-                out.bytes(client.as_bytes());
-                out.number(*number);
+                out.bytes(command.as_bytes());
             }
         }
     }
@@ -225,9 +214,7 @@ impl Query {
             },
             4 => Self::Entity {
                 bucket: from.small()?,
-                key: from.text()?.into(),
-                client: from.text()?.into(),
-                number: from.number()?,
+                command: from.text()?.into(),
             },
             _ => return None,
         })

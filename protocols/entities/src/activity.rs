@@ -1,7 +1,7 @@
 //! What an entity waits for, and what it has done lately.
 
 use crate::fields::Fields;
-use crate::outcome::{Failure, OK};
+use crate::outcome::Failure;
 use crate::words::words;
 use alloc::format;
 use alloc::string::String;
@@ -131,24 +131,20 @@ impl<'a> Recent<'a> {
         Ok(page)
     }
 
-    /// Returns the result.
-    pub fn encode_page(page: impl IntoIterator<Item = Self>) -> String {
-        let mut result = String::from(OK);
-        for run in page {
-            result += &format!("\t{}\t{}", run.date, run.duration);
-            let texts = [
-                run.entity_type,
-                run.key,
-                run.origin,
-                run.handler,
-                run.code,
-                run.reason,
-                run.caller,
-                run.trace,
-                run.span,
-            ];
-            result.extend(texts.into_iter().flat_map(|text| ["\t", text]));
-        }
-        result
+    /// Appends the entry to a result that begins with `ok`.
+    pub fn append_to(&self, result: &mut String) {
+        *result += &format!("\t{}\t{}", self.date, self.duration);
+        let texts = [
+            self.entity_type,
+            self.key,
+            self.origin,
+            self.handler,
+            self.code,
+            self.reason,
+            self.caller,
+            self.trace,
+            self.span,
+        ];
+        result.extend(texts.into_iter().flat_map(|text| ["\t", text]));
     }
 }

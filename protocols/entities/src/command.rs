@@ -5,7 +5,7 @@ use crate::dates::Plan;
 use crate::fields::{Fields, Invocation};
 use crate::find::Index;
 use crate::lineage::Lineage;
-use crate::operation::{Operation, OperationKind, Syntax};
+use crate::operation::{ClientCall, Operation, OperationKind, Syntax};
 use crate::outcome::Failure;
 use crate::report::{Report, ReportKind};
 use core::fmt;
@@ -135,6 +135,19 @@ impl<'a> Command<'a> {
             FORGET if syntax >= Syntax::V3 => Ok(Self::Forget { client: key }),
             _ => Err(Failure::unexpected("request", word, "one for entities")),
         }
+    }
+
+    /// Returns the key and the call, if this is a client's `call`.
+    #[must_use]
+    pub const fn call(self) -> Option<(&'a str, ClientCall<'a>)> {
+        if let Self::Client {
+            key,
+            operation: Operation::Call(call),
+        } = self
+        {
+            return Some((key, call));
+        }
+        None
     }
 
     /// Returns the key by which a command or an [`AgentCall`] is routed, without validating it.

@@ -1,8 +1,6 @@
-//! What handlers read outside the log: a query's state, and the items and events of any call.
+//! What a running handler reads beside its state: items of its maps, and its events.
 
 use super::Entities;
-use super::records::Kind;
-use crate::codec::Read as _;
 use alloc::string::String;
 use chatroom_entity_protocol::read::Read;
 
@@ -30,15 +28,5 @@ impl Entities {
                 .encode(),
             Read::Events { after, .. } => self.history(epoch, key, after, has_room).encode(),
         }
-    }
-
-    /// Returns the state on which a client's call may run as a query. Returns `None` if the log has
-    /// seen that call, perhaps when its handler still wrote, and so must answer its retry.
-    pub(crate) fn state_for_query(&self, key: &str, client: &str, number: u64) -> Option<&str> {
-        let oldest = self
-            .records
-            .read(&Kind::Client.key(client), |from| from.number());
-        let kept = self.records.get(&Kind::Result.numbered(client, number));
-        (kept.is_none() && number >= oldest.unwrap_or(0)).then(|| self.state(key))
     }
 }

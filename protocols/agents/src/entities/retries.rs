@@ -148,6 +148,22 @@ impl Entities {
         Ok(())
     }
 
+    /// Returns whether the bucket keeps a client's call, or has been told to forget it.
+    pub(crate) fn has_had(&self, key: &str, call: ClientCall<'_>) -> bool {
+        let oldest = |client| self.records.read(&Kind::Client.key(client), Read::number);
+        match call.id {
+            CallId::Numbered { client, number } => {
+                let record = Kind::Result.numbered(client, number.get());
+                self.records.get(&record).is_some() || oldest(client) > Some(number.get())
+            }
+            CallId::Idempotent(name) => {
+                let client = scoped(key, name, call.lineage.caller);
+                let record = self.idempotent_record(&client);
+                self.records.get(&record).is_some() || oldest(&client).is_some()
+            }
+        }
+    }
+
     /// Lets the sender wait for the call that is kept under the key `record`, and adds that
     /// call if it is new. Returns whether it has already ended.
     fn attach(

@@ -143,7 +143,8 @@ impl Open {
 }
 
 impl Calls {
-    /// Logs a request, unless it is a poll that can do without.
+    /// Logs a request, unless it is a poll that can do without. Returns its number and its bucket if
+    /// it has.
     pub(super) fn submit(
         &mut self,
         cx: &mut Cx<'_>,
@@ -151,7 +152,7 @@ impl Calls {
         connections: &mut Connections,
         waiter: &Waiter,
         request: &EntityRequest<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<(u64, BucketAddress)>, Failure> {
         let command = request.command.as_bytes();
         let address = server
             .admit(request.agent, command)
@@ -160,7 +161,7 @@ impl Calls {
         if let Some(poll) = &poll {
             if let Some(page) = poll.read_locally(server, address) {
                 poll.answer(cx, connections, waiter, page.as_bytes());
-                return Ok(());
+                return Ok(None);
             }
             if let Some(shared) = self
                 .polls
@@ -168,7 +169,7 @@ impl Calls {
                 .and_then(|number| self.open.get_mut(number))
             {
                 shared.waiters.push(waiter.clone());
-                return Ok(());
+                return Ok(None);
             }
         }
         if let Some(reason) = server.obstacle(address) {
@@ -199,7 +200,7 @@ impl Calls {
             sweeps: None,
         };
         self.open.insert(number, open);
-        Ok(())
+        Ok(Some((number, address)))
     }
 
     pub(super) fn finish(

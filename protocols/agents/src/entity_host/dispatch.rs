@@ -147,6 +147,7 @@ impl Dispatcher {
                 address,
                 key: key.into(),
                 ticket,
+                began: cx.now(),
             };
             let Some((client, id)) = supervisors.assign(cx, &agent.name, run) else {
                 return false;

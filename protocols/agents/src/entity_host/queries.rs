@@ -14,10 +14,12 @@ use super::Waiter;
 use super::calls::EntityRequest;
 use super::connections::{Connections, send};
 use super::declarations::Declarations;
+use super::recent::{Ended, Verdict};
 use super::server::{Server, Shard};
 use super::supervisors::Supervisors;
 use crate::agent::BucketAddress;
 use crate::entities::Entities;
+use crate::entities::traces::trace_of;
 use crate::event::Cx;
 use crate::format::Format;
 use crate::query::{Query, QueryResult, Sighting};
@@ -28,10 +30,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::read::Read;
 use chatroom_entity_protocol::{
-    Assignment, CallId, ClientCall, Code, Command, Effect, Failure, Operation, Origin, Report,
+    Assignment, ClientCall, Code, Command, Effect, Failure, Operation, Origin, Outcome, Report,
     Syntax, Task, TaskId,
 };
-use chatroom_machine::Conn;
+use chatroom_machine::{Conn, Instant};
 
 /// How many queries a server has open, and how many bytes of their calls and states it keeps.
 const MAX_OPEN: usize = 16_384;
@@ -70,12 +72,24 @@ pub(super) struct Open {
 
 impl Open {
     fn call(&self) -> (&str, ClientCall<'_>) {
-        match Command::parse(self.command.as_bytes(), Syntax::V3) {
-            Ok(Command::Client {
-                key,
-                operation: Operation::Call(call),
-            }) => (key, call),
-            _ => unreachable!("it was parsed as a call"),
+        let command = Command::parse(self.command.as_bytes(), Syntax::V3);
+        let call = command.ok().and_then(Command::call);
+        call.expect("it was parsed as a call")
+    }
+
+    fn task<'a>(&'a self, time: u64, state: &'a str) -> Task<'a> {
+        let (key, call) = self.call();
+        Task {
+            entity_type: &self.entity_type,
+            key,
+            id: &self.id,
+            time,
+            crashes: 0,
+            origin: Origin::Query,
+            invocation: call.invocation,
+            state,
+            lineage: call.lineage,
+            date: None,
         }
     }
 
@@ -97,6 +111,7 @@ impl Open {
 #[derive(Debug)]
 struct Running {
     open: Open,
+    began: Instant,
     /// The epoch and the copy of the entity's bucket, unless this server lacks it.
     snapshot: Option<(u64, Entities)>,
     /// Whether it has asked for what only a snapshot has.
@@ -104,8 +119,7 @@ struct Running {
 }
 
 impl Queries {
-    /// Returns whether a request is a call that a supervisor of this server can run as a query. One
-    /// with an idempotency key is logged, since its result must be kept.
+    /// Returns whether a request is a call that a supervisor of this server can run as a query.
     pub(super) fn can_run(
         server: &impl Server,
         supervisors: &Supervisors,
@@ -117,8 +131,7 @@ impl Queries {
         };
         let name = &server.directory().agents[request.agent].name;
         let mut candidates = declarations.with_query(name, call.invocation.handler);
-        matches!(call.id, CallId::Numbered { .. })
-            && candidates.any(|client| supervisors.takes_queries(client, name))
+        candidates.any(|client| supervisors.takes_queries(client, name))
             && server.format() >= Format::V3
             && !server.is_stopping()
     }
@@ -131,13 +144,6 @@ impl Queries {
         waiter: &Waiter,
         request: EntityRequest<'_>,
     ) -> Result<(), Failure> {
-        let Operation::Call(ClientCall {
-            id: CallId::Numbered { client, number },
-            ..
-        }) = request.operation
-        else {
-            unreachable!("only a numbered call can run as a query");
-        };
         let count = self.asking.len() + self.waiting.len() + self.running.len();
         if count >= MAX_OPEN || self.bytes > MAX_BYTES {
             return Err(self.overload());
@@ -147,9 +153,7 @@ impl Queries {
         let group = server.group_of(address).ok_or_else(out_of_reach)?;
         let query = Query::Entity {
             bucket: address.bucket,
-            key: request.key.into(),
-            client: client.into(),
-            number: number.get(),
+            command: request.command.clone(),
         };
         let batch = server.query(cx, group..group + 1, &query);
         self.bytes += request.command.len();
@@ -162,14 +166,13 @@ impl Queries {
             command: request.command,
             sweeps: 0,
         };
-        match server.local_shard(address) {
-            Some(shard) if shard.entities.injects_stale_queries() => {
-                let sighting = shard
-                    .state
-                    .sight(address.bucket, request.key, client, number.get());
-                self.waiting.push_back((open, sighting));
-            }
-            Some(_) | None => drop(self.asking.insert(batch, open)),
+        if let Some(shard) = server.local_shard(address)
+            && shard.entities.injects_stale_queries()
+            && let Some(sighting) = shard.state.sight(address.bucket, &open.command)
+        {
+            self.waiting.push_back((open, sighting));
+        } else {
+            self.asking.insert(batch, open);
         }
         Ok(())
     }
@@ -272,25 +275,17 @@ impl Queries {
         };
         // The batch's number repeats after a restart, but the log's time does not.
         open.id += &format!("-{:x}", sighting.now);
-        let (key, call) = open.call();
-        let task = Task {
-            entity_type: &open.entity_type,
-            key,
-            id: &open.id,
-            time: sighting.now / 1_000,
-            crashes: 0,
-            origin: Origin::Query,
-            invocation: call.invocation,
-            state: match &snapshot {
-                Some((_, entities)) => entities.state(key),
-                None => &sighting.state,
-            },
-            lineage: call.lineage,
-            date: None,
+        let state = match &snapshot {
+            Some((_, entities)) => entities.state(open.call().0),
+            None => &sighting.state,
         };
+        let mut task = open.task(sighting.now / 1_000, state);
+        let trace = trace_of(task.id, task.lineage.trace);
+        task.lineage.trace = &trace;
         send(cx, client, Assignment { id, task }.to_string().into());
         let running = Running {
             open,
+            began: cx.now(),
             snapshot,
             needs_log: false,
         };
@@ -316,28 +311,37 @@ impl Queries {
         Some(entities.read(*epoch, running.open.call().0, read, size))
     }
 
+    /// Answers a query's client, and returns the run that has ended.
     pub(super) fn handle_report(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
         id: TaskId,
         report: Result<Report<'_>, Failure>,
-    ) {
-        let Some(Running {
-            open, needs_log, ..
-        }) = self.running.remove(&id)
-        else {
-            return;
-        };
+    ) -> Option<Ended> {
+        let Running {
+            open,
+            began,
+            needs_log,
+            ..
+        } = self.running.remove(&id)?;
         if needs_log {
-            return self.divert(open);
+            self.divert(open);
+            return None;
         }
-        let result = match report.and_then(result_of) {
-            Ok(result) => result,
-            Err(failure) => Failure::new(Code::Failed, failure.reason).to_result(),
+        let checked = report.and_then(|report| Ok((result_of(report)?, report)));
+        let verdict = match &checked {
+            Ok((result, report)) => {
+                connections.answer(cx, &open.waiter, result);
+                Verdict::of_report(*report)
+            }
+            Err(Failure { reason, .. }) => {
+                connections.fail(cx, &open.waiter, &Failure::new(Code::Failed, reason));
+                Verdict::of_result(Outcome::Error(Code::Failed, reason))
+            }
         };
         self.bytes -= open.size;
-        connections.answer(cx, &open.waiter, result);
+        Some(Ended::new(&open.task(0, ""), began, cx.now(), verdict))
     }
 
     pub(super) fn sweep(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
@@ -392,7 +396,7 @@ fn result_of(report: Report<'_>) -> Result<String, Failure> {
     let mut effects = match report {
         Report::Done { effects } => Effect::parse_all(effects)?,
         Report::Again { reason } => return Ok(Failure::new(Code::Unavailable, reason).to_result()),
-        Report::Crashed { reason } => return Err(Failure::new(Code::Failed, reason)),
+        Report::Crashed { reason } => return Ok(Failure::new(Code::Failed, reason).to_result()),
     };
     effects.retain(|effect| !matches!(effect, Effect::Trace(_)));
     if let [Effect::Return(result)] = *effects {

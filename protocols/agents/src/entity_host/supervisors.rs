@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::{TaskId, Ticket};
-use chatroom_machine::Conn;
+use chatroom_machine::{Conn, Instant};
 
 /// After this many sweeps without a message, one a second, a supervisor loses its tasks.
 const MAX_SILENCE: u32 = 6;
@@ -42,6 +42,7 @@ pub(super) struct Run {
     pub(super) address: BucketAddress,
     pub(super) key: String,
     pub(super) ticket: Ticket,
+    pub(super) began: Instant,
 }
 
 impl Supervisor {

@@ -340,13 +340,9 @@ impl Replica {
             }
             Query::Scan { scan, buckets } => self.state.scan(env.scope, &scan, buckets),
             Query::Find { request, after } => self.state.find(env.scope, &request, &after),
-            Query::Entity {
-                bucket,
-                key,
-                client,
-                number,
-            } if self.state.holds(env.scope, bucket) => {
-                QueryResult::Entity(self.state.sight(bucket, &key, &client, number))
+            Query::Entity { bucket, command } if self.state.holds(env.scope, bucket) => {
+                let sighting = self.state.sight(bucket, &command);
+                sighting.map_or(QueryResult::Declined, QueryResult::Entity)
             }
             Query::Entity { .. } => QueryResult::Declined,
         }

@@ -18,8 +18,8 @@ use crate::types::Store;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::Fields;
 use chatroom_entity_protocol::find::Find;
+use chatroom_entity_protocol::{Command, Fields, Syntax};
 use chatroom_machine::Duration;
 use chatroom_replica::StateMachine;
 use chatroom_store::{KeyValue, Scan, ScanPage};
@@ -224,20 +224,21 @@ impl State {
         }
     }
 
-    /// Looks at an entity of a bucket that this group holds, for the call `number` of a client.
-    pub(crate) fn sight(&self, id: u16, key: &str, client: &str, number: u64) -> Sighting {
+    /// Looks at an entity for the `command` of a client's call, in a bucket that this group holds.
+    pub(crate) fn sight(&self, id: u16, command: &str) -> Option<Sighting> {
+        let (key, call) = Command::parse(command.as_bytes(), Syntax::V3)
+            .ok()?
+            .call()?;
         let bucket = self.buckets.get(&id);
-        let state = self.entities(id).map_or(Some(""), |entities| {
-            entities.state_for_query(key, client, number)
-        });
-        Sighting {
-            state: state.unwrap_or_default().into(),
-            is_logged: state.is_none(),
+        let entities = self.entities(id);
+        Some(Sighting {
+            state: entities.map_or("", |entities| entities.state(key)).into(),
+            is_logged: entities.is_some_and(|entities| entities.has_had(key, call)),
             epoch: bucket.map_or(self.epoch, |bucket| bucket.epoch),
             handled: bucket.map_or(0, |bucket| bucket.handled),
             now: self
                 .now
                 .wrapping_add(bucket.map_or(0, |bucket| bucket.offset)),
-        }
+        })
     }
 }

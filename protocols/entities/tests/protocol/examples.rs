@@ -351,7 +351,13 @@ fn each_result_keeps_its_text() {
         ("ok|", |fields| Found::parse(fields).encode()),
         (
             "ok|5|2|Order|o1|client|place|ok||ann|00-1-2-01|3",
-            |fields| Recent::encode_page(Recent::parse_page(fields).unwrap()),
+            |fields| {
+                let mut result = String::from(reply::OK);
+                for run in Recent::parse_page(fields).unwrap() {
+                    run.append_to(&mut result);
+                }
+                result
+            },
         ),
         (
             "ok|c|task|payment|charge|-5|||d|date|expiry|cancel||9|",

@@ -1,9 +1,10 @@
-//! Reads, indexes, `find` and queries.
+//! Reads, indexes, `find`, queries, and the recent runs.
 
 use super::{End, Grid, calls};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::activity::Recent;
 use chatroom_machine::{Disconnect, Machine};
 
 impl Grid {
@@ -194,4 +195,48 @@ fn the_retry_of_a_logged_call_gets_its_result_although_its_handler_has_become_a_
     for call in attempts {
         assert_eq!(grid.exchange(client, call), ["a|ok|7"]);
     }
+    grid.exchange(client, "call|a|A|ann|get|{}|another|0|0");
+    assert!(calls(&grid.news(supervisor))[0].starts_with("0|query|"));
+}
+
+#[test]
+fn recent_runs_are_listed_by_key_and_by_trace() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
+    grid.exchange(supervisor, "ping|w|1000000");
+    let task = grid.begin(client, supervisor, "ann|pay");
+    grid.exchange(
+        supervisor,
+        &format!("done|{task}|return|ok|0|send|A|bob|take|{{}}"),
+    );
+    grid.exchange(supervisor, "done|2|return|refused|no");
+    let task = grid.begin(client, supervisor, "ann|get");
+    grid.exchange(supervisor, &format!("done|{task}|return|ok|0"));
+    grid.news(client);
+    let mut recent = |filter: &str| {
+        let reply = grid
+            .exchange(client, &format!("recent|r|{filter}"))
+            .concat();
+        reply.replacen("r|ok|", "", 1).replace('|', "\t")
+    };
+    let all = recent("");
+    let [query, taking, paying] = *Recent::parse_page(&all).unwrap() else {
+        panic!("{all}");
+    };
+    assert_eq!(
+        (query.origin, query.handler, query.code),
+        ("query", "get", "ok")
+    );
+    assert_eq!(
+        (taking.key, taking.code, taking.reason),
+        ("bob", "refused", "no")
+    );
+    assert!(paying.date > 1_000_000 && paying.date + paying.duration <= taking.date);
+    assert_eq!(&taking.trace[36..52], paying.span);
+    assert_eq!(
+        Recent::parse_page(&recent("A|ann")).unwrap(),
+        [query, paying]
+    );
+    let chain = recent(&format!("||{}", &paying.trace[3..35]));
+    assert_eq!(Recent::parse_page(&chain).unwrap(), [taking, paying]);
 }

@@ -138,3 +138,18 @@ fn the_time_is_logged_every_few_seconds_only_while_a_delay_runs() {
     commit(&mut grid, client, supervisor, "cancel|t");
     assert_eq!(logged(&mut grid), 0);
 }
+
+#[test]
+fn an_attempt_is_among_the_recent_runs_of_the_server_that_has_ended_it() {
+    let (mut grid, client, supervisor) = with_jobs();
+    let offer = commit(&mut grid, client, supervisor, "start||0|1|9|0|1|f|{}").remove(0);
+    let lease = format!("task-f|f|s|{}|{}", field(&offer, 16), field(&offer, 17));
+    grid.exchange(supervisor, &format!("hold|w|{lease}"));
+    grid.exchange(supervisor, &format!("end|w|{lease}|timeout|slow"));
+    let runs = grid.exchange(supervisor, "recent|r|task-f").concat();
+    let expected = format!(
+        "r|ok|0|300|task-f|f|task|f|timeout|slow|bob|{}|",
+        field(&offer, 14)
+    );
+    assert!(runs.contains(&expected), "{runs}");
+}
