@@ -4,7 +4,7 @@ use super::grid::Grid;
 use super::script::{MOMENT, play};
 
 pub(crate) fn entity_messages(script: &[u8]) {
-    let mut grid = Grid::new(2);
+    let mut grid = Grid::with_further(2, &["task-f type=entity"]);
     if !play(&mut grid, script, 0, false) {
         return;
     }

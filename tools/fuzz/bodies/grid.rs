@@ -49,10 +49,16 @@ pub(crate) struct Grid {
 impl Grid {
     /// Returns a grid whose agents have leaders.
     pub(crate) fn new(size: usize) -> Self {
+        Self::with_further(size, &[])
+    }
+
+    pub(crate) fn with_further(size: usize, agents: &[&str]) -> Self {
         let spec = |line: &str| line.replacen(' ', &format!(" voters={size} "), 1).parse();
         let composition = Composition {
             types: [types(), vec![entity_type()]].concat(),
-            agents: AGENTS.map(|line| spec(line).expect("an agent")).into(),
+            agents: (AGENTS.iter().chain(agents))
+                .map(|line| spec(line).expect("an agent"))
+                .collect(),
             has_table: true,
             ..Composition::default()
         };

@@ -75,10 +75,22 @@ pub(crate) fn play(grid: &mut Grid, script: &[u8], first_of_entities: u8, edits:
     !grid.has_halted()
 }
 
-/// Returns a number that a script can't guess: the id of a call, session or lease, or a token.
+/// Returns a number that a script can't guess: the id of a call, session or lease, a token, or the
+/// epoch and the ticket of a job.
 fn id_in(reply: &[u8]) -> Option<&[u8]> {
     if reply.starts_with(b"task\t") {
-        return reply.split(|byte| *byte == b'\t').nth(4);
+        let fields = Vec::from_iter(reply.split(|byte| *byte == b'\t'));
+        let start = |field| {
+            fields
+                .iter()
+                .take(field)
+                .map(|text| text.len() + 1)
+                .sum::<usize>()
+        };
+        return match fields.get(7) {
+            Some(&b"task") => reply.get(start(16)..start(18) - 1),
+            _ => fields.get(4).copied(),
+        };
     }
     let prefixes = ["session ", "lease ", "token ", "revision "];
     (prefixes.iter()).find_map(|prefix| reply.strip_prefix(prefix.as_bytes()))

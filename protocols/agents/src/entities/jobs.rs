@@ -24,6 +24,9 @@ use chatroom_entity_protocol::limits::{LEASE, MAX_BACKOFF, MAX_JOB_BACKOFF, MIN_
 use chatroom_entity_protocol::{Code, Failure, Invocation, Lineage, Origin, Outcome, Task, Ticket};
 use core::ops::RangeInclusive;
 
+/// A job that was postponed is no longer stuck once an attempt has run for this many microseconds.
+const SETTLED: u64 = 30_000_000;
+
 pub(super) struct Job<'a> {
     pub(super) id: &'a str,
     pub(super) owner: &'a str,
@@ -91,6 +94,8 @@ struct Slot {
     job: u64,
     /// The supervisor that has the lease, which ends at the record's deadline. Empty in an offer.
     holder: String,
+    /// The log time in microseconds at which the lease began.
+    since: u64,
     /// How many events the attempt has had.
     events: u64,
     is_cancelled: bool,
@@ -101,6 +106,7 @@ impl Slot {
         let mut out = Vec::new();
         out.number(self.job);
         out.bytes(self.holder.as_bytes());
+        out.number(self.since);
         out.number(self.events);
         out.push(self.is_cancelled.into());
         out
@@ -110,6 +116,7 @@ impl Slot {
         Some(Self {
             job: from.number()?,
             holder: from.text()?.into(),
+            since: from.number()?,
             events: from.number()?,
             is_cancelled: from.flag()?,
         })
@@ -332,9 +339,9 @@ impl Entities {
         let ticket = lease.ticket.number;
         if slot.holder.is_empty() {
             slot.holder = lease.holder.into();
+            slot.since = turn.now().as_micros();
             self.records.remove(&Kind::Offer.numbered("", ticket));
-        } else {
-            // An attempt that lasts until a renewal is no longer being postponed.
+        } else if turn.now().as_micros() >= slot.since + SETTLED {
             self.records
                 .remove(&Kind::Stuck.numbered(function, slot.job));
         }

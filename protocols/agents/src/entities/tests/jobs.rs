@@ -279,6 +279,20 @@ fn a_job_that_keeps_being_postponed_is_stuck_until_an_operator_ends_it() {
 }
 
 #[test]
+fn a_postponed_job_is_stuck_until_an_attempt_has_run_for_a_while() {
+    let mut grid = Loop::default();
+    grid.commit("start||0|1|9|0|1|f|{}||");
+    grid.attempt("again|not now");
+    grid.wait(SECOND);
+    let ticket = grid.hold();
+    for stuck in [1, 1, 0] {
+        grid.wait(SECOND.times(10));
+        grid.ask(&format!("hold|f|s|1|{ticket}"));
+        assert_eq!(grid.0.agent.count_stuck(), stuck);
+    }
+}
+
+#[test]
 fn a_job_that_its_type_has_lost_fails_after_a_lease_and_one_that_waits_does_not() {
     let mut grid = Loop::default();
     commit(&mut grid.0, "start||0|1|9|0|1|f|[1]|lost|{}");

@@ -153,3 +153,61 @@ fn an_attempt_is_among_the_recent_runs_of_the_server_that_has_ended_it() {
     );
     assert!(runs.contains(&expected), "{runs}");
 }
+
+#[test]
+fn callers_and_new_effects_wait_until_all_servers_have_them() {
+    let (mut grid, client, supervisor) = with_jobs();
+    [client, supervisor]
+        .into_iter()
+        .for_each(|end| grid.close(end));
+    (0..4).for_each(|id| grid.kill(id));
+    grid.outdated = Some(0);
+    (0..4).for_each(|id| grid.start(id));
+    grid.run(2_000);
+    let (client, supervisor) = (grid.greet(2), grid.supervise(1));
+    let refusal = grid.exchange(client, "call|a|A|ann|h|{}|c|1|1|bob");
+    assert!(refusal[0].starts_with("a|unavailable|"));
+    grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
+    assert!(grid.news(supervisor)[0].ends_with("|client|h|{}"));
+    grid.exchange(supervisor, "done|1|return|ok|1|at|t|5|h|{}");
+    assert!(
+        grid.warnings
+            .pop()
+            .unwrap()
+            .contains("waits: the effect `at` needs")
+    );
+
+    grid.kill(0);
+    grid.outdated = None;
+    grid.start(0);
+    grid.run(2_000);
+    grid.exchange(supervisor, "done|2|return|ok|2|at|t|5|h|{}");
+    assert_eq!(grid.news(client), ["a|ok|2"]);
+}
+
+#[test]
+fn a_job_whose_type_loses_its_state_calls_back() {
+    let owners = spec("A", "entity", &[1]);
+    let mut grid = Grid::new(3, &[owners, spec("task-f", "entity", &[2])]);
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    commit(
+        &mut grid,
+        client,
+        supervisor,
+        "start||0|1|9|0|1|f|{}|then|{}",
+    );
+    assert!(
+        grid.exchange(client, "show|s|task-f|f")
+            .concat()
+            .contains("|busy|1|")
+    );
+    grid.run(1_000);
+    grid.kill(2);
+    grid.start(2);
+    grid.run(80_000);
+    let callback = grid.exchange(supervisor, "ping|w").concat();
+    assert!(
+        callback.contains("|callback|then|{}||failed|the type that kept"),
+        "{callback}"
+    );
+}
