@@ -9,6 +9,7 @@ from pathlib import Path
 from support import ENVIRONMENT, PROGRAM, TIMEOUT
 
 HEAD = """\
+import datetime
 import os
 import chatroom
 from chatroom import testing
@@ -20,6 +21,11 @@ class Thing:
     count: int = 0
     padding: str = 60 * "x"
 
+"""
+TASK = """
+@chatroom.task(attempts=2)
+def work(task):
+    task.emit(task.attempt)
 """
 GRID = """\
 name = "shop"
@@ -50,9 +56,12 @@ class Simulator(unittest.TestCase):
         self.assertEqual(done.returncode, status, done.stdout)
         return done.stdout
 
-    def call_once(self, status, end):
-        call = r'at 0 say 0/0 "call\tThing\tann\tact\t{}"'
-        (self.folder / "one.plan").write_text(f"chatroom-plan 1\nseed 1\nhosts 1\nend {end}\n{call}\n")
+    def call_once(self, status, end=10**9, fault=None):
+        directives = [r"call\tThing\tann\tact\t{}"]
+        if fault:
+            directives.append(rf"{fault}\ttask-work\tann\twork")
+        lines = "".join(f'at 0 say 0/0 "{directive}"\n' for directive in directives)
+        (self.folder / "one.plan").write_text(f"chatroom-plan 1\nseed 1\nhosts 1\nend {end}\n{lines}")
         return self.expect(status, "--replay", "one.plan")
 
     def test_a_failure_is_shrunk_repeatable_and_replayed_until_it_is_fixed(self):
@@ -127,6 +136,93 @@ class Simulator(unittest.TestCase):
             def expire(self, ctx): raise TimeoutError
             """)
         self.assertRegex(self.expect(1), r'(?s)Thing\("bob"\).work\(\) is slow.* timer ')
+
+    def test_attempts_meet_the_faults_of_a_plan(self):
+        for fault, story in {
+            None: r'task +attempt 1 of work\(\) for "ann" -> emits 1; null\n.*worked\(\) with null',
+            "repeat": r"attempt 1 .* is lost with its supervisor.*attempt 2 .* with null",
+            "crash": r"attempt 2 of work\(\) for .ann. crashes its worker.* with failed",
+            "timeout": r"attempt 2 of work\(\) for .ann. times out\n +12\d\d\.\d+s +callback .* with timeout",
+        }.items():
+            with self.subTest(fault):
+                self.write("""
+                    def act(self, ctx): ctx.start(work, then=self.worked)()
+                    def worked(self, ctx, result: chatroom.Result[None]): ...
+                    """, TASK + "testing.at_rest(lambda world: False)")
+                self.assertRegex(self.call_once(1, fault=fault), "(?s)" + story)
+
+    def test_a_task_that_has_failed_may_have_had_its_effect(self):
+        self.write("""
+            def act(self, ctx): ctx.start(work, then=self.worked)()
+            def worked(self, ctx, result: chatroom.Result[None]): self.count += not result.ok
+            """, TASK + "testing.invariant(Thing)(lambda thing: thing.count == 0)")
+        report = self.expect(1)
+        self.assertEqual(report.count(" client "), 1, report)
+        self.assertEqual(self.expect(1, *report.split()[-2:]), report.partition("replay: ")[0])
+
+    def test_a_timer_cancels_a_slow_task(self):
+        self.write("""
+            def act(self, ctx):
+                ctx.start(work, name="work", then=self.worked)()
+                ctx.after(0.1).expire()
+
+            def expire(self, ctx): ctx.cancel("work")
+            def worked(self, ctx, result: chatroom.Result[None]): assert result.ok
+            """, TASK)
+        story = r"(?s)is slow.*emits 1.*cancels work\(\).* cancel +attempt 1 .* with cancelled"
+        self.assertRegex(self.call_once(1, fault="slow"), story)
+
+    def test_a_date_is_reached_days_ahead(self):
+        self.write("""
+            def act(self, ctx): ctx.at(ctx.date + datetime.timedelta(days=3)).expire()
+            def expire(self, ctx): raise TimeoutError
+            """)
+        story = r"(?s)plans expire for 2030-01-04T00:00:0.*3d 00:00 +date +Thing.* for 2030-01-04T00:00:0"
+        self.assertRegex(self.call_once(1), story)
+
+    def test_a_schedule_fires_a_few_times_or_until_its_reply(self):
+        handlers = """
+            def act(self, ctx):
+                ctx.every("0 9 * * *", zone="Europe/Berlin").tick()
+                %s
+
+            def tick(self, ctx):
+                assert (ctx.date.day, ctx.date.hour) == (self.count + 1, 8)
+                self.count += 1
+                if self.count == 5:
+                    ctx.reply(self.padding, None)
+            """
+        for waits, count in [("", 3), ("self.padding = ctx.defer()", 5)]:
+            with self.subTest(count):
+                self.write(handlers % waits, f"testing.at_rest(lambda w: w.states(Thing)['ann'].count == {count})")
+                self.call_once(0)
+
+    def test_a_task_that_keeps_starting_itself_later_ends(self):
+        self.write("""
+            def act(self, ctx): ctx.start(work, delay=3600, then=self.worked)()
+            def worked(self, ctx, result: chatroom.Result[None]): self.act(ctx)
+            """, TASK + "testing.at_rest(lambda world: world.events(Thing, 'ann') == 50 * [1])")
+        self.call_once(0)
+
+    def test_handlers_queries_and_invariants_see_maps(self):
+        self.write("""
+            items: chatroom.Map[str] = chatroom.Map()
+
+            def act(self, ctx):
+                assert len(self.items) == len(ctx.events()) == self.count
+                self.items[str(self.count)] = ctx.caller
+                self.count += 1
+                ctx.publish(self.count)
+
+            @chatroom.query
+            def look(self, ctx): assert len(self.items) == len(ctx.events()) == self.count
+            """, textwrap.dedent("""
+            testing.workload(lambda client: client.get(Thing, "ann").look())
+            testing.workload(lambda client: client.get(Thing, "ann", caller="una").act())
+            testing.invariant(Thing)(lambda thing: len(thing.items) == thing.count)
+            testing.at_rest(lambda world: "una" in world.states(Thing)["ann"].items.values())
+            """))
+        self.expect(0, "--seeds", "3")
 
     def test_entities_ask_the_agents_of_a_grid_file(self):
         self.write("""

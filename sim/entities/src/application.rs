@@ -34,7 +34,9 @@ pub(crate) trait Application {
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)>;
 
     /// Learns that the servers have accepted these events of the attempt with that index.
-    fn emitted(&mut self, history: &mut History, attempt: usize, events: Range<usize>) -> Checked;
+    fn emitted(&mut self, _: &mut History, _attempt: usize, _events: Range<usize>) -> Checked {
+        Ok(())
+    }
 
     /// Returns the application's own account of the exception that a handler has just raised.
     fn explain_exception(&mut self) -> Option<Violation> {

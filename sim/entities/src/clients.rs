@@ -134,8 +134,14 @@ impl Clients {
 
     /// Gives a subscriber to each entity that has events and none yet.
     pub(crate) fn subscribe(&mut self, history: &History) {
+        let emitting = history
+            .attempts
+            .iter()
+            .filter(|attempt| attempt.emitted > 0);
+        let starters = emitting.filter_map(|attempt| history.starter(attempt));
+        let owners = Vec::from_iter(starters.map(|call| history.deliveries[call].task.entity()));
         for (address, entity) in &history.entities {
-            let has_events = !entity.events.is_empty() || !entity.progress.is_empty();
+            let has_events = !entity.events.is_empty() || owners.contains(&address);
             if has_events && entity.received.is_empty() {
                 self.begin(
                     Purpose::Events {

@@ -123,8 +123,6 @@ pub(crate) struct Entity {
     /// sent. Nobody waits for it.
     pub(crate) unheard: BTreeMap<usize, Option<Reply>>,
     pub(crate) events: Vec<String>,
-    /// Its jobs' events that the servers have accepted, unless they are among `events`.
-    pub(crate) progress: Vec<String>,
     /// The events that the entity's subscriber received, by number.
     pub(crate) received: BTreeMap<usize, String>,
     /// The events for which the subscriber got `expired`.
@@ -154,18 +152,6 @@ pub(crate) enum Entry {
     Cancelled(String),
     Query(Box<Task>, Option<Answer>),
     Fault(String),
-}
-
-impl Entity {
-    /// Returns whether its subscriber has its last event, and those of its jobs.
-    pub(crate) fn is_subscriber_current(&self) -> bool {
-        let has = |event| self.received.values().rev().any(|known| known == event);
-        let has_last = self.events.last().is_none_or(|last| {
-            let mut newest = self.received.range(self.events.len()..);
-            newest.any(|(_, event)| event == last)
-        });
-        has_last && self.progress.iter().all(has)
-    }
 }
 
 impl Run {
@@ -225,6 +211,30 @@ impl History {
     /// Returns whether calls to this entity may never run, or run again after a restore.
     pub(crate) fn may_lose(&self, address: &Address) -> bool {
         self.feed == Feed::Removed && address.kind == FEED
+    }
+
+    /// Returns an entity whose subscriber lacks its last event, or an event of one of its jobs.
+    pub(crate) fn lagging_subscriber(&self) -> Option<&Address> {
+        let has = |address, event| {
+            self.entities[address]
+                .received
+                .values()
+                .rev()
+                .any(|known| known == event)
+        };
+        let lagging = self.entities.iter().find(|(_, entity)| {
+            let mut newest = entity.received.range(entity.events.len()..);
+            (entity.events.last()).is_some_and(|last| !newest.any(|(_, event)| event == last))
+        });
+        // An owner drops the events of a job that it has cancelled.
+        let mut jobs = self.errands.iter().filter(|job| job.cancelled.is_none());
+        let lacks_progress = |job: &&Begun| {
+            let mut events =
+                (self.attempts_of(job)).flat_map(|attempt| &attempt.events[..attempt.emitted]);
+            !events.all(|event| has(self.owner(job), event))
+        };
+        (lagging.map(|(address, _)| address))
+            .or_else(|| Some(self.owner(jobs.find(lacks_progress)?)))
     }
 
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Request> {

@@ -435,12 +435,11 @@ impl Simulation<'_> {
         {
             return Some(Pending::Messages);
         }
-        let mut subscribed = history
-            .entities
-            .iter()
-            .filter(|_| self.application.is_traceable());
-        let behind = subscribed.find(|(_, entity)| !entity.is_subscriber_current());
-        behind.map(|(address, _)| Pending::Events(address))
+        let lagging = self
+            .application
+            .is_traceable()
+            .then(|| history.lagging_subscriber());
+        lagging.flatten().map(Pending::Events)
     }
 
     fn explain(&self, pending: &Pending<'_>) -> String {

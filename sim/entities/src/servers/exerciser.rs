@@ -19,7 +19,6 @@ use crate::{Checked, MS, SECOND};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use serde_json::{Value, json};
-use std::ops::Range;
 
 pub(super) const KINDS: [&str; 2] = ["Left", "Right"];
 /// The name of a `kv` agent, and of the route to it.
@@ -365,16 +364,6 @@ impl Application for Exerciser {
         let earlier =
             earlier.filter(|other| other.task.id == attempt.task.id && other.answer.is_some());
         Ok(extras::run_job(attempt, earlier.count(), self.emits))
-    }
-
-    fn emitted(&mut self, history: &mut History, attempt: usize, events: Range<usize>) -> Checked {
-        let attempt = &history.attempts[attempt];
-        if let Some(starter) = history.starter(attempt) {
-            let events = attempt.events[events].to_vec();
-            let owner = history.deliveries[starter].task.entity().clone();
-            history.entity(&owner).progress.extend(events);
-        }
-        Ok(())
     }
 
     fn improvise(&mut self, history: &History, is_at_rest: bool) -> Vec<Directive> {

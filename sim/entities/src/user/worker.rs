@@ -296,6 +296,10 @@ impl Application for Worker {
         let Some(starter) = history.starter(attempt) else {
             return Ok(());
         };
+        let mut cancelled = history.errands.iter().filter(|job| job.cancelled.is_some());
+        if cancelled.any(|job| job.id == attempt.task.id && job.set_by == starter) {
+            return Ok(());
+        }
         let events = attempt.events[events].to_vec();
         let delivery = &history.deliveries[starter];
         let owner = delivery.task.entity().clone();
