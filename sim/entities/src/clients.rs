@@ -239,7 +239,7 @@ impl Clients {
             }
             open.host = Host((open.host.0 + 1) % self.hosts);
             open.connection = None;
-            if network.is_running(open.host) {
+            if network.admits(open.host) {
                 self.last_tag += 1;
                 self.attempts.insert(self.last_tag, purpose.clone());
                 if *purpose == Purpose::Feed {

@@ -89,6 +89,9 @@ pub(crate) enum Directive {
     Backup,
     /// The operator restores that type from the last backup.
     Restore,
+    /// Once the faults have ended, the operator takes a backup, and restores it into a new grid.
+    /// Nobody else reaches the servers meanwhile, so nothing that anybody has seen is lost.
+    Relocate,
     /// A client subscribes to the feed, and pauses for this time after each reply.
     Subscribe(u64),
 }
@@ -110,6 +113,7 @@ impl Directive {
             Self::Remove => "remove".into(),
             Self::Backup => "backup".into(),
             Self::Restore => "restore".into(),
+            Self::Relocate => "relocate".into(),
             Self::Subscribe(pause) => format!("subscribe\t{}", pause / MS),
         };
         plan.push(
@@ -166,6 +170,7 @@ impl Directive {
             ["remove", "", ..] => Self::Remove,
             ["backup", "", ..] => Self::Backup,
             ["restore", "", ..] => Self::Restore,
+            ["relocate", "", ..] => Self::Relocate,
             ["subscribe", millis, "", ..] => Self::Subscribe(time(millis)?),
             [name, kind, key, handler, "", ..] => {
                 let fault = Fault::ALL.into_iter().find(|fault| fault.name() == name)?;
@@ -193,6 +198,7 @@ impl Directive {
             Self::Find(_)
             | Self::Fault(..)
             | Self::Skew(_)
+            | Self::Relocate
             | Self::Wait(_)
             | Self::Reshard { .. }
             | Self::Disconnect(_) => false,
@@ -211,7 +217,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, submit, find, repeat, slow, crash, timeout, skew, wait, reshard or disconnect, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, repeat, slow, crash, timeout, skew, wait, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

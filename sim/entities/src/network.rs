@@ -32,6 +32,8 @@ pub(crate) struct Network {
     /// The latest configuration that any server has installed.
     pub(crate) table: Option<Arc<Table>>,
     pub(crate) counts: Sometimes,
+    /// Whether only the operator may connect.
+    pub(crate) is_reserved: bool,
     running: BTreeSet<Host>,
     connections: BTreeMap<Client, Connection>,
     opened: u64,
@@ -46,6 +48,18 @@ struct Connection {
 impl Network {
     pub(crate) fn is_running(&self, host: Host) -> bool {
         self.running.contains(&host)
+    }
+
+    /// Returns whether a client or supervisor can connect to a server.
+    pub(crate) fn admits(&self, host: Host) -> bool {
+        self.is_running(host) && !self.is_reserved
+    }
+
+    /// Closes all connections, and admits only the operator.
+    pub(crate) fn reserve(&mut self) {
+        self.is_reserved = true;
+        let clients = std::mem::take(&mut self.connections).into_keys();
+        self.changes.extend(clients.map(Change::Leave));
     }
 
     /// Returns a number that identifies the client's current connection, if it has one.

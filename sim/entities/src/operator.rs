@@ -8,6 +8,7 @@ use crate::{MS, SECOND};
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::{AgentSpec, Composition};
 use chatroom_sim::names::{Client, Host};
+use chatroom_sim::plan::{Change, DiskFault};
 use std::collections::BTreeMap;
 
 /// How long the operator waits for a reply, or for a change to begin.
@@ -20,7 +21,7 @@ enum Job {
     /// Gives the grid the wanted agents and attributes.
     Configure,
     Backup,
-    /// Restores the feed, and waits for the reply to the request with this index.
+    /// Restores the feed or a new grid, and waits for the reply to the request with this index.
     Restore(usize),
 }
 
@@ -34,6 +35,8 @@ pub(crate) struct Operator<'a> {
     retry_at: u64,
     /// The manifest and the parts of the last backup.
     backup: Vec<Vec<u8>>,
+    /// Whether the current backup or restore moves all agents to a new grid.
+    relocates: bool,
 }
 
 impl<'a> Operator<'a> {
@@ -46,6 +49,7 @@ impl<'a> Operator<'a> {
             host: Host(0),
             retry_at: 0,
             backup: Vec::new(),
+            relocates: false,
         }
     }
 
@@ -84,6 +88,32 @@ impl<'a> Operator<'a> {
 
     pub(crate) fn back_up(&mut self) {
         self.begin(Job::Backup);
+    }
+
+    pub(crate) fn relocate(&mut self, network: &mut Network) {
+        network.reserve();
+        self.relocates = true;
+        self.begin(Job::Backup);
+    }
+
+    /// Starts all servers on empty disks, with the shards that the first grid began with.
+    fn replace_grid(&mut self, network: &mut Network) {
+        let hosts = (0..self.hosts).map(Host);
+        let losses = hosts
+            .clone()
+            .map(|host| Change::Disk(host, DiskFault::Lose));
+        network
+            .changes
+            .extend(losses.chain(hosts.map(Change::Start)));
+        network.table = None;
+        self.wanted = self.grid.composition.clone();
+        self.begin(Job::Restore(0));
+    }
+
+    fn end_restore(&mut self, network: &mut Network) {
+        self.job = None;
+        self.relocates = false;
+        network.is_reserved = false;
     }
 
     pub(crate) fn restore_feed(&mut self) {
@@ -167,14 +197,22 @@ impl<'a> Operator<'a> {
                 self.backup.push(part.into());
                 network.send(self.client(), "@grid backup more");
             }
+            (Some(Job::Backup), b"done", _) if self.relocates => self.replace_grid(network),
             (Some(Job::Backup), b"done", _) => self.job = None,
             (Some(Job::Restore(index)), b"ok", _) => self.continue_restore(network, index + 1),
             (Some(Job::Restore(_)), b"done", _) => {
-                network.counts.hit("restored a type");
-                self.job = None;
+                let what = if self.relocates {
+                    "restored a grid"
+                } else {
+                    "restored a type"
+                };
+                network.counts.hit(what);
+                self.end_restore(network);
             }
             // The feed has got new data first, or an earlier attempt has completed the restore.
-            (Some(Job::Restore(_)), ..) if reply.starts_with(b"error rejected") => self.job = None,
+            (Some(Job::Restore(_)), ..) if reply.starts_with(b"error rejected") => {
+                self.end_restore(network)
+            }
             _ => self.retry_at = now + BACKOFF,
         }
     }
@@ -187,7 +225,10 @@ impl<'a> Operator<'a> {
 
     /// Returns `None` if there is no backup with the feed.
     fn restore_request(&self, index: usize) -> Option<Vec<u8>> {
-        let manifest = Manifest::read(self.backup.first()?)?.only(FEED)?;
+        let mut manifest = Manifest::read(self.backup.first()?)?;
+        if !self.relocates {
+            manifest = manifest.only(FEED)?;
+        }
         Some(match self.backup.get(index) {
             Some(_) if index == 0 => [b"@grid restore begin ", &*manifest.to_bytes()].concat(),
             Some(part) => [b"@grid restore part ", &**part].concat(),

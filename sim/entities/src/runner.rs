@@ -86,6 +86,17 @@ impl Runner {
         Some(&history.attempts[self.live.first()?.index])
     }
 
+    /// Cuts all supervisors off for good. Their attempts may run on for as long as their leases last.
+    pub(crate) fn abandon(&mut self, history: &mut History) {
+        let clock = history.clock();
+        for live in self.live.drain(..) {
+            let attempt = &mut history.attempts[live.index];
+            attempt
+                .stopped_at
+                .get_or_insert(attempt.leased_until.max(clock));
+        }
+    }
+
     pub(crate) fn offer(
         &mut self,
         supervisor: Host,
@@ -319,10 +330,10 @@ impl Live {
         if history.now < self.send_at {
             return false;
         }
-        if self.open.take().is_some() || !network.is_running(self.server) {
+        if self.open.take().is_some() || !network.admits(self.server) {
             self.server = Host((self.server.0 + 1) % hosts);
         }
-        if !network.is_running(self.server) {
+        if !network.admits(self.server) {
             return false;
         }
         let attempt = &history.attempts[self.index];

@@ -23,7 +23,7 @@ use chatroom_sim::trace::{Record, Recorder};
 use exerciser::{Exerciser, KINDS, STORE};
 
 /// The situations that a large sweep must reach, with any profile.
-const EXPECTED: [&str; 20] = [
+const EXPECTED: [&str; 21] = [
     "answered a query without the log",
     "cancelled a post",
     "cancelled a running job",
@@ -38,6 +38,7 @@ const EXPECTED: [&str; 20] = [
     "repeated a call whose reply was lost",
     "replied later",
     "resharded",
+    "restored a grid",
     "restored a type",
     "skipped a call",
     "subscribed before the first event",

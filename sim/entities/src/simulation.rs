@@ -69,6 +69,7 @@ pub(crate) fn simulate(
         schedule: schedule.into(),
         calm_at: last_change.max(plan.phases.heal).as_micros(),
         skipped_at: 0,
+        must_relocate: false,
         feed_script: VecDeque::new(),
         operator: Operator::new(grid, plan.hosts),
         application,
@@ -124,6 +125,8 @@ struct Simulation<'a> {
     calm_at: u64,
     /// When the clocks were last advanced.
     skipped_at: u64,
+    /// Whether the directive `relocate` waits for the end of the faults.
+    must_relocate: bool,
     /// The directives about the feed that are due, but wait for the operator's current job.
     feed_script: VecDeque<(Host, Directive)>,
     operator: Operator<'a>,
@@ -201,6 +204,12 @@ impl Simulation<'_> {
                 None => self.history.record(Entry::Fault(describe(&event.change))),
             }
         }
+        let is_calm = self.history.now > self.plan.phases.heal.as_micros() + TICK;
+        if self.must_relocate && is_calm && !self.operator.is_busy() {
+            self.must_relocate = false;
+            self.supervisors.runner.abandon(&mut self.history);
+            self.operator.relocate(network);
+        }
         if self.operator.is_busy() {
             self.operator.work(network, self.history.now);
             if !self.operator.is_busy() {
@@ -253,6 +262,7 @@ impl Simulation<'_> {
             Directive::Remove => self.operator.set_feed(false),
             Directive::Backup => self.operator.back_up(),
             Directive::Restore => self.operator.restore_feed(),
+            Directive::Relocate => self.must_relocate = true,
             Directive::Subscribe(pause) => self.clients.subscribe_to_feed(host, pause),
         }
     }
@@ -292,7 +302,8 @@ impl Simulation<'_> {
         self.clients.send_due(network, &mut self.history);
         // A skip would end the leases of running jobs.
         let runs_job = self.supervisors.runner.current(&self.history).is_some();
-        if now >= self.calm_at && self.history.unsettled().next().is_none() && !runs_job {
+        let is_idle = self.history.unsettled().next().is_none() && !runs_job;
+        if now >= self.calm_at && is_idle && !network.is_reserved {
             self.skip_next_wait(network);
         }
         self.lift_quota_if_stalled(network);
@@ -402,7 +413,7 @@ impl Simulation<'_> {
     /// Returns something that keeps the entities from being at rest.
     fn pending(&self) -> Option<Pending<'_>> {
         let history = &self.history;
-        if self.operator.is_busy() {
+        if self.operator.is_busy() || self.must_relocate {
             return Some(Pending::Operator);
         }
         if let Some(delivery) = history.unsettled().next() {

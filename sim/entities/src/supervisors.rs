@@ -99,7 +99,7 @@ impl<'a> Supervisors<'a> {
                         None => network.send(client, "ping\tping"),
                     }
                 }
-            } else if network.is_running(host) && history.now >= supervisor.connect_at {
+            } else if network.admits(host) && history.now >= supervisor.connect_at {
                 supervisor.connect_at = history.now + 50 * MS;
                 let window = if self.choice.on("window").chance(200) {
                     2

@@ -247,9 +247,10 @@ impl Exerciser {
         let features = Features::of(plan)?;
         let mut exerciser = Self {
             features,
-            emits: [HISTORY, QUOTA]
-                .iter()
-                .all(|note| !plan.notes.contains_key(note.name)),
+            emits: features.events
+                && [HISTORY, QUOTA]
+                    .iter()
+                    .all(|note| !plan.notes.contains_key(note.name)),
             audit: Audit::new(features, plan.seed),
             indexed: std::array::from_fn(|index| features.indexes && index == 0),
             declarations: Vec::new(),
@@ -320,7 +321,7 @@ impl Application for Exerciser {
         let choice = choice_for(task);
         let own = choice.on("attempt").at(attempt as u64);
         let awaits_removal = self.feed_changes.contains(&Directive::Remove);
-        Ok(match (&*task.call.target.handler, attempt) {
+        let mut answer = match (&*task.call.target.handler, attempt) {
             ("poison", _) | ("crash", 0..3) => Answer::Crashed,
             ("again", 0..2) | ("late-letter", 0..5) => Answer::Again("not yet".into()),
             // These leave no state that could identify a run, so all their runs are alike.
@@ -356,7 +357,11 @@ impl Application for Exerciser {
             ("hold", _) if awaits_removal => Answer::Done(vec![Effect::Defer]),
             ("hold" | "note", _) => feed::publish(task, own, self.features.maps),
             _ => Answer::Done(self.full_step(task, own, history.date())),
-        })
+        };
+        if let Answer::Done(effects) = &mut answer {
+            effects.retain(|effect| self.features.events || !matches!(effect, Effect::Event(_)));
+        }
+        Ok(answer)
     }
 
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {

@@ -158,8 +158,9 @@ pub(super) fn reads(features: Features, task: &Task, choice: Choice) -> Vec<Read
     }
     // This shows which events of a job have come before its result.
     let is_result = task.errand.is_some() && matches!(task.origin, Origin::Callback(_));
-    if (features.jobs.is_some() && is_result) || (features.maps && choice.on("events").chance(400))
-    {
+    let is_due = (features.jobs.is_some() && is_result)
+        || (features.maps && choice.on("events").chance(400));
+    if features.events && is_due {
         reads.push(Read::Events {
             after: choice.on("after").below(4) as usize,
             limit: choice.on("count").below(4) as usize,

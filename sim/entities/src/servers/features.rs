@@ -33,6 +33,8 @@ pub(super) struct Features {
     pub(super) maps: bool,
     pub(super) queries: bool,
     pub(super) indexes: bool,
+    /// Whether entities have events. The model can't follow their numbers into a new grid.
+    pub(super) events: bool,
 }
 
 impl Features {
@@ -44,6 +46,7 @@ impl Features {
             maps: MAPS.get(plan)? == 1,
             queries: QUERIES.get(plan)? == 1,
             indexes: INDEXES.get(plan)? == 1,
+            events: !Directive::all(plan).any(|step| step == Directive::Relocate),
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Generates the plans with which the servers are checked. All have faults and random calls. Each
-//! of three costly themes is added to a few: a partial partition, a small quota, and the feed.
-//! Most also have some [features](super::features).
+//! of four costly themes is added to a few: a partial partition, a small quota, the feed, and a
+//! move to a new grid. Most also have some [features](super::features).
 
 use super::exerciser;
 use super::features::add_features;
@@ -56,6 +56,8 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     }
     if choice.on(QUOTA.name).chance(120) {
         add_quota(&mut plan, choice.on(QUOTA.name));
+    } else if !has_partition && !has_feed && choice.on("relocation").chance(80) {
+        add_relocation(&mut plan, choice.on("relocation"));
     }
     let mut calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
     add_features(&mut plan, &mut calls, choice.on("features"));
@@ -98,6 +100,16 @@ fn add_partition(plan: &mut Plan, victim: Host, choice: Choice) -> Instant {
         call.add_to(plan, begin.as_micros() + 40 * SECOND, victim);
     }
     begin + length(choice.on("calls"))
+}
+
+/// Moves the entities to a new grid, while some calls and what they have caused are under way.
+fn add_relocation(plan: &mut Plan, choice: Choice) {
+    let at = plan.phases.heal.as_micros() + SECOND;
+    for choice in (0..3).map(|index| choice.at(index)) {
+        let call = Directive::Call(exerciser::call("step", 2, choice).into());
+        call.add_to(plan, at - choice.below(200) * MS, any_host(plan, choice));
+    }
+    Directive::Relocate.add_to(plan, at, Host(0));
 }
 
 /// Sets a quota that ordinary calls, a periodic publisher, or a backlog of sends will reach.
