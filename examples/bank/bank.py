@@ -11,13 +11,11 @@ import os
 import re
 import urllib.error
 import urllib.request
-from http.client import HTTPException
 from typing import Literal
 
 import chatroom
 from chatroom import Context, Refused, Result
 
-APPROVAL_SECONDS = 5
 MAX_AMOUNT = 1_000_000_000
 Outcome = Literal["done", "declined", "timed out"]
 
@@ -26,6 +24,7 @@ Outcome = Literal["done", "declined", "timed out"]
 class Account:
     balance: int = 0
 
+    @chatroom.query
     def get(self, ctx: Context) -> int:
         return self.balance
 
@@ -68,54 +67,35 @@ class Transfer:
             ctx.refuse(self.caller, result.error)
             return
         self.status = "approving"
-        ctx.send(Approval, ctx.key, then=self.decided).request(self.source, self.target, self.amount)
-        ctx.after(APPROVAL_SECONDS, name="timeout").expire()
+        ctx.start(approve, then=self.decided)(self.source, self.target, self.amount)
 
     def decided(self, ctx: Context, result: Result[bool]) -> None:
-        self._settle(ctx, "done" if result.ok and result.value else "declined")
-
-    @chatroom.internal
-    def expire(self, ctx: Context) -> None:
-        self._settle(ctx, "timed out")
-
-    def _settle(self, ctx: Context, outcome: Outcome) -> None:
-        # An approval can arrive after the timeout has refunded the money.
-        if self.status == "approving":
-            self.status = outcome
-            ctx.cancel("timeout")
-            self.pay(ctx)
-
-    @chatroom.internal
-    def pay(self, ctx: Context) -> None:
-        payee = self.target if self.status == "done" else self.source
-        ctx.send(Account, payee, then=self.paid).deposit(self.amount)
+        self.status = ("done" if result.value else "declined") if result.ok else "timed out"
+        self._pay(ctx)
 
     def paid(self, ctx: Context, result: Result[int]) -> None:
         if result.ok:
             ctx.reply(self.caller, self.status)
         else:
-            ctx.after(1, name="pay").pay()
+            self._pay(ctx, delay=1)
+
+    def _pay(self, ctx: Context, delay: float = 0) -> None:
+        payee = self.target if self.status == "done" else self.source
+        ctx.send(Account, payee, delay=delay, then=self.paid).deposit(self.amount)
 
 
-@chatroom.entity
-class Approval:
-    """Waits for the outside service, so that the transfer remains free to handle its timeout."""
-
-    @chatroom.internal
-    def request(self, ctx: Context, source: str, target: str, amount: int) -> bool:
-        try:
-            return approve(ctx.id, {"transfer": ctx.key, "source": source, "target": target, "amount": amount})
-        except (OSError, HTTPException) as error:
-            raise chatroom.Retry(f"the approval service failed: {error}") from error
+@chatroom.task(attempts=4, timeout=5, backoff=0.5)
+def approve(task: chatroom.Task, source: str, target: str, amount: int) -> bool:
+    return post(task.id, {"transfer": task.key, "source": source, "target": target, "amount": amount})
 
 
-def approve(idempotency_key: str, transfer: dict[str, object]) -> bool:
+def post(idempotency_key: str, transfer: dict[str, object]) -> bool:
     url = os.environ.get("APPROVAL_URL")
     if not url:
         return True
     headers = {"Content-Type": "application/json", "Idempotency-Key": idempotency_key}
     try:
-        with urllib.request.urlopen(urllib.request.Request(url, json.dumps(transfer).encode(), headers), timeout=10):
+        with urllib.request.urlopen(urllib.request.Request(url, json.dumps(transfer).encode(), headers), timeout=4):
             return True
     except urllib.error.HTTPError as error:
         if error.code == 403:

@@ -1,6 +1,7 @@
 """What must be true of the bank. Run `chatroom test bank.py`, or `pytest`."""
 
 import random
+import time
 
 import bank
 from bank import Account, Transfer
@@ -10,15 +11,17 @@ from chatroom import testing
 NAMES = ["ann", "bob", "cat"]
 
 
-@testing.mock("bank.approve")
+@testing.mock("bank.post")
 class ApprovalService:
-    """Decides once for each idempotency key, and sometimes loses its reply."""
+    """Decides once for each idempotency key, sometimes loses its reply, and is too slow for some transfers."""
 
     def __init__(self) -> None:
         self.decisions: dict[str, tuple[object, bool]] = {}
 
     def __call__(self, idempotency_key: str, transfer: dict[str, object]) -> bool:
         _, approved = self.decisions.setdefault(idempotency_key, (transfer["transfer"], random.random() < 0.8))
+        if transfer["amount"] == 3:
+            time.sleep(10)
         if random.random() < 0.2:
             raise TimeoutError("no reply")
         return approved

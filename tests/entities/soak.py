@@ -29,7 +29,7 @@ from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, Servers, until
 import chatroom
 
 ACCOUNTS = [f"account-{number}" for number in range(12)]
-TYPES = ["Account", "Transfer", "Approval"]
+TYPES = ["Account", "Transfer", "task-approve"]
 CLIENTS = 8
 
 

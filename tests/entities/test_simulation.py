@@ -13,7 +13,7 @@ from pathlib import Path
 from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT
 
 OVERDRAFT = ("amount > self.balance", "self.balance == 0")
-FRESH_KEY = ("approve(ctx.id,", "approve(os.urandom(8).hex(),")
+FRESH_KEY = ("post(task.id,", "post(os.urandom(8).hex(),")
 # A shrunk report has at most this many calls from clients, and lines.
 MAX_CALLS, MAX_LINES = 4, 25
 
@@ -64,20 +64,32 @@ class InjectedBugs(unittest.TestCase):
         self.find("bank", OVERDRAFT, "no_overdraft", r"account.balance = -\d")
 
     def test_no_refund_after_a_timeout(self):
-        patch = ('self._settle(ctx, "timed out")', 'self.status = "timed out"; ctx.reply(self.caller, self.status)')
-        self.find("bank", patch, "money_is_conserved", r"timer .*expire")
+        patch = ("self._pay(ctx)\n", "self._pay(ctx) if result.ok else ctx.reply(self.caller, self.status)\n")
+        self.find("bank", patch, "money_is_conserved", r"approve.*decided.*timed out")
 
     def test_late_approval_pays_after_the_refund(self):
-        self.find("bank", ('if self.status == "approving":', "if True:"), "money_is_conserved", r"expire.*decided")
+        # The timer does not cancel the task.
+        timer = (
+            "        ctx.after(1).expire()\n\n"
+            "    @chatroom.internal\n"
+            "    def expire(self, ctx):\n"
+            "        if self.status == 'approving':\n"
+            "            self.status = 'timed out'\n"
+            "            self._pay(ctx)\n\n"
+        )
+        patch = ("\n    def decided(", timer + "    def decided(")
+        self.find("bank", patch, "money_is_conserved", r"expire.*decided")
 
     def test_new_idempotency_key_in_each_attempt(self):
-        self.find("bank", FRESH_KEY, "approved_once", r"repeat +Approval")
+        self.find("bank", FRESH_KEY, "approved_once", r"approve\(.*approve\(")
 
     def test_outage_of_the_outside_service_is_not_handled(self):
-        self.find("bank", ("except (OSError,", "except (ConnectionError,"), "no-exception", "TimeoutError")
+        # A handler calls it, in place of the task.
+        patch = ('self.status = "approving"', 'post(ctx.id, {"transfer": "", "amount": 1})')
+        self.find("bank", patch, "no-exception", "TimeoutError")
 
     def test_declined_transfer_is_paid(self):
-        self.find("bank", ("result.ok and result.value", "result.ok"), "approved_once", r"decisions = \[False\]")
+        self.find("bank", ('"done" if result.value else "declined"', '"done"'), "approved_once", r"decisions = \[False\]")
 
     def test_caller_is_never_answered(self):
         self.find("bank", ("ctx.refuse(self.caller, result.error)", "pass"), "progress", "never answered")

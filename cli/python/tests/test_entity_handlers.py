@@ -215,9 +215,11 @@ class Examples(unittest.TestCase):
         ]:
             harness = chatroom.Harness(Account, Transfer)
             harness.get(Account, "ann").deposit(10)
+            harness.hold(BANK["approve"])
             reply = harness.start(Transfer, "t").start("ann", "bob", 3)
             harness.advance(delay)
-            harness.sent[0].reply(is_approved)
+            for attempt in harness.held(BANK["approve"]):
+                attempt.reply(is_approved)
             harness.advance(60)
             self.assertEqual(reply.result(0), outcome)
             self.assertEqual([harness.get(Account, key).get() for key in ("ann", "bob")], balances)

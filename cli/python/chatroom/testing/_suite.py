@@ -83,13 +83,13 @@ def workload(function: F) -> F:
 
 
 def mock(target: str) -> Callable[[F], F]:
-    """Replaces the function or object with a dotted name, such as `"bank.approve"`, under `chatroom test`.
+    """Replaces the function or object with a dotted name, such as `"bank.post"`, under `chatroom test`.
 
     A decorated function is the replacement itself. For a class, each run has a new instance, made without
     arguments. Like an outside service, the instance keeps its state when a handler's effects are discarded.
     """
     if not isinstance(target, str) or "." not in target:
-        raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.approve")')
+        raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')
 
     def declare(replacement: F) -> F:
         SUITE.mocks[target] = replacement
