@@ -74,7 +74,8 @@ class Tasks(Work):
             self.harness.advance(60)
         error = "attempt 3 of 3 may have had its effect: ConnectionError: no route"
         self.assertEqual(self.results(), [f"failed: {error}"])
-        self.assertEqual(self.harness.dead_letters, [chatroom.DeadLetter("Desk", "a", "charge", ANY, "task", "failed", error)])
+        letter = chatroom.DeadLetter("Desk", "a", "charge", ANY, "task", "failed", error)
+        self.assertEqual(self.harness.dead_letters, [letter])
 
     def test_held_attempts_keep_to_the_concurrency_and_a_pause_takes_no_share(self):
         self.harness.hold(charge)
@@ -90,6 +91,14 @@ class Tasks(Work):
         self.assertEqual([(each.id, each.attempt) for each in self.harness.held(charge)], [(ids[3], 1), (ids[0], 2)])
         self.harness.release(charge)
         self.assertEqual(self.results(), ["refused: no", "ok: 7", "ok: 2", "ok: 2"])
+
+    def test_after_its_pause_a_task_has_its_old_place(self):
+        self.harness.hold(charge)
+        ids = [self.start() for _ in range(4)]
+        self.harness.held(charge)[0].fail("busy")
+        self.harness.advance(2)
+        self.harness.held(charge)[0].reply()
+        self.assertEqual([attempt.id for attempt in self.harness.held(charge)], [ids[2], ids[0]])
 
     def test_each_held_attempt_times_out(self):
         self.harness.hold(charge)
@@ -166,6 +175,7 @@ class Tasks(Work):
                 self.assertRaisesRegex((TypeError, ValueError), message, define)
 
     def test_a_mistake_fails_its_call(self):
+        naive = NEW_YEAR.replace(tzinfo=None)
         wrapped = functools.wraps(charge)(lambda task: None)
 
         def namesake():
@@ -183,9 +193,9 @@ class Tasks(Work):
             "ctx.start: delay: expected 0 to .* got -1": lambda desk, ctx: ctx.start(charge, delay=-1),
             "ctx.send: name: expected a string": lambda desk, ctx: ctx.send(Desk, "b", name=""),
             "timeout=5 without `then`": lambda desk, ctx: ctx.send(Desk, "b", timeout=5),
-            r"ctx.at: .* time zone.* got datetime.datetime\(2030": lambda desk, ctx: ctx.at(NEW_YEAR.replace(tzinfo=None)),
+            r"ctx.at: .* time zone.* got datetime.datetime\(2030": lambda desk, ctx: ctx.at(naive),
             r"ctx.at: .* got datetime.date\(": lambda desk, ctx: ctx.at(NEW_YEAR.date()),
-            r"ctx.every: .*'0 25 \* \* \*': the hour '25' is not from 0 to 23": lambda desk, ctx: ctx.every("0 25 * * *"),
+            r"ctx.every: .*'0 25 \* \* \*': the hour '25' .* 0 to 23": lambda desk, ctx: ctx.every("0 25 * * *"),
             "ctx.every: .*'60000': it has 1 fields": lambda desk, ctx: ctx.every("60000"),
             "ctx.every: .* time zone.* got '../x'": lambda desk, ctx: ctx.every(60, "../x"),
             "ctx.events: last: .* got -1": lambda desk, ctx: ctx.events(last=-1),

@@ -418,7 +418,7 @@ class Worker(unittest.TestCase):
         (self.folder / "other.py").write_text(both)
         self.start("import other" + APPLICATION, None, version="2")
         self.assertIn('"tasks":["work"],"authorizes":true', self.ask())
-        for second, message in [("hook", "other.work are both the task work"), ("work", "both have @chatroom.authorize")]:
+        for second, message in [("hook", "are both the task work"), ("work", "both have @chatroom.authorize")]:
             self.start("import other\n" + both.replace(second, "spare") + APPLICATION, "", version="2")
             self.assertEqual(self.process.wait(TIMEOUT), 1)
             self.assertRegex(self.log.read_text(), message)

@@ -214,7 +214,7 @@ class EntityType:
 
     def check(self) -> None:
         """Raises `TypeError` for a mistake in the class, or `NameError` for an undefined annotation."""
-        if clashes := sorted(self.handlers.keys() & {*self.fields.codecs, *self.maps}):
+        if clashes := sorted(self.handlers.keys() & self._attributes):
             raise TypeError(f"{self.name}.{clashes[0]} is a field and a handler: expected different names")
         try:
             self.dump(self.load(""))
@@ -272,6 +272,10 @@ class EntityType:
                 raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
             codecs[name] = Builder().field(arguments[0], place)
         return codecs
+
+    @cached_property
+    def _attributes(self) -> set[str]:
+        return {*self.fields.codecs, *self.maps}
 
     @cached_property
     def indexes(self) -> dict[str, Codec]:
@@ -333,8 +337,9 @@ class EntityType:
     def dump(self, instance: object, unknown: Unknown = None) -> str:
         """Checks the state of an instance, and returns its JSON, without the maps."""
         try:
-            if undeclared := vars(instance).keys() - self.fields.codecs.keys() - self.maps.keys():
-                raise Mismatch("expected a field that the class declares with a type annotation", f".{min(undeclared)}")
+            if not vars(instance).keys() <= self._attributes:
+                name = min(vars(instance).keys() - self._attributes)
+                raise Mismatch("expected a field that the class declares with a type annotation", f".{name}")
             data = self.fields.encode(instance, unknown)
         except Mismatch as error:
             raise error.within(self.name) from None

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import functools
+import heapq
+import itertools
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -20,6 +22,8 @@ class Job:
     start: protocol.Start
     errand: Errand
     listener: Listener
+    # Its place in the queue, to which it returns after a pause.
+    number: int = 0
     attempt: int = 1
     # After an `AGAIN`.
     pause: int = protocol.MIN_BACKOFF
@@ -33,19 +37,23 @@ class Queue:
     def __init__(self, agenda: Agenda, run: Callable[[Job], tuple[str, str]]) -> None:
         self._agenda, self._run = agenda, run
         self._concurrency = 1
-        self._waiting: dict[Job, None] = {}
+        self._numbers = itertools.count()
+        # A heap of numbers. That of a cancelled job has no entry in `_waiting`.
+        self._order: list[int] = []
+        self._waiting: dict[int, Job] = {}
         # Each attempt's own token tells it from a later one of its job.
         self.running: dict[Job, object] = {}
         # Whether the test ends the attempts, in place of their function.
         self.is_held = False
 
     def add(self, job: Job) -> None:
+        job.number = next(self._numbers)
         self._concurrency = int(job.start.concurrency)
         self._wait(job, int(job.start.delay))
 
     def remove(self, job: Job) -> None:
         job.stop_alarm()
-        self._waiting.pop(job, None)
+        self._waiting.pop(job.number, None)
         self.running.pop(job, None)
         self._admit()
 
@@ -64,8 +72,10 @@ class Queue:
         elif code not in (protocol.FAILED, protocol.TIMEOUT):
             job.listener(code, text)
         elif job.attempt < int(job.start.attempts):
+            first = int(job.start.backoff)
+            pause = min(first << (job.attempt - 1), max(first, protocol.MAX_JOB_BACKOFF))
             job.attempt += 1
-            self._wait(job, min(int(job.start.backoff) << (job.attempt - 2), protocol.MAX_JOB_BACKOFF))
+            self._wait(job, pause)
         else:
             job.listener(code, f"attempt {job.attempt} of {job.attempt} may have had its effect: {text}")
 
@@ -73,13 +83,15 @@ class Queue:
         if delay > 0:
             job.stop_alarm = self._agenda.after(delay, lambda: self._wait(job, 0))
         else:
-            self._waiting[job] = None
+            self._waiting[job.number] = job
+            heapq.heappush(self._order, job.number)
             self._admit()
 
     def _admit(self) -> None:
         while self._waiting and len(self.running) < self._concurrency:
-            job = next(iter(self._waiting))
-            del self._waiting[job]
+            job = self._waiting.pop(heapq.heappop(self._order), None)
+            if job is None:
+                continue
             token = self.running[job] = object()
             time_out = functools.partial(self.end, job, protocol.TIMEOUT, f"no result within {job.start.timeout} ms")
             job.stop_alarm = self._agenda.after(int(job.start.timeout), time_out)
