@@ -172,6 +172,21 @@ class Values(unittest.TestCase):
         ]:
             self.assertEqual(repr(codec_for(hint).decode(loads_exactly(text, ""), None)), repr(value))
 
+    def test_an_argument_without_a_fraction_is_an_integer_where_it_must_be(self):
+        Size = Union[int, float]
+
+        @chatroom.entity
+        class Sum:
+            def add(self, ctx, count: int, access: Access, level: Literal[1]): ...
+            def grow(self, ctx, size: Size): ...
+
+        add, grow = (type_of(Sum).handlers[name].load_arguments for name in ("add", "grow"))
+        arguments = add('{"count": 1e23, "access": 4.0, "level": 1.00}')
+        self.assertEqual(repr(arguments), repr({"count": 10**23, "access": Access.WRITE, "level": 1}))
+        self.assertIs(type(grow('{"size": 2.0}')["size"]), float)
+        for count in ("1.5", "1.0000000000000000001", "1e999999999", "1e-999999999", "1e-99999999999999999999"):
+            self.assertRaisesRegex(ValueError, "count: expected an integer", add, f'{{"count": {count}}}')
+
     def test_wrong_json_is_refused(self):
         for hint, text in WRONG:
             with self.subTest(text), self.assertRaisesRegex(ValueError, "expected"):
@@ -341,15 +356,17 @@ class Description(unittest.TestCase):
     def test_schemas_agree_with_the_codecs(self):
         from jsonschema import Draft202012Validator as Validator
 
-        def accepts(hint, data):
+        def accepts(hint, data, is_result=False):
             schemas = Schemas()
+            schemas.is_result = is_result
             schema = {**codec_for(hint).schema(schemas), "components": {"schemas": schemas.named}}
             Validator.check_schema(schema)
+            self.assertFalse(is_result and "prefixItems" in json.dumps(schema))
             return Validator(schema, format_checker=Validator.FORMAT_CHECKER).is_valid(data)
 
         for hint, value, data in CASES:
             is_naive = isinstance(value, datetime) and value.tzinfo is None
-            self.assertTrue(is_naive or accepts(hint, data), data)
+            self.assertTrue(is_naive or (accepts(hint, data) and accepts(hint, data, is_result=True)), data)
         for hint, text in WRONG:
             # Without a further package, jsonschema checks no `date-time`.
             self.assertTrue(hint is datetime or not accepts(hint, json.loads(text)), text)

@@ -36,5 +36,5 @@ def _handler(handler: Handler, schemas: Schemas) -> dict[str, Any]:
         "query": handler.is_query,
         "description": inspect.cleandoc(handler.function.__doc__ or ""),
         "arguments": handler.arguments_schema(schemas),
-        "result": handler.returns.schema(schemas),
+        "result": handler.result_schema(schemas),
     }

@@ -72,7 +72,13 @@ class Signature:
 
     def load_arguments(self, text: str) -> dict[str, Any]:
         """Returns the arguments in a call's JSON by their names, with the defaults."""
-        data = loads_exactly(text or "{}", "")
+        try:
+            return self._decode(loads_exactly(text or "{}", ""))
+        except Mismatch:
+            # Only now may 2.0 be an integer, so that it remains a float wherever a union allows one.
+            return self._decode(loads_exactly(text or "{}", "", with_wholes=True))
+
+    def _decode(self, data: Any) -> dict[str, Any]:
         if self._rest is None:
             return self.parameters.decode(data, None)
         arguments = self.parameters.decode(data, {})
@@ -98,6 +104,13 @@ class Signature:
         if self._rest is not None:
             schema["additionalProperties"] = self._rest.schema(schemas)
         schemas.is_open = False
+        return schema
+
+    def result_schema(self, schemas: Schemas) -> dict[str, Any]:
+        """Returns the JSON schema of what the function returns."""
+        schemas.is_result = True
+        schema = self.returns.schema(schemas)
+        schemas.is_result = False
         return schema
 
     def load_value(self, text: str) -> Any:

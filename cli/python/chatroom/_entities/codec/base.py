@@ -51,11 +51,19 @@ class Schemas:
         self.named: dict[str, Schema] = {}
         # Whether the objects that are being described may have unknown fields.
         self.is_open = False
-        self._names: dict[tuple[object, bool], str] = {}
+        # Whether a result is being described.
+        self.is_result = False
+        self._names: dict[tuple[object, bool, bool], str] = {}
+
+    def portable(self, schema: Schema) -> Schema:
+        """Lets each item of a tuple in a result have any of its types: schemathesis fails on positions there."""
+        if not self.is_result or not isinstance(items := schema.get("prefixItems"), list):
+            return schema
+        return {**{word: value for word, value in schema.items() if word != "prefixItems"}, "items": {"anyOf": items}}
 
     def refer(self, subject: object, title: str, describe: Callable[[], Schema]) -> Schema:
         """Returns a reference to the schema of a subject, which may contain itself. Different ones get numbers."""
-        key = subject, self.is_open
+        key = subject, self.is_open, self.is_result
         if key not in self._names:
             title = re.sub("[^A-Za-z0-9]+", "_", title).strip("_") or "Value"
             names = itertools.chain([title], (f"{title}{number}" for number in itertools.count(2)))

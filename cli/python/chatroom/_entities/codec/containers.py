@@ -82,7 +82,8 @@ class Tuple(Codec):
         return each([item.encode for item in self._items], value, unknown)
 
     def schema(self, schemas: Schemas) -> Schema:
-        return tuple_schema([item.schema(schemas) for item in self._items], len(self._items), is_open=False)
+        items = [item.schema(schemas) for item in self._items]
+        return schemas.portable(tuple_schema(items, len(items), is_open=False))
 
 
 def tuple_schema(items: list[Schema], required: int, *, is_open: bool) -> Schema:

@@ -163,7 +163,8 @@ class Model(Codec):
                 return [renamed(item) for item in part]
             if isinstance(part, dict):
                 # A set accepts duplicates.
-                return {key: renamed(item) for key, item in part.items() if (key, item) != ("uniqueItems", True)}
+                kept = {key: renamed(item) for key, item in part.items() if (key, item) != ("uniqueItems", True)}
+                return schemas.portable(kept)
             if isinstance(part, str) and (title := part.removeprefix(REFERENCE)) != part and title in definitions:
                 return schemas.refer((self._hint, title), title, lambda: renamed(definitions[title]))["$ref"]
             return part

@@ -197,4 +197,4 @@ class NamedTuple(Record):
 
     def _describe(self, schemas: Schemas) -> Schema:
         items = [{**codec.schema(schemas), "title": name} for name, codec in self.fields.codecs.items()]
-        return tuple_schema(items, self._required, is_open=schemas.is_open)
+        return schemas.portable(tuple_schema(items, self._required, is_open=schemas.is_open))

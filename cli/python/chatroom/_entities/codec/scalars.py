@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import json
@@ -25,6 +26,8 @@ class Number(float):
     """A parsed number that remembers its digits, for a `Decimal`. No codec passes one on."""
 
     text: str
+    # The integer that it may stand for.
+    whole: int | None = None
 
 
 def _number(text: str) -> Number:
@@ -33,12 +36,27 @@ def _number(text: str) -> Number:
     return number
 
 
-_decode_exactly = json.JSONDecoder(parse_float=_number).decode
+def _whole_number(text: str) -> Number:
+    from decimal import Decimal
+
+    number = _number(text)
+    # The float rules out an exponent that is too large to expand.
+    with contextlib.suppress(ArithmeticError):
+        if number.is_integer() and (exact := Decimal(text)) == exact.to_integral_value():
+            number.whole = int(exact)
+    return number
 
 
-def loads_exactly(text: str, place: str) -> Any:
-    """Parses JSON, with a `Number` for each float."""
-    return wire.loads(text, place, _decode_exactly)
+_DECODERS = {False: json.JSONDecoder(parse_float=_number), True: json.JSONDecoder(parse_float=_whole_number)}
+
+
+def loads_exactly(text: str, place: str, *, with_wholes: bool = False) -> Any:
+    """Parses JSON, with a `Number` for each float. `with_wholes` lets `2.0` be an integer too, as JSON schemas do."""
+    return wire.loads(text, place, _DECODERS[with_wholes].decode)
+
+
+def _integer(data: Any) -> Any:
+    return data.whole if type(data) is Number and data.whole is not None else data
 
 
 class _Scalar(Codec):
@@ -63,9 +81,11 @@ class _Exact(_Scalar):
         self._kind = kind
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        if type(data) is not self._kind:
+        if type(data) is self._kind:
+            return data
+        if type(_integer(data)) is not self._kind:
             raise expected(self.name, data)
-        return data
+        return _integer(data)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         if type(value) is self._kind:
@@ -112,9 +132,9 @@ class Choice(Codec):
         self._kinds = {type(data) for _, data in self._pairs}
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        kind = float if type(data) is Number else type(data)
+        kinds = (float, type(_integer(data))) if type(data) is Number else (type(data),)
         for value, written in self._pairs:
-            if type(written) is kind and written == data:
+            if type(written) in kinds and written == data:
                 return value
         raise expected(self.name, data)
 
@@ -145,7 +165,7 @@ class Flags(Codec):
         self._values = [member.value for member in kind.__members__.values()]
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        if type(data) is int:
+        if type(data := _integer(data)) is int:
             contained = [value for value in self._values if value & data == value]
             if functools.reduce(operator.or_, contained, 0) == data:
                 return self._kind(data)
