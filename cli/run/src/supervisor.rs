@@ -65,6 +65,8 @@ struct Supervisor {
     /// What the deployed code declares. It has no types until the first worker has started.
     manifest: Arc<Manifest>,
     application: Application,
+    /// The questions that the pool has not been given yet.
+    questions: Vec<(String, Reply)>,
     upgrades: Option<Upgrades>,
     /// Whether a server has shown that all are new enough for whatever a manifest declares.
     is_supported: bool,
@@ -129,6 +131,7 @@ pub fn run(
         servers: Servers::default(),
         manifest: Arc::default(),
         application: Application::new(move |request, reply| post(Event::Question(request, reply))),
+        questions: Vec::new(),
         upgrades: None,
         is_supported: false,
         support_due: None,
@@ -264,7 +267,22 @@ impl Supervisor {
             }
         }
         self.follow_deploy();
+        self.pass_questions();
         Ok(())
+    }
+
+    /// Lets the hook run. An older server would drop the caller, so until there is none, a question
+    /// gets no answer, and the gateway admits nobody.
+    fn pass_questions(&mut self) {
+        if !self.is_supported {
+            // The gateway may reach a starting grid a moment before the supervisor does.
+            let may_wait = self.support_due.is_some();
+            return (self.questions).retain(|(_, reply)| may_wait && reply.is_wanted());
+        }
+        for (request, reply) in self.questions.drain(..) {
+            let (claim, task) = self.relay.questions.add(&request, reply);
+            (self.schedulers.pool).handle_task(&mut self.relay, claim, task);
+        }
     }
 
     /// Tells the other parts, if the pool has new code.
@@ -302,12 +320,7 @@ impl Supervisor {
                     self.handle_registration(registration)?;
                 }
             }
-            // An older server would drop the caller, so the gateway must admit nobody.
-            Event::Question(..) if !self.is_supported => {}
-            Event::Question(request, reply) => {
-                let (claim, task) = self.relay.questions.add(&request, reply);
-                (self.schedulers.pool).handle_task(&mut self.relay, claim, task);
-            }
+            Event::Question(request, reply) => self.questions.push((request, reply)),
             Event::GatewayClosed => self.takes_tasks = false,
         }
         Ok(())
