@@ -402,10 +402,12 @@ class Description(unittest.TestCase):
         hook = data["types"]["Hook"]["handlers"]["notify"]["arguments"]
         open_box = hook["properties"]["box"]["anyOf"][0]["$ref"].rpartition("/")[2]
         self.assertEqual(hook["additionalProperties"], {})
-        self.assertEqual([data["schemas"][name]["additionalProperties"] for name in ("Box_int", open_box)], [False, True])
+        are_open = [data["schemas"][name]["additionalProperties"] for name in ("Box_int", open_box)]
+        self.assertEqual(are_open, [False, True])
 
     def test_a_wrong_index_is_explained(self):
-        members = {"__annotations__": {"n": int, "tags": list[str], "long": str}, "n": 0, "tags": [], "long": "x" * 5000}
+        hints = {"n": int, "tags": list[str], "long": str}
+        members = {"__annotations__": hints, "n": 0, "tags": [], "long": "x" * 5000}
         for index, message in [
             ("n", "index='n': expected a list"),
             (["n"] * 17, "at most 16"),
