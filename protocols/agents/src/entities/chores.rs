@@ -48,7 +48,9 @@ impl Entities {
             Backfill::Done => {}
             Backfill::Unfinished => self.plan_chores(turn),
             Backfill::NoRoom(reason) => {
-                turn.warning = (!was_stalled).then_some(reason);
+                if !was_stalled {
+                    turn.warning = Some(reason);
+                }
                 let due = (turn.now() + STALL).as_micros();
                 self.records.put_until(&record, STALLED, due);
             }

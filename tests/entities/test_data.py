@@ -1,0 +1,110 @@
+"""Maps, indexes and queries in a deploy, a split, a restore and a full shard."""
+
+import unittest
+
+from support import TIMEOUT, App, until
+
+import chatroom
+
+CODE = """
+import chatroom
+
+@chatroom.entity(index=INDEX)
+class Box:
+    size: int = 0
+    items: chatroom.Map[str] = chatroom.Map()
+
+    def fill(self, ctx, size: int, text: str = "x") -> None:
+        self.size = size
+        self.items.update((f"{number:03}", text) for number in range(size))
+
+    def empty(self, ctx) -> None:
+        self.items.clear()
+
+    def jam(self, ctx) -> None:
+        raise chatroom.Retry("jammed")
+
+    @chatroom.query
+    def last(self, ctx) -> list[str]:
+        return list(self.items.keys(reverse=True, limit=1))
+"""
+PLAIN, INDEXED = CODE.replace("INDEX", "[]"), CODE.replace("INDEX", '["size"]')
+COLORED = CODE.replace("INDEX", '["size", "color"]').replace("class Box:", 'class Box:\n    color: str = "red"')
+SIZES = range(1, 101)
+
+
+class Data(unittest.TestCase):
+    def start(self, code, servers=1):
+        self.app = App(self, code, servers=servers)
+        self.client = chatroom.Entities(self.app.addresses, timeout=TIMEOUT)
+        self.addCleanup(self.client.close)
+
+    def succeeds(self, *words):
+        result = self.app.chatroom(*words)
+        self.assertEqual(result.returncode, 0, result.stderr)
+
+    def change_grid(self, settings):
+        self.app.grid.write_text(self.app.grid.read_text().replace("shards = 1", settings))
+        self.succeeds("grid", "apply", self.app.grid)
+
+    def box(self, key):
+        return self.client.get("Box", str(key))
+
+    def largest(self):
+        return self.client.find("Box", size__gt=90).order_by("-size").page(limit=4)
+
+    def finds(self):
+        try:
+            return self.largest()
+        except (chatroom.InvalidError, chatroom.FullError):
+            return None
+
+    def assert_intact(self):
+        first = self.largest()
+        rest = self.client.find("Box", size__gt=90).order_by("-size").page(after=first.next)
+        self.assertEqual(first.keys + rest.keys, [str(size) for size in range(100, 90, -1)])
+        self.assertEqual(list(self.client.find("Box").order_by("size")), [str(size) for size in SIZES])
+        self.assertEqual(self.box(42).last(), ["041"])
+
+    def test_they_outlast_a_split_and_a_restore_that_lacks_an_index(self):
+        self.start(PLAIN, servers=3)
+        for size in SIZES:
+            self.box(size).fill(size=size)
+        with self.assertRaisesRegex(chatroom.InvalidError, "indexed field"):
+            self.largest()
+        self.app.write(INDEXED)
+        until(self.finds, "the index is built")
+        self.change_grid("shards = 3")
+        self.assert_intact()
+        backup = self.app.folder / "backup"
+        self.succeeds("backup", backup)
+        self.start(COLORED)
+        self.succeeds("restore", backup)
+        self.assert_intact()
+        self.assertEqual(len(list(self.client.find("Box", color="red"))), len(SIZES))
+
+    def test_a_full_shard_serves_queries_and_builds_an_index_once_it_has_room(self):
+        self.start(PLAIN)
+        self.box("large").fill(size=5, text="x" * 100_000)
+        self.change_grid('shards = 1\nattrs.quota = "400KiB"')
+        with self.assertRaises(chatroom.FullError):
+            self.box("large").fill(size=6, text="x" * 100_000)
+        self.box("large").fill(size=5, text="y" * 100_000)
+        self.app.write(INDEXED)
+        self.app.wait_for("can't be completed")
+        with self.assertRaisesRegex(chatroom.FullError, "attrs.quota"):
+            self.largest()
+        self.assertEqual(self.box("large").last(), ["004"])
+        self.box("large").empty()
+        until(self.finds, "the index is built")
+        self.assertEqual(list(self.client.find("Box", size=5)), ["large"])
+
+    def test_a_query_passes_a_stuck_call(self):
+        self.start(INDEXED)
+        self.box("a").fill(size=2)
+        self.client.start("Box", "a").jam()
+        self.assertEqual(self.box("a").last(), ["001"])
+
+
+if __name__ == "__main__":
+    unittest.main()
