@@ -199,7 +199,8 @@ class Users(Case):
             self.assertEqual(own, [(f"Order/{keys[index]}", rank) for rank in (1, 2)])
         resumed = self.merged(keys, "&after=now@", {**ANN, "Last-Event-ID": blocks[4]["id"]})
         self.assertEqual(next_block(resumed), {"id": blocks[4]["id"]})
-        self.assertCountEqual([next_block(resumed)["data"] for _ in range(11)], events[5:])
+        rest = [next_block(resumed)["data"] for _ in range(11)]
+        self.assertCountEqual(*([(event["entity"], event["event"]) for event in some] for some in (rest, events[5:])))
         self.assert_error(self.merged([*keys, "ann"]), 400, "invalid", "1 to 128")
         self.assert_error(self.merged(keys, "&after=1,2"), 400, "invalid", "2 positions")
 

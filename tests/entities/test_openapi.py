@@ -51,10 +51,28 @@ class Examples(unittest.TestCase):
         return App(self, ROOT / "examples" / example, http=True, env=environment)
 
     def test_rooms(self):
-        self.check(self.start("rooms/rooms.py"))
+        app = self.start("rooms/rooms.py")
+        self.check(app)
+        # Only valid requests, since the status 202 comes before the worker has checked the arguments.
+        self.check(app, "--header=Prefer: respond-async", "--mode=positive")
 
     def test_bank(self):
         self.check(self.start("bank/bank.py"))
+
+    def test_limiter(self):
+        self.check(self.start("limiter/limiter.py"))
+
+    def test_jobs(self):
+        self.check(self.start("jobs/jobs.py"))
+
+    def test_assistant(self):
+        self.check(self.start("assistant/assistant.py"))
+
+    def test_webshop(self):
+        app = self.start("webshop/main.py", SHOP_SECRET=SECRET)
+        # The hook admits all requests of the manager.
+        _, token = app.post("/User/manager/login", {"password": SECRET})
+        self.check(app, f"--header=Cookie: login={token}")
 
     def test_indexes(self):
         self.check(App(self, INDEXED, http=True))

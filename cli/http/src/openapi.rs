@@ -1,10 +1,11 @@
 //! The OpenAPI 3.1 document, which is made from the application's manifest.
 //!
 //! Event streams are only mentioned in it. That version has no way to describe their events, and
-//! generated clients would wait for the end of the response.
+//! generated clients would wait for the end of the response. So is `Idempotency-Key`: a value's
+//! validity depends on earlier calls, which no schema can state.
 
 use crate::find::{Kind, OPTIONS};
-use chatroom_entity_protocol::limits::{MAX_CONDITIONS, MAX_NAME, MAX_PAGE};
+use chatroom_entity_protocol::limits::{MAX_NAME, MAX_PAGE};
 use chatroom_manifest::{Handler, Index, Manifest};
 use serde_json::{Map, Value, json};
 
@@ -90,7 +91,8 @@ pub(crate) fn document(title: &str, manifest: &Manifest) -> Value {
             "title": title,
             "version": "1",
             "description": "Durable entities. Besides these operations, `GET /TYPE/KEY/events` and \
-                `GET /events?entity=TYPE/KEY` stream their events as server-sent events.",
+                `GET /events?entity=TYPE/KEY` stream their events as server-sent events. Give a call \
+                the header `Idempotency-Key`, with a new value such as a UUID, to repeat it safely.",
         },
         "paths": paths,
         "components": { "schemas": schemas(manifest), "responses": Map::from_iter(errors) },
@@ -155,33 +157,26 @@ fn parameter(place: &str, name: &str, description: &str, schema: Value) -> Value
     json!({ "in": place, "name": name, "required": place == "path", "description": description, "schema": schema })
 }
 
-/// Returns a parameter that has the limits of a key.
-fn name(place: &str, name: &str) -> Value {
+/// Returns the parameters in a path, which all have the limits of a key.
+fn names(segments: &[&str]) -> Vec<Value> {
     let pattern = r"^[^\x00-\x1f\x7f-\x9f]+$";
     let schema =
         json!({ "type": "string", "minLength": 1, "maxLength": MAX_NAME, "pattern": pattern });
-    parameter(
-        place,
-        name,
-        &format!("At most {MAX_NAME} bytes of UTF-8"),
-        schema,
-    )
+    let description = format!("At most {MAX_NAME} bytes of UTF-8");
+    let parameters = segments
+        .iter()
+        .map(|name| parameter("path", name, &description, schema.clone()));
+    parameters.collect()
 }
 
 fn call(id: &str, handler: &Handler, segments: &[&str]) -> Value {
-    let header =
-        |name, description| parameter("header", name, description, json!({ "type": "string" }));
-    let mut parameters = Vec::from_iter(segments.iter().map(|segment| name("path", segment)));
-    parameters.push(header(
-        "traceparent",
-        "The W3C trace that the call continues",
-    ));
+    let mut parameters = names(segments);
+    let header = |name, meaning| parameter("header", name, meaning, json!({ "type": "string" }));
+    parameters.push(header("traceparent", "The call's W3C trace"));
     if !handler.query {
-        parameters.push(name("header", "Idempotency-Key"));
-        parameters.push(header(
-            "Prefer",
-            "`respond-async` returns once the call is durable",
-        ));
+        let meaning = "`respond-async` returns once the call is durable. Wrong arguments are then \
+            reported by its result.";
+        parameters.push(header("Prefer", meaning));
     }
     let arguments = (handler.arguments.clone()).unwrap_or_else(|| json!({ "type": "object" }));
     // An empty body means no arguments.
@@ -200,7 +195,7 @@ fn result(id: &str, segments: &[&str]) -> Value {
     json!({
         "operationId": id,
         "description": "Returns the result of an earlier call, whose id is its idempotency key.",
-        "parameters": Vec::from_iter(segments.iter().map(|segment| name("path", segment))),
+        "parameters": names(segments),
         "responses": responses(response("The handler's result", json!({})), true),
     })
 }
@@ -217,7 +212,7 @@ fn find(id: &str, indexes: &[Index], manifest: &Manifest) -> Value {
         } else {
             ""
         };
-        let values = json!({ "type": "array", "items": value, "maxItems": MAX_CONDITIONS });
+        let values = json!({ "type": "array", "items": value });
         parameters.push(query(
             &format!("{field}{suffix}"),
             "It equals one of these",
