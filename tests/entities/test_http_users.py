@@ -112,7 +112,7 @@ class Users(Case):
                 self.assert_error(self.request(method, path, body, BOB), 403, "forbidden", reason)
                 # The hook raises KeyError.
                 self.assert_error(self.request(method, path, body), 403, "forbidden", "has not admitted")
-        self.assertEqual(self.app.chatroom("entity", "keys", "Order").stdout.count("ann.no"), 0)
+        self.assertEqual(self.get("/Order?owner=bob", BOB), (200, {"keys": [], "next": None}))
         for path in "/healthz", "/readyz", "/openapi.json", "/chatroom.js", "/a/b/calls/c.txt":
             self.assertEqual(self.request("GET", path).status, 200, path)
 
