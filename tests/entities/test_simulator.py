@@ -61,7 +61,8 @@ class Simulator(unittest.TestCase):
         if fault:
             directives.append(rf"{fault}\ttask-work\tann\twork")
         lines = "".join(f'at 0 say 0/0 "{directive}"\n' for directive in directives)
-        (self.folder / "one.plan").write_text(f"chatroom-plan 1\nseed 1\nhosts 1\nend {end}\n{lines}")
+        phases = f"warm-up 0\ntrouble 0\nheal 0\nend {end}\n"
+        (self.folder / "one.plan").write_text(f"chatroom-plan 1\nseed 1\nhosts 1\n{phases}{lines}")
         return self.expect(status, "--replay", "one.plan")
 
     def test_a_failure_is_shrunk_repeatable_and_replayed_until_it_is_fixed(self):
