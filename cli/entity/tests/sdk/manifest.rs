@@ -69,7 +69,7 @@ fn start() -> (Worker, Manifest) {
         app.entity::<Game>().run();
     }
     let mut worker = Worker::spawn_for("manifest::types_are_described", "serve", "2");
-    let manifest = serde_json::from_str(&worker.receive()["manifest|".len()..]).unwrap();
+    let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
     assert_eq!(worker.receive(), "hello|1|Game|Order");
     (worker, manifest)
 }
@@ -119,7 +119,7 @@ fn types_are_described() {
 #[test]
 fn so_are_tasks_the_hook_and_the_names_of_arguments() {
     let mut worker = spawn_puppet("serve", "2");
-    let manifest: Manifest = serde_json::from_str(&worker.receive()["manifest|".len()..]).unwrap();
+    let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
     assert!(manifest.authorizes && manifest.tasks == ["work"]);
     let arguments = json!(manifest.types["Puppet"].handlers["run"].arguments);
     assert_eq!(arguments["properties"], json!({"steps": {}}));
