@@ -25,8 +25,8 @@ class Order:
     payment: str = ""
 
     def place(self, ctx: Context, item: Item) -> None:
-        if self.status != "new":
-            raise Refused("this order exists")
+        if self.status != "new" or not ctx.caller:
+            raise Refused("expected a new order, and a caller")
         self.owner, self.item, self.total, self.placed = ctx.caller, item, PRICES[item], ctx.date
         ctx.send(Stock, item, then=self.reserved).take()
         ctx.send(User, self.owner).ordered(ctx.key)

@@ -91,6 +91,7 @@ class LivePage(PageTest):
         until(lambda: self.browser.run(script), f"a request contains {text}")
 
     def open_entities(self):
+        self.browser.click("#tab-composed")
         self.browser.type("#tab-composed", KEYS["right"])
         self.expect("#entity-type", "CounterNote")
 

@@ -69,7 +69,7 @@ class Examples(unittest.TestCase):
             with self.subTest(file):
                 done = subprocess.run([PROGRAM, "test", EXAMPLES / file, "--seeds=5"], env=ENVIRONMENT, text=True,
                                       capture_output=True, timeout=5 * TIMEOUT, check=False)
-                self.assertRegex(done.stdout, r"^no violation in 5 seeds", done.stderr)
+                self.assertRegex(done.stdout, r"(?m)^no violation in 5 seeds", done.stderr)
 
     def test_an_order_waits_three_days_and_a_sale_is_reported_at_nine(self):
         sys.path.insert(0, str(EXAMPLES))
