@@ -311,6 +311,25 @@ fn a_job_that_its_type_has_lost_fails_after_a_lease_and_one_that_waits_does_not(
     grid.assert_empty();
 }
 
+/// The manual gives these sizes. The ids of a real grid are longer.
+#[test]
+fn pending_work_is_small() {
+    let size = |effect: &str| {
+        let mut grid = Loop::default();
+        let effects = (1_000..1_100).map(|name| effect.replace('#', &format!("{name}")));
+        grid.commit(&Vec::from_iter(effects).join("|"));
+        (grid.0.agent.used() / 100).next_multiple_of(50)
+    };
+    let effects = [
+        "timer|#|9|ring|{}",
+        "post|#|9||B|bob|pay|{}|paid|{}",
+        "at|#|9|ring|{}",
+        "every|#|0 9 * * *|UTC|9|ring|{}",
+        "start|#|0|5|9|9|1|f|{}|then|{}",
+    ];
+    assert_eq!(effects.map(size), [150, 200, 150, 150, 450]);
+}
+
 #[test]
 fn pending_work_is_listed_in_pages() {
     let host = &mut Alone::default();
