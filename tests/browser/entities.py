@@ -181,7 +181,7 @@ class LivePage(PageTest):
         self.enter("#entity-key", "ann/2")
         self.expect("#entity-runs td:nth-child(2)", "charged", "reserved", "place")
         self.browser.click("#entity-runs button")
-        saga = ["Order ann/2 place", "Stock lamp take", "Order ann/2 reserved", "task-charge charge charge",
+        saga = ["Order ann/2 place", "Stock lamp take", "Order ann/2 reserved", "task charge",
                 "Order ann/2 charged", "Sales all add"]
         until(lambda: [call for call in self.texts("#chain td:first-child") if "User" not in call] == saga, "the chain")
         self.assertEqual(len(self.texts("#chain .caused")), len(saga))

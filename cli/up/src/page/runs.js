@@ -28,6 +28,9 @@ function entityButton(type, key, text, identity = `${type} ${key}`) {
   });
 }
 
+// A task's key is the name of its function, which its type and its call repeat.
+const nameOf = ({ origin, type, key }) => (origin === "task" ? "task" : `${type} ${key}`);
+
 function outcomeOf({ code, reason }) {
   const className = code === "ok" || code === "defer" ? "" : "failure";
   return make("span", { className }, clean(reason ? `${code}: ${reason}` : code));
@@ -36,7 +39,7 @@ function outcomeOf({ code, reason }) {
 function showRuns(id, runs, namesEntities) {
   const row = (run, index) => [
     timeOfDay(run.date),
-    ...(namesEntities ? [entityButton(run.type, run.key, `${run.type} ${run.key}`, `${id} ${index}`)] : []),
+    ...(namesEntities ? [entityButton(run.type, run.key, nameOf(run), `${id} ${index}`)] : []),
     run.trace ? makeButton(run.handler, `${id} ${index}`, () => openChain(run.trace)) : clean(run.handler),
     clean(run.caller ? `${run.origin} (${run.caller})` : run.origin),
     outcomeOf(run),
@@ -67,7 +70,7 @@ function showChain(runs) {
   const begin = Math.min(...runs.map((run) => run.date));
   const row = ([run, depth], index) => {
     const call = make("div", { className: depth ? "caused" : "" },
-      entityButton(run.type, run.key, `${run.type} ${run.key}`, `chain ${index}`), ` ${clean(run.handler)}`);
+      entityButton(run.type, run.key, nameOf(run), `chain ${index}`), ` ${clean(run.handler)}`);
     call.style.marginLeft = `${Math.min(depth, 12)}em`;
     return [call, run.origin, `${((run.date - begin) / 1000).toFixed(2)} s`, `${run.duration} ms`, outcomeOf(run)];
   };
