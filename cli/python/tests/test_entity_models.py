@@ -145,6 +145,60 @@ class Models(unittest.TestCase):
             with self.subTest(message), self.assertRaisesRegex(ValueError, message):
                 codec_for(hint).encode(value, None)
 
+    def test_what_would_be_read_back_as_something_else_is_not_written(self):
+        class Gift(Item):
+            note: str = ""
+
+        class Twin(BaseModel):
+            kind: Literal["cat"]
+
+        class Mixed(BaseModel, ser_json_bytes="base64"):
+            blob: bytes = b""
+            pets: dict[int, Union[Cat, Twin]] = {}
+            ratio: Optional[float] = None
+            first: int = Field(0, validation_alias=pydantic.AliasPath("all", 0))
+
+        for value, message in [
+            (Parcel(inner=Parcel(items=[Gift(note="x")])), "inner.items[0]: expected a value that is not read as Item"),
+            (Mixed(pets={1: Twin(kind="cat")}), "pets[1]: expected a value that is not read as Cat"),
+            (Mixed(ratio=float("inf")), "ratio: expected a finite number"),
+            (Mixed(blob=b"hi"), "blob: expected bytes that are read as they are written"),
+            (Mixed(all=[3]), "first: expected a field that Mixed reads as it writes it"),
+        ]:
+            with self.subTest(message), self.assertRaisesRegex(ValueError, re.escape(message)):
+                codec_for(type(value)).encode(value, None)
+
+    def test_an_excluded_field_is_left_out_of_a_result_but_not_lost_from_a_state(self):
+        class User(BaseModel):
+            digest: str = Field("", exclude=True)
+
+        @chatroom.entity
+        class Account:
+            user: User = User()
+
+            def show(self, ctx) -> User:
+                return User(digest="x")
+
+            def register(self, ctx) -> None:
+                self.user.digest = "x"
+
+        account = chatroom.Harness(Account).get(Account, "a")
+        self.assertEqual(account.show(), User())
+        self.assertRaisesRegex(ValueError, "user.digest: expected a field that User reads", account.register)
+
+    def test_a_model_may_convert_what_was_assigned(self):
+        parcel = Parcel()
+        parcel.items = ({"count": "2"},)
+        codec = codec_for(Parcel)
+        self.assertEqual(codec.decode(codec.encode(parcel, {}), {}), Parcel(items=[Item(count=2)]))
+
+        class Home(BaseModel):
+            pets: Annotated[list[Union[Cat, Dog]], pydantic.AfterValidator(lambda pets: sorted(pets, key=repr))]
+
+        home = Home(pets=[Dog(kind="dog")])
+        home.pets.append(Cat(kind="cat"))
+        self.assertEqual(len(codec_for(Home).encode(home, {})["pets"]), 2)
+
     def test_aliases_and_sets_are_written_as_they_are_read(self):
         parcel = Parcel(sentAt=datetime(2031, 3, 4, tzinfo=timezone.utc), tags=set("fedcba"))
         data = codec_for(Parcel).encode(parcel, None)

@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 import importlib
 import json
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Any
 
@@ -18,6 +19,7 @@ from .scalars import Number
 
 # What pydantic writes in place of a secret.
 _MASK = "**********"
+_SEQUENCES = (list, tuple, collections.deque)
 # Those of a schema that `Annotated` can add.
 _KEYWORDS = (
     "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength", "pattern",
@@ -151,6 +153,7 @@ class Model(Codec):
             data = self._write(value)
             # By default, pydantic does not check an assignment. The next reader would.
             reread = self._read(data, is_open=False)
+            _check_kept(value, reread, "", is_stored=unknown is not None)
             if unknown and (whole := _rewrite(value, data, add_unknown)) != data:
                 # A validator may take a former field for its successor, whose changes it would then undo.
                 is_inert = self._write(self._read(whole, is_open=True)) == self._write(reread)
@@ -202,6 +205,46 @@ def _readable(part: Any, data: Any) -> Any:
     return data
 
 
+def _check_kept(value: Any, reread: Any, path: str, *, is_stored: bool) -> None:
+    """Raises for what pydantic loses in silence. The two need not be equal, since it converts what was assigned."""
+    parts: list[tuple[str, Any, Any]] = []
+    if isinstance(value, float) and reread is None and not math.isfinite(value):
+        raise expected("a finite number", value, path)
+    if isinstance(value, bytes) and isinstance(reread, bytes) and value != reread:
+        raise expected("bytes that are read as they are written", value, path)
+    if (names := _names(value)) is not None and _names(reread) is not None:
+        if not isinstance(reread, type(value)):
+            raise expected(f"a value that is not read as {type(reread).__name__}", value, path)
+        given, fields = getattr(reread, "model_fields_set", names), _fields(value)
+        for name in names:
+            part, again = getattr(value, name, None), getattr(reread, name, None)
+            if name in given:
+                parts.append((f".{name}", part, again))
+            # A result may hide a field on purpose.
+            elif (is_stored or not fields[name].exclude) and part != again:
+                problem = f"expected a field that {type(value).__name__} reads as it writes it, and does not exclude"
+                raise Mismatch(problem, f"{path}.{name}")
+    elif isinstance(value, dict) and isinstance(reread, dict):
+        parts = [(f"[{key!r}]", part, reread[key]) for key, part in value.items() if key in reread]
+    elif isinstance(value, _SEQUENCES) and isinstance(reread, _SEQUENCES) and len(value) == len(reread):
+        for at, (part, again) in enumerate(zip(value, reread)):
+            try:
+                _check_kept(part, again, f"{path}[{at}]", is_stored=is_stored)
+            except Mismatch:
+                # A validator may have sorted them.
+                if part not in reread:
+                    raise
+    for step, part, again in parts:
+        _check_kept(part, again, path + step, is_stored=is_stored)
+
+
+def _names(part: Any) -> list[str] | None:
+    """Returns the fields of a model or a dataclass."""
+    if dataclasses.is_dataclass(part):
+        return [field.name for field in dataclasses.fields(part)]
+    return list(_fields(part)) if hasattr(type(part), "model_fields") else None
+
+
 def _fields(part: object) -> dict[str, Any]:
     return getattr(type(part), "model_fields", None) or getattr(type(part), "__pydantic_fields__", {})
 
@@ -231,7 +274,7 @@ def _rewrite(value: Any, data: Any, visit: Callable[[Any, Any], Any], *, is_writ
     if getattr(value, "__pydantic_root_model__", False):
         return _rewrite(value.root, data, visit, is_written=is_written)
     # Only data that was just written has the order of its set.
-    sequences = (list, tuple, collections.deque, *((set, frozenset) if is_written else ()))
+    sequences = (*_SEQUENCES, *((set, frozenset) if is_written else ()))
     if type(data) is list and isinstance(value, sequences) and len(value) == len(data):
         data = [_rewrite(part, item, visit, is_written=is_written) for part, item in zip(value, data)]
     elif type(data) is dict and (parts := _parts(value, data)):
