@@ -8,6 +8,7 @@
 //! A full shard may not commit a run. It then refuses a client's call, and *holds* any other, which
 //! clients' calls may overtake.
 
+mod effects;
 mod errands;
 mod timers;
 mod versions;
@@ -25,7 +26,7 @@ use crate::search::Search;
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
-use versions::{Versions, maps_after};
+use versions::Versions;
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -451,114 +452,5 @@ impl History {
                 excerpt(state)
             ),
         )
-    }
-
-    fn apply(&mut self, address: &Address, index: usize, ran_at: u64) {
-        let effects = self.deliveries[index].effects();
-        let maps = maps_after(&self.entities[address].versions.latest().maps, effects);
-        let mut effects = Vec::from_iter(effects.iter().cloned().enumerate());
-        // A handler may reply to the call that it defers, and a deletion comes last.
-        effects.sort_by_key(|(_, effect)| (*effect != Effect::Defer, *effect == Effect::Delete));
-        for (position, effect) in effects {
-            self.apply_effect(address, index, position, effect, ran_at);
-        }
-        let settled_at = self.clock();
-        let entity = self.entity(address);
-        entity.versions.0.push(Version {
-            state: entity.state.clone(),
-            maps,
-            events: entity.events.len(),
-            made_by: Some(index),
-            settled_at,
-        });
-    }
-
-    /// Ends what `effect` cancels.
-    fn cancel(&mut self, address: &Address, index: usize, effect: &Effect, ran_at: u64) {
-        let entity = self.entities.entry(address.clone()).or_default();
-        entity
-            .held
-            .take_if(|held| effect.cancels(&self.deliveries[*held].task.origin));
-        let Some(name) = effect.takes_name() else {
-            return;
-        };
-        if let Some(timer) = entity.timers.remove(name)
-            && matches!(timer.due, Due::After(delay) if timer.set_at + delay < ran_at)
-        {
-            self.counts.hit("cancelled a timer that was due");
-        }
-        self.cancel_errand(address, name, index);
-    }
-
-    fn apply_effect(
-        &mut self,
-        address: &Address,
-        index: usize,
-        position: usize,
-        effect: Effect,
-        ran_at: u64,
-    ) {
-        if let Effect::Timer {
-            name,
-            due,
-            handler,
-            arguments,
-        } = &effect
-        {
-            let call = Call::new(&address.kind, &address.key, handler, arguments);
-            let timer = Timer::new(call, due.clone(), index, ran_at);
-            let old = self.entities[address].timers.get(name);
-            if !old.is_some_and(|old| timer.repeats(old)) {
-                self.cancel(address, index, &effect, ran_at);
-                self.entity(address).timers.insert(name.clone(), timer);
-            }
-            return;
-        }
-        self.cancel(address, index, &effect, ran_at);
-        let entity = self.entities.entry(address.clone()).or_default();
-        match effect {
-            Effect::Return(reply) => self.deliveries[index].reply = Some(reply),
-            Effect::Defer => match self.deliveries[index].task.origin {
-                Origin::Timer { .. } | Origin::Callback(_) => {
-                    entity.unheard.extend([(index, None)])
-                }
-                Origin::Client | Origin::Entity | Origin::Query | Origin::Job(_) => {
-                    entity.deferred.extend([index]);
-                }
-            },
-            Effect::Reply { id, reply } => {
-                let Some(call) = self.ids.get(&id) else {
-                    return;
-                };
-                if let Some(late) = entity.unheard.get_mut(call) {
-                    late.get_or_insert(reply);
-                } else if entity.deferred.remove(call) {
-                    self.deliveries[*call].reply = Some(reply);
-                    self.counts.hit("replied later");
-                }
-            }
-            Effect::Delete => {
-                entity.timers.clear();
-                for late in entity.unheard.values_mut() {
-                    late.get_or_insert(Reply::new("failed", "deleted"));
-                }
-                for deferred in std::mem::take(&mut entity.deferred) {
-                    self.deliveries[deferred].reply = Some(Reply::new("failed", "deleted"));
-                    self.counts.hit("deleted an entity that owed a reply");
-                }
-            }
-            Effect::Send { call, callback, .. } => {
-                self.in_flight += i64::from(!self.may_lose(&call.target.entity));
-                self.in_flight += i64::from(!callback.is_empty());
-            }
-            Effect::Ask { callback, .. } => self.in_flight += i64::from(!callback.is_empty()),
-            Effect::Errand(errand) => self.begin_errand(index, position, errand, ran_at),
-            Effect::Event(event) => entity.events.push(event),
-            Effect::State(_)
-            | Effect::Map { .. }
-            | Effect::Timer { .. }
-            | Effect::Cancel(_)
-            | Effect::Trace(_) => {}
-        }
     }
 }

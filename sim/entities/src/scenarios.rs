@@ -142,11 +142,13 @@ impl Scenario<'_> {
     #[track_caller]
     fn task(&mut self) -> Task {
         let (supervisor, text) = self.receive("task");
-        let fields = Vec::from_iter(text.splitn(7, '|'));
+        // The caller and the trace follow these.
+        let fields = Vec::from_iter(text.split('|').take(12));
+        let call = format!("{}|{}", fields[2], fields[6..].join("|"));
         Task {
             supervisor,
             number: fields[0].into(),
-            call: format!("{}|{}", fields[2], fields[6]),
+            call: call.trim_end_matches('|').into(),
         }
     }
 

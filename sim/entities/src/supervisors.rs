@@ -393,7 +393,9 @@ impl<'a> Supervisors<'a> {
         {
             return violated(
                 "routes",
-                format!("{kind} sends {call}, but the application has no such type or task"),
+                format!(
+                    "{kind} sends {call}, but the application has no such type or task: import it by name in the main file"
+                ),
             );
         }
         Ok(())

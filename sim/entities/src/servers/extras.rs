@@ -12,6 +12,8 @@ use chatroom_sim::random::Choice;
 
 /// The function of all jobs.
 pub(super) const FUNCTION: &str = "work";
+/// Where the id of the trace ends in a `traceparent`.
+const TRACE_ID_END: usize = 35;
 const MAPS: [&str; 2] = ["notes", "notes2"];
 /// Some begin with others, and the last sorts by its UTF-8.
 const ITEMS: [&str; 5] = ["a", "a b", "ab", "z", "é"];
@@ -49,7 +51,6 @@ pub(super) fn effects(
     if !task.lineage.caller.is_empty() && choice.on("traces").chance(300) {
         // As a worker's tracer does, this names another span of the same trace.
         let (own, new) = (&task.lineage.trace, any_trace(choice));
-        const TRACE_ID_END: usize = 35;
         let trace = own.get(..TRACE_ID_END);
         effects.extend(trace.map(|trace| Effect::Trace([trace, &new[TRACE_ID_END..]].concat())));
     }
