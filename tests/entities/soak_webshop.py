@@ -43,7 +43,7 @@ OPEN = ["reserving", "approving", "charging"]
 
 
 class Provider(BaseHTTPRequestHandler):
-    """Takes each idempotency key once, declines some cards, and loses some replies."""
+    """Takes each idempotency key once, declines some cards, and delays or loses some replies."""
 
     def do_POST(self):
         with suppress(OSError, json.JSONDecodeError):
@@ -54,6 +54,7 @@ class Provider(BaseHTTPRequestHandler):
             else:
                 decision = body["order"], 402 if random.random() < 0.05 else 200
                 _, status = self.server.charges.setdefault(self.headers["Idempotency-Key"], decision)
+            time.sleep(0.5 if random.random() < 0.02 else 0)
             self.send_response(503 if random.random() < 0.05 else status)
             self.end_headers()
 
@@ -151,9 +152,12 @@ def shop(host, number, numbers, placed):
         item = "piano" if luck < 0.1 else random.choice(["lamp", "chair"])
         assert (answer := user.call(order, "place", item=item)) == (200, None), answer
         placed.append(order)
-        if luck < 0.04:
+        is_decided, is_cancelled = luck < 0.04, random.random() < 0.03
+        while (is_decided or is_cancelled) and user.call(order, "get")[1][0] == "reserving":
+            time.sleep(0.02)
+        if is_decided:
             assert (answer := manager.call(order, "decide", approve=luck < 0.03))[0] in (200, 409), answer
-        if random.random() < 0.05:
+        if is_cancelled:
             assert (answer := user.call(order, "cancel"))[0] in (200, 409), answer
         if random.random() < 0.02:
             assert next(user.find(owner=user.name, sort="-placed", limit=1)) == order
@@ -196,7 +200,7 @@ def check(grid, payments, placed):
     assert list(manager.find(sort="placed")) == by_date
 
     statuses = Counter(order["status"] for order in orders.values())
-    assert statuses.keys().isdisjoint(OPEN) and statuses["paid"] and statuses["expired"], statuses
+    assert statuses.keys().isdisjoint(OPEN) and statuses["paid"] and statuses["expired"] and statuses["cancelled"], statuses
     delays = [order["changed"] - order["due"] for order in orders.values() if order["status"] == "expired"]
     assert min(delays) >= 0, f"an order expired {-min(delays)} s early"
 

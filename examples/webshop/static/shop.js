@@ -43,7 +43,7 @@ async function showOrder(key, row) {
 
 async function showOrders() {
   const { keys } = await find("Order", { ...(isManager ? { status: "approving" } : { owner: user }), sort: "-placed", limit: 50 });
-  for (const key of keys.reverse().filter((key) => !rows.has(key))) {
+  for (const key of keys.reverse().filter((found) => !rows.has(found))) {
     const row = $("order").content.firstElementChild.cloneNode(true);
     rows.set(key, row);
     $("orders").prepend(row);

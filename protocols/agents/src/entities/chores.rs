@@ -8,9 +8,7 @@ use crate::agent::Turn;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// How many small states a step indexes, and how many records it removes. All buckets of a shard may
-/// take a step in the same slot of the log.
-pub(super) const STEP: usize = 128;
+/// How many records a step removes. All buckets of a shard may take a step in the same slot of the log.
 const MAX_REMOVED: usize = 256;
 /// The pause between two steps, and that before the next look at a shard without room.
 const PAUSE: Duration = Duration::from_millis(1);

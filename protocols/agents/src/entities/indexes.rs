@@ -4,7 +4,6 @@
 //! An entry's key is its index's prefix, the [sort key](super::collation) of the field's value, and
 //! the entity's key. A *backfill* adds the entries of the states that are older than the index.
 
-use super::chores::STEP;
 use super::collation::{NULL, sort_key};
 use super::records::{Kind, owner_of, text};
 use super::{Bug, Entities, json};
@@ -17,6 +16,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::find::{Collation, Index};
 use chatroom_store::Pair;
+
+/// How many small states one step of a backfill indexes.
+const STEP: usize = 128;
 
 /// How many bytes of a sort key an entry has, and so a cursor.
 pub(super) const MAX_SORT_KEY: usize = 1_024;
