@@ -6,7 +6,6 @@ import json
 import math
 import re
 import reprlib
-from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -15,7 +14,7 @@ from .protocol import MAX_DELAY, MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":")).encode
-_decode = json.JSONDecoder().decode
+_DECODER = json.JSONDecoder()
 
 
 class Mismatch(ValueError):
@@ -113,10 +112,13 @@ def dumps(data: object, place: str, limit: int = MAX_PAYLOAD) -> str:
     return text
 
 
-def loads(text: str, place: str, decode: Callable[[str], Any] = _decode) -> Any:
+def loads(text: str, place: str, decoder: json.JSONDecoder = _DECODER) -> Any:
     """Parses JSON."""
     try:
-        data = decode(text)
+        # The search for white space around a value takes longer than parsing a small one.
+        data, end = decoder.raw_decode(text) if text.startswith("{") else (None, -1)
+        if end != len(text):
+            data = decoder.decode(text)
     except (ValueError, RecursionError) as error:
         raise Mismatch(f"expected JSON: {error}", place) from None
     if len(text) > MAX_DEPTH:

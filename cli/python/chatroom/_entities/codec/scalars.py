@@ -52,7 +52,7 @@ _DECODERS = {False: json.JSONDecoder(parse_float=_number), True: json.JSONDecode
 
 def loads_exactly(text: str, place: str, *, with_wholes: bool = False) -> Any:
     """Parses JSON, with a `Number` for each float. `with_wholes` lets `2.0` be an integer too, as JSON schemas do."""
-    return wire.loads(text, place, _DECODERS[with_wholes].decode)
+    return wire.loads(text, place, _DECODERS[with_wholes])
 
 
 def _integer(data: Any) -> Any:
