@@ -1,7 +1,9 @@
 """Maps and queries in a `Harness`, beyond the cases that the SDK in Rust passes too."""
 
+import asyncio
 import dataclasses
 import random
+import secrets
 import unittest
 from typing import Optional
 from unittest import mock
@@ -15,10 +17,16 @@ class Line:
     stars: int = 0
 
 
+@dataclasses.dataclass
+class Mark:
+    token: str = dataclasses.field(default_factory=secrets.token_hex)
+
+
 @chatroom.entity
 class Book:
     lines: chatroom.Map[Line] = chatroom.Map()
     numbers: chatroom.Map[int] = chatroom.Map()
+    marks: chatroom.Map[Mark] = chatroom.Map()
     # What `act` and `look` do.
     _action = None
 
@@ -105,6 +113,17 @@ class Maps(unittest.TestCase):
         self.act(lambda book, ctx: book.lines["a"].words.append("y"))
         self.assertEqual(items.values["a"], '{"words":["y"],"stars":0,"new":1}')
 
+    def test_a_generated_default_is_no_change_unless_the_call_can_store_it(self):
+        def token(book, ctx):
+            return book.marks["a"].token + "".join(book.marks)
+
+        self.stored.maps["marks"].put("a", "{}")
+        self.assertTrue(self.act(token, "look"))
+        self.assertEqual(self.act(token), self.act(token, "look"))
+        self.stored.maps["marks"].put("a", "{}")
+        self.assertTrue(self.act(lambda book, ctx: ctx.delete() or token(book, ctx)))
+        self.assertIsNone(self.harness.state(Book, "a"))
+
     def test_an_unreadable_item_leaves_the_call_waiting_even_if_it_is_caught(self):
         def swallow(book, ctx):
             try:
@@ -142,6 +161,24 @@ class Maps(unittest.TestCase):
         self.act(lambda book, ctx: kept.append(book.numbers))
         self.assertRaisesRegex(RuntimeError, "a change of Book.numbers came after", kept[0].update, a=1)
         self.assertRaises(RuntimeError, self.harness.advance, 0)
+
+    def test_a_change_in_place_after_the_end_is_reported(self):
+        tasks = []
+
+        def later(work):
+            async def background(book):
+                await asyncio.sleep(60)
+                work(book.lines["a"].words)
+
+            async def handler(book, ctx):
+                book.lines.setdefault("a", Line([]))
+                tasks.append(asyncio.create_task(background(book)))
+
+            return handler
+
+        self.act(later(len))
+        with self.assertRaisesRegex(RuntimeError, "the state of Book changed after its handler had ended"):
+            self.act(later(lambda words: words.append("lost")))
 
     def test_a_wrong_declaration_is_explained(self):
         filled = chatroom.Map()

@@ -143,6 +143,18 @@ class Tasks(Work):
         self.assertRaisesRegex(NameError, "typo", self.harness.advance, 1)
         self.assertEqual(self.harness.events(Desk, "a"), [1, 1, 1])
 
+    def test_a_start_that_lacks_its_empty_arguments_fails_the_call(self):
+        @chatroom.task
+        def sweep(task, depth: int = 1) -> int:
+            return depth
+
+        with self.assertRaisesRegex(TypeError, r"ctx.start\(sweep\) has started nothing.*ctx.start\(sweep\)\(\)"):
+            self.act(lambda desk, ctx: ctx.start(sweep, then=desk.ended) and None)
+        self.act(lambda desk, ctx: ctx.start(sweep, then=desk.ended)())
+        # A function that needs arguments may be started for each of no items.
+        self.act(lambda desk, ctx: list(map(ctx.start(charge), [])))
+        self.assertEqual(self.results(), ["ok: 1"])
+
     def test_an_event_after_the_end_raises(self):
         kept = []
 
@@ -231,6 +243,17 @@ class Dates(Work):
         self.act(lambda desk, ctx: ctx.cancel("note"))
         self.harness.advance(timedelta(days=2))
         self.assertEqual(self.results(), [" 01 03:30", " 02 03:30"])
+
+    def test_a_call_must_name_its_different_schedules_of_one_handler(self):
+        def schedules(*specs):
+            return lambda desk, ctx: [ctx.every(rule, name=name).note(text) for rule, name, text in specs]
+
+        for second in [("0 17 * * *", None, "a"), ("0 9 * * *", None, "b")]:
+            with self.assertRaisesRegex(ValueError, "ctx.every: expected a `name` for a second schedule of note"):
+                self.act(schedules(("0 9 * * *", None, "a"), second))
+        self.act(schedules(("0 9 * * *", None, "a"), ("0 9 * * *", None, "a"), ("0 17 * * *", "late", "b")))
+        self.harness.advance(timedelta(days=1))
+        self.assertEqual(self.results(), ["a", "b"])
 
     def test_runs_that_a_blocked_key_has_missed_fire_once(self):
         def block(desk, ctx):

@@ -48,8 +48,10 @@ class Context:
         "_is_deferred",
         "_kind",
         "_maps",
+        "_schedules",
         "_scope",
         "_starts",
+        "_unstarted",
         "caller",
         "id",
         "key",
@@ -70,10 +72,14 @@ class Context:
         self.traceparent = traceparent
         """The W3C `traceparent` of the chain of calls that this one belongs to, or empty."""
         self._scope, self._kind, self._instance = scope, kind, instance
-        self._maps = {name: vars(instance)[name] for name in kind.maps}
+        self._maps = {name: vars(instance)[name] for name in kind.maps} if kind.maps else {}
         self._date = int(task.date) if task.date else time.time_ns() // 1_000_000
         self._effects: list[protocol.Effect] = []
         self._starts = 0
+        # The name of the function for each result of `start` that should be called, and has not been.
+        self._unstarted: dict[object, str] = {}
+        # Those that have no `name`, by their handlers.
+        self._schedules: dict[str, protocol.Every] = {}
         self._is_deferred = False
         # The fields at the call of `delete`, if there was one.
         self._final_state: dict[str, Any] | None = None
@@ -140,8 +146,13 @@ class Context:
         callback = self._callback(then, context)
         holder = "" if name is None else wire.name(name, "ctx.start: name")
         numbers = [str(number) for number in (wire.milliseconds(delay, "ctx.start: delay"), *function.policy)]
+        token, parameters = object(), function.signature.parameters
+        if parameters.codecs.keys() <= parameters.defaults.keys():
+            # Without arguments, the second pair of parentheses is easily forgotten.
+            self._unstarted[token] = function.name
 
         def start(*args: P.args, **kwargs: P.kwargs) -> str:
+            self._unstarted.pop(token, None)
             arguments = function.signature.dump_arguments(args, kwargs)
             with self._scope.lock:
                 self._add(protocol.Start._make([holder, *numbers, function.name, arguments, *callback]))
@@ -198,7 +209,11 @@ class Context:
             raise error.within("ctx.every") from None
 
         def every(call: tuple[str, str]) -> protocol.Effect:
-            return protocol.Every(call[0] if name is None else self._name(name), text, zone, str(self._date), *call)
+            effect = protocol.Every(call[0] if name is None else self._name(name), text, zone, str(self._date), *call)
+            if name is None and self._schedules.setdefault(effect.handler, effect) != effect:
+                problem = f"expected a `name` for a second schedule of {effect.handler}, which would replace the first"
+                raise wire.Mismatch(problem, "ctx.every")
+            return effect
 
         return self._timer("ctx.every", every)
 
@@ -208,6 +223,7 @@ class Context:
         Does nothing if there is none of that name.
         """
         self._add(protocol.Cancel(wire.name(name, "timer")))
+        self._schedules.pop(name, None)
 
     def events(self, after: int = 0, limit: int | None = None, *, last: int | None = None) -> list[EntityEvent]:
         """Returns this entity's retained events above the number `after`: at most `limit`, or the `last` few.
@@ -242,6 +258,7 @@ class Context:
         with self._scope.lock:
             self._check_allowed(protocol.Delete)
             self._final_state = self._fields()
+            self._scope.keeps_changes = False
 
     def defer(self) -> str:
         """Leaves the caller waiting, and returns a token for `reply` or `refuse` in a later call of this entity."""
@@ -266,6 +283,10 @@ class Context:
 
     def _check_allowed(self, effect: type[protocol.Effect]) -> None:
         self._scope.check_change(f"the effect `{protocol.VERBS[effect]}`")
+
+    def _check_started(self) -> None:
+        for name in self._unstarted.values():
+            raise TypeError(f"ctx.start({name}) has started nothing: expected its arguments, as in ctx.start({name})()")
 
     def _fields(self) -> dict[str, Any]:
         """Returns the data of each field as it is now, and the changes of each map."""

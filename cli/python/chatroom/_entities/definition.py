@@ -326,13 +326,23 @@ class EntityType:
         """Returns an instance for a state's JSON, which is empty for a new entity."""
         instance = object.__new__(self.cls)
         data = self.upgraded(wire.loads(state, self.name)) if state else {}
-        items = {name: maps.load(self.name, name, codec, data.pop(name, {})) for name, codec in self.maps.items()}
+        items = {}
+        for name, codec in self.maps.items():
+            items[name] = maps.load(self.name, name, codec, data.pop(name, {}))
         try:
             instance.__dict__ = self.fields.decode(data, {} if unknown is None else unknown, instance)
         except Mismatch as error:
             raise error.within(self.name) from None
-        instance.__dict__.update(items)
+        if items:
+            instance.__dict__.update(items)
         return instance
+
+    def map_changes(self, instance: object) -> list[protocol.Effect]:
+        """Returns the effects that store what has been done to the maps of an instance."""
+        changes = []
+        for name in self.maps:
+            changes += maps.changes(vars(instance)[name])
+        return changes
 
     def dump(self, instance: object, unknown: Unknown = None) -> str:
         """Checks the state of an instance, and returns its JSON, without the maps."""

@@ -23,6 +23,9 @@ _CONTROL = re.compile("[\x00-\x1f]")
 class Source(Protocol):
     """The run of a handler, as its maps see it."""
 
+    # Whether a change of an item would be stored.
+    keeps_changes: bool
+
     def read(self, *request: str) -> list[str]:
         """Returns the data for the fields of a `read`."""
 
@@ -82,7 +85,12 @@ class Map(MutableMapping[str, V]):
         if key in self._assigned:
             return self._assigned[key]
         if key not in self._read:
-            self._read[key] = self._decode(key, self._unknown)
+            value = self._decode(key, self._unknown)
+            if self._source is not None and not self._source.keeps_changes:
+                # A default that the decoding has generated is no change of the handler's.
+                self._stored[key] = self._encode(key, value, self._unknown)
+            # Another thread may have got the value meanwhile, and be changing it.
+            self._read.setdefault(key, value)
         return self._read[key]
 
     def __contains__(self, key: object) -> bool:
@@ -201,7 +209,8 @@ class Map(MutableMapping[str, V]):
             return 0, []
         if (bounds, reverse, size) not in self._pages:
             count, *page = self._source.read("items", self._name, *bounds, "desc" if reverse else "asc", str(size))
-            self._stored.update(zip(page[::2], page[1::2]))
+            for key, text in zip(page[::2], page[1::2]):
+                self._stored.setdefault(key, text)
             self._pages[bounds, reverse, size] = int(count), page[::2]
             self._pages[bounds, False, 0] = int(count), []
         return self._pages[bounds, reverse, size]

@@ -16,6 +16,7 @@ class Scope:
 
     def __init__(self, host: Host, task: protocol.Task, *, is_query: bool) -> None:
         self.host, self.task, self.is_query = host, task, is_query
+        self.keeps_changes = not is_query
         # With this lock, an effect from another thread either precedes the end or raises.
         self.lock = threading.RLock()
         # Why the run can't commit, even if the handler catches the exception that has told it so.

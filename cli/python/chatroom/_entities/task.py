@@ -107,7 +107,7 @@ def _upgrade(kind: EntityType, task: Task) -> str:
     if task.state:
         unknown: Unknown = {}
         instance = kind.load(task.state, unknown)
-        effects += [change for name in kind.maps for change in maps.changes(vars(instance)[name])]
+        effects += kind.map_changes(instance)
         if (state := kind.dump(instance, unknown)) != task.state:
             effects.append(protocol.State(state))
     return _done(task, effects)
@@ -144,13 +144,13 @@ def _done(task: Task, effects: list[Effect]) -> str:
 
 
 def _check_unchanged(
-    kind: EntityType, fields: dict[str, Any], state: str, report: Callable[[BaseException], None]
+    kind: EntityType, fields: dict[str, Any], state: str, changes: list[Effect], report: Callable[[BaseException], None]
 ) -> None:
     """Reports a change in the fields of an instance that has outlived its call."""
     instance = object.__new__(kind.cls)
     instance.__dict__ = fields
     with contextlib.suppress(Mismatch):
-        if kind.dump(instance) == state:
+        if kind.dump(instance) == state and kind.map_changes(instance) == changes:
             return
     report(
         RuntimeError(
@@ -197,6 +197,7 @@ class _Call(Run):
         self._before = task.state or ("" if kind.has_generated_default else kind.dump(self._instance))
         # The known fields of the state that the handler left, unless it deleted the entity.
         self._after = ""
+        self._map_changes: list[Effect] = []
         self._scope = Scope(host, task, is_query=handler.is_query)
         self._span = Span(host, task)
         self._context = Context(self._scope, kind, self._instance, self._span.traceparent)
@@ -221,6 +222,7 @@ class _Call(Run):
             raise Retry(self._scope.obstacle)
         if error := self._reads.end():
             raise error
+        self._context._check_started()
         effects = [self._reply(value)]
         if self._task.trace not in ("", self._span.traceparent) and not self._handler.is_query:
             effects.append(protocol.Trace(self._span.traceparent))
@@ -237,17 +239,17 @@ class _Call(Run):
                 raise Mismatch("expected no assignment to a Map: use its methods, such as clear and update", place)
         if self._initial is not None:
             self._check_fields(self._initial, "expected no change in a query")
-            self._after = self._kind.dump(self._instance)
+            self._after, self._map_changes = self._kind.dump(self._instance), self._kind.map_changes(self._instance)
             return []
         if (final := self._context._final_state) is not None:
             self._check_fields(final, "expected no change after ctx.delete(), which would discard it")
             return [protocol.Delete()]
-        changes = [change for items in self._context._maps.values() for change in maps.changes(items)]
+        changes = self._map_changes = self._kind.map_changes(self._instance)
         state = self._kind.dump(self._instance, self._unknown)
         self._after = self._kind.dump(self._instance) if self._unknown else state
         # Only a key with a state is listed.
         if state != self._before or (changes and not self._task.state):
-            changes.append(protocol.State(state))
+            return [*changes, protocol.State(state)]
         return changes
 
     def _check_fields(self, earlier: dict[str, Any], problem: str) -> None:
@@ -274,7 +276,8 @@ class _Call(Run):
         del self._instance, self._context, self._unknown
         if self._after and (instance := self._released()) is not None:
             report = functools.partial(self._host.report, self._task)
-            weakref.finalize(instance, _check_unchanged, self._kind, vars(instance), self._after, report)
+            outcome = self._after, self._map_changes
+            weakref.finalize(instance, _check_unchanged, self._kind, vars(instance), *outcome, report)
 
     def _failed(self, error: BaseException) -> str:
         self._scope.end(has_succeeded=False)
