@@ -12,6 +12,7 @@
 
 mod chores;
 mod collation;
+mod dated;
 mod dates;
 mod dead_letters;
 mod effects;
@@ -30,6 +31,7 @@ mod mailbox;
 mod maps;
 mod pending;
 mod ports;
+mod post_record;
 mod posts;
 pub(crate) mod quota;
 mod reads;

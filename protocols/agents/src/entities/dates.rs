@@ -4,11 +4,11 @@
 //! next, as its supervisors tell it. The present date is not stored, so a clock that was wrong
 //! leaves no trace, except in the plans that were made by it. Those are made again.
 
+use super::dated::{Dated, Stage, index_key};
 use super::records::{Kind, name_of, number_of, owner_of};
 use super::timers::{MINUTE, Timer};
 use super::{Bug, Entities};
 use crate::agent::Turn;
-use crate::codec::{Read, Write};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::dates::{Plan, Schedule};
 use chatroom_entity_protocol::{Invocation, Lineage};
@@ -20,83 +20,6 @@ const GRACE: u64 = 2_000;
 /// A clock that goes back by more milliseconds than this has been corrected, and schedules follow
 /// it. After a smaller step they wait, and so repeat no run.
 const CORRECTION: u64 = 3 * 3_600_000;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
-    /// It waits for its date.
-    Planned,
-    /// A schedule's call is in the mailbox.
-    Fired,
-    /// A schedule waits for a supervisor to tell its next date.
-    Unplanned,
-    /// The supervisor knew none. The question is repeated at the timer's deadline.
-    Unanswered,
-}
-
-/// What a timer for a date has beside its call.
-#[derive(Clone, Copy)]
-pub(super) struct Dated<'a> {
-    /// Is new in each stage, so that a late plan is ignored. It also orders equal dates.
-    number: u64,
-    pub(super) stage: Stage,
-    /// When it is due if it is planned, and otherwise the date after which it is due next.
-    pub(super) date: u64,
-    /// The date on which a schedule was last planned.
-    planned_on: u64,
-    pub(super) schedule: Option<Schedule<'a>>,
-}
-
-impl<'a> Dated<'a> {
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
-        for number in [self.number, self.stage as u64, self.date, self.planned_on] {
-            out.number(number);
-        }
-        out.list(self.schedule, |out, schedule| {
-            out.bytes(schedule.rule.as_bytes());
-            out.bytes(schedule.zone.as_bytes());
-            out.number(schedule.from);
-        });
-    }
-
-    pub(super) fn read(from: &mut &'a [u8]) -> Option<Self> {
-        const STAGES: [Stage; 4] = [
-            Stage::Planned,
-            Stage::Fired,
-            Stage::Unplanned,
-            Stage::Unanswered,
-        ];
-        let read_schedule = |from: &mut &'a [u8]| {
-            Some(Schedule {
-                rule: from.text()?,
-                zone: from.text()?,
-                from: from.number()?,
-            })
-        };
-        Some(Self {
-            number: from.number()?,
-            stage: *STAGES.get(from.small::<usize>()?)?,
-            date: from.number()?,
-            planned_on: from.number()?,
-            schedule: from.list(read_schedule)?.pop(),
-        })
-    }
-
-    /// Returns the keys of the records through which the timer is found.
-    pub(super) fn index_keys(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
-        let (due, planned_on) = match self.stage {
-            Stage::Planned => (Some(self.date), self.schedule.map(|_| self.planned_on)),
-            Stage::Unplanned => (None, Some(u64::MAX)),
-            Stage::Fired | Stage::Unanswered => (None, None),
-        };
-        let due = due.map(|date| index_key(Kind::Date, date, self.number));
-        due.into_iter()
-            .chain(planned_on.map(|date| index_key(Kind::Plan, date, self.number)))
-    }
-}
-
-fn index_key(kind: Kind, date: u64, number: u64) -> Vec<u8> {
-    kind.with("", [date, number].map(u64::to_be_bytes).as_flattened())
-}
 
 /// A schedule that needs its next date.
 pub(crate) struct Unplanned<'a> {

@@ -6,7 +6,7 @@
 //! its share evicts about as many bytes as it adds.
 
 use super::mailbox::{Call, Caller, MAX_KEPT_REASON};
-use super::posts::{History, Post};
+use super::post_record::{History, Post};
 use super::records::{Counter, Kind, number_of, text};
 use super::{Bug, Entities};
 use crate::agent::Turn;

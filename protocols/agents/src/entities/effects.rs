@@ -2,7 +2,7 @@
 
 use super::dead_letters::Work;
 use super::mailbox::{Call, Caller};
-use super::posts::{History, Post, Target};
+use super::post_record::{History, Post, Target};
 use super::records::Kind;
 use super::timers::{Timer, due_time};
 use super::traces::passed_on;

@@ -6,7 +6,8 @@
 //! lease lapses. The job then ends, or pauses and returns to its old place in the queue.
 
 use super::mailbox::MAX_KEPT_REASON;
-use super::posts::{HAD_BEGUN, NEVER_BEGAN, read_policy, write_policy};
+use super::post_record::{read_policy, write_policy};
+use super::posts::{HAD_BEGUN, NEVER_BEGAN};
 use super::records::{Kind, number_of, owner_of, text};
 use super::timers::due_time;
 use super::traces::{read_lineage, write_lineage};

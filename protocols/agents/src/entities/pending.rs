@@ -1,9 +1,9 @@
 //! Lists what an entity waits for: its timers and posts, or the jobs of a function.
 
 use super::Entities;
-use super::dates;
+use super::dated;
 use super::jobs::Job;
-use super::posts::{self, Post, Target};
+use super::post_record::{self, Post, Target};
 use super::records::{Kind, name_of, number_of};
 use super::timers::Timer;
 use crate::agent::Turn;
@@ -45,7 +45,7 @@ fn describe_timer(record: Pair<'_>) -> Option<Entry<'_>> {
     };
     if let Some(dated) = timer.dated {
         entry.kind = PendingKind::Date;
-        entry.date = (dated.stage == dates::Stage::Planned).then_some(dated.date);
+        entry.date = (dated.stage == dated::Stage::Planned).then_some(dated.date);
         if let Some(schedule) = dated.schedule {
             entry.kind = PendingKind::Schedule;
             entry.detail = match schedule.rule.parse::<u64>() {
@@ -53,10 +53,10 @@ fn describe_timer(record: Pair<'_>) -> Option<Entry<'_>> {
                 Err(_) => format!("{} in {}", schedule.rule, schedule.zone),
             };
             entry.detail += match dated.stage {
-                dates::Stage::Planned => "",
-                dates::Stage::Fired => "; its call is in the mailbox",
-                dates::Stage::Unplanned => "; it waits for a supervisor to tell the next date",
-                dates::Stage::Unanswered => "; the supervisor knows no next date",
+                dated::Stage::Planned => "",
+                dated::Stage::Fired => "; its call is in the mailbox",
+                dated::Stage::Unplanned => "; it waits for a supervisor to tell the next date",
+                dated::Stage::Unanswered => "; the supervisor knows no next date",
             };
         }
     }
@@ -72,7 +72,7 @@ fn describe_post(record: Pair<'_>) -> Entry<'_> {
         history,
         ..
     } = Post::decode(record.value);
-    let is_delayed = history.stage == posts::Stage::Delayed;
+    let is_delayed = history.stage == post_record::Stage::Delayed;
     let (kind, id, target, detail) = match target {
         Target::Entity { key, .. } => {
             let target = format!("{route}.{}", invocation.handler);
@@ -81,8 +81,8 @@ fn describe_post(record: Pair<'_>) -> Entry<'_> {
         Target::Job { id, .. } => {
             let detail = match history.stage {
                 _ if history.is_cancelled => "cancelled; it waits for its attempt to stop",
-                posts::Stage::Lost => "its type has lost it",
-                posts::Stage::Delayed | posts::Stage::Sent => history.setback,
+                post_record::Stage::Lost => "its type has lost it",
+                post_record::Stage::Delayed | post_record::Stage::Sent => history.setback,
             };
             (
                 PendingKind::Job,

@@ -8,21 +8,20 @@
 //! job whose result is on its way is never taken for lost.
 
 use super::dead_letters::Work;
-use super::mailbox::{Call, Caller, Details, read_invocation, write_invocation};
+use super::mailbox::{Call, Caller, Details};
 use super::ports::{OnReply, Port, Receipt};
+use super::post_record::{Post, Stage, Target};
 use super::records::{Kind, number_of, owner_of};
 use super::timers::{HOUR, MINUTE, coarse_deadline, due_time};
-use super::traces::{read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::Turn;
-use crate::codec::{Read, Write};
+use crate::codec::Read;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_entity_protocol::job::Policy;
 use chatroom_entity_protocol::job_messages::{Action, JobRequest, News};
 use chatroom_entity_protocol::limits::LEASE;
-use chatroom_entity_protocol::{AgentCall, Code, Fields, Invocation, Lineage, Outcome};
+use chatroom_entity_protocol::{AgentCall, Code, Fields, Outcome};
 use chatroom_machine::Duration;
 
 pub(super) const NEVER_BEGAN: &str = "cancelled before it began";
@@ -31,134 +30,7 @@ pub(super) const HAD_BEGUN: &str = "cancelled after it had begun, so it may have
 pub(super) const POST_MARK: &str = "\t";
 const LOST: &str = "the type that kept the task was removed, reset or restored, so the task may or may not have had its effect";
 
-#[derive(Clone, Copy)]
-pub(super) enum Target<'a> {
-    Entity { key: &'a str, timeout: Option<u64> },
-    Job { id: &'a str, policy: Policy },
-}
-
-/// What happens at the deadline of a post's record depends on this.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Stage {
-    /// It leaves then.
-    #[default]
-    Delayed,
-    /// A send times out then, and a job is asked for.
-    Sent,
-    /// The job fails then, since the lease of any attempt has lapsed.
-    Lost,
-}
-
-/// What has happened to a post.
-#[derive(Clone, Copy, Default)]
-pub(super) struct History<'a> {
-    pub(super) stage: Stage,
-    /// Of its [`Receipt`].
-    epoch: u64,
-    /// The log time in microseconds at which it left.
-    pub(super) since: u64,
-    /// Whether the callback waits only until no attempt of the job runs.
-    pub(super) is_cancelled: bool,
-    /// As for a [call](Call::is_repaired).
-    pub(super) is_repaired: bool,
-    /// Why the job's last attempt has had no result.
-    pub(super) setback: &'a str,
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct Post<'a> {
-    /// Empty if it has none, or no longer holds it.
-    pub(super) name: &'a str,
-    pub(super) route: &'a str,
-    pub(super) target: Target<'a>,
-    /// Once it has left, the arguments are kept only for a dead letter.
-    pub(super) invocation: Invocation<'a>,
-    pub(super) callback: Option<Invocation<'a>>,
-    pub(super) lineage: Lineage<'a>,
-    pub(super) history: History<'a>,
-}
-
-pub(super) fn write_policy(out: &mut Vec<u8>, policy: Policy) {
-    for number in [
-        policy.attempts,
-        policy.timeout,
-        policy.backoff,
-        policy.concurrency,
-    ] {
-        out.number(number);
-    }
-}
-
-pub(super) fn read_policy(from: &mut &[u8]) -> Option<Policy> {
-    Some(Policy {
-        attempts: from.number()?,
-        timeout: from.number()?,
-        backoff: from.number()?,
-        concurrency: from.number()?,
-    })
-}
-
-impl<'a> Post<'a> {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        out.bytes(self.name.as_bytes());
-        out.bytes(self.route.as_bytes());
-        match self.target {
-            Target::Entity { key, timeout } => {
-                out.push(0);
-                out.bytes(key.as_bytes());
-                out.numbers(timeout.as_slice());
-            }
-            Target::Job { id, policy } => {
-                out.push(1);
-                out.bytes(id.as_bytes());
-                write_policy(&mut out, policy);
-            }
-        }
-        write_invocation(&mut out, self.invocation);
-        out.list(self.callback, write_invocation);
-        write_lineage(&mut out, self.lineage);
-        let history = self.history;
-        out.push(history.stage as u8);
-        out.number(history.epoch);
-        out.number(history.since);
-        out.extend([history.is_cancelled, history.is_repaired].map(u8::from));
-        out.bytes(history.setback.as_bytes());
-        out
-    }
-
-    pub(super) fn decode(mut from: &'a [u8]) -> Self {
-        const STAGES: [Stage; 3] = [Stage::Delayed, Stage::Sent, Stage::Lost];
-        let mut read = || {
-            Some(Self {
-                name: from.text()?,
-                route: from.text()?,
-                target: match from.byte()? {
-                    0 => Target::Entity {
-                        key: from.text()?,
-                        timeout: from.numbers()?.pop(),
-                    },
-                    _ => Target::Job {
-                        id: from.text()?,
-                        policy: read_policy(&mut from)?,
-                    },
-                },
-                invocation: read_invocation(&mut from)?,
-                callback: from.list(read_invocation)?.pop(),
-                lineage: read_lineage(&mut from)?,
-                history: History {
-                    stage: *STAGES.get(usize::from(from.byte()?))?,
-                    epoch: from.number()?,
-                    since: from.number()?,
-                    is_cancelled: from.flag()?,
-                    is_repaired: from.flag()?,
-                    setback: from.text()?,
-                },
-            })
-        };
-        read().expect("the post was encoded here")
-    }
-
+impl Post<'_> {
     /// Sends a message whose replies find the post's record, which has the key `record`.
     fn send(&self, turn: &mut Turn<'_>, record: &[u8], message: String) {
         let receipt = Receipt {

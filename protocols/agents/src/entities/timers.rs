@@ -2,7 +2,7 @@
 //!
 //! The timers of an agent can't be cancelled, so only the earliest deadline gets one, the *alarm*.
 
-use super::dates::Dated;
+use super::dated::Dated;
 use super::mailbox::{Caller, Details, read_invocation, write_invocation};
 use super::records::{Kind, number_of, owner_of};
 use super::traces::{read_lineage, write_lineage};

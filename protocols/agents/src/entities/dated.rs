@@ -1,0 +1,83 @@
+//! The part of a timer's record that only [dates and schedules](super::dates) have.
+
+use super::records::Kind;
+use crate::codec::{Read, Write};
+use alloc::vec::Vec;
+use chatroom_entity_protocol::dates::Schedule;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It waits for its date.
+    Planned,
+    /// A schedule's call is in the mailbox.
+    Fired,
+    /// A schedule waits for a supervisor to tell its next date.
+    Unplanned,
+    /// The supervisor knew none. The question is repeated at the timer's deadline.
+    Unanswered,
+}
+
+/// What a timer for a date has beside its call.
+#[derive(Clone, Copy)]
+pub(super) struct Dated<'a> {
+    /// Is new in each stage, so that a late plan is ignored. It also orders equal dates.
+    pub(super) number: u64,
+    pub(super) stage: Stage,
+    /// When it is due if it is planned, and otherwise the date after which it is due next.
+    pub(super) date: u64,
+    /// The date on which a schedule was last planned.
+    pub(super) planned_on: u64,
+    pub(super) schedule: Option<Schedule<'a>>,
+}
+
+impl<'a> Dated<'a> {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        for number in [self.number, self.stage as u64, self.date, self.planned_on] {
+            out.number(number);
+        }
+        out.list(self.schedule, |out, schedule| {
+            out.bytes(schedule.rule.as_bytes());
+            out.bytes(schedule.zone.as_bytes());
+            out.number(schedule.from);
+        });
+    }
+
+    pub(super) fn read(from: &mut &'a [u8]) -> Option<Self> {
+        const STAGES: [Stage; 4] = [
+            Stage::Planned,
+            Stage::Fired,
+            Stage::Unplanned,
+            Stage::Unanswered,
+        ];
+        let read_schedule = |from: &mut &'a [u8]| {
+            Some(Schedule {
+                rule: from.text()?,
+                zone: from.text()?,
+                from: from.number()?,
+            })
+        };
+        Some(Self {
+            number: from.number()?,
+            stage: *STAGES.get(from.small::<usize>()?)?,
+            date: from.number()?,
+            planned_on: from.number()?,
+            schedule: from.list(read_schedule)?.pop(),
+        })
+    }
+
+    /// Returns the keys of the records through which the timer is found.
+    pub(super) fn index_keys(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let (due, planned_on) = match self.stage {
+            Stage::Planned => (Some(self.date), self.schedule.map(|_| self.planned_on)),
+            Stage::Unplanned => (None, Some(u64::MAX)),
+            Stage::Fired | Stage::Unanswered => (None, None),
+        };
+        let due = due.map(|date| index_key(Kind::Date, date, self.number));
+        due.into_iter()
+            .chain(planned_on.map(|date| index_key(Kind::Plan, date, self.number)))
+    }
+}
+
+pub(super) fn index_key(kind: Kind, date: u64, number: u64) -> Vec<u8> {
+    kind.with("", [date, number].map(u64::to_be_bytes).as_flattened())
+}
