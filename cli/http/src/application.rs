@@ -122,7 +122,13 @@ impl Application {
         question: Question<'_>,
         limit: Duration,
     ) -> Result<String, Failure> {
-        if !self.manifest()?.authorizes {
+        let manifest = self.manifest()?;
+        // No worker would ever run such a call, so it would stay among the jobs, and use their quota.
+        if let Some(name) = (manifest.job_types()).find(|name| name == question.entity_type) {
+            let message = format!("{name} keeps tasks: expected an entity type");
+            return Err(Failure::new(Code::NotFound, message));
+        }
+        if !manifest.authorizes {
             return Ok(String::new());
         }
         let asked = async {
@@ -224,7 +230,7 @@ mod tests {
     async fn admit(application: &Application) -> Result<String, String> {
         let question = Question {
             action: Action::Events,
-            entity_type: "A",
+            entity_type: "task-a",
             key: "k",
             headers: &HeaderMap::new(),
         };
@@ -281,6 +287,19 @@ mod tests {
                 assert!(admit(&application).await.unwrap_err().starts_with("503"));
             }
         });
+    }
+
+    #[test]
+    fn the_type_that_keeps_jobs_is_not_served() {
+        for authorizes in [false, true] {
+            let application = Application::new(|_, reply| reply.send(Outcome::Ok(r#""ann""#)));
+            application.set_manifest(Arc::new(Manifest {
+                authorizes,
+                tasks: vec!["a".into()],
+                ..Manifest::default()
+            }));
+            run(async { assert!(admit(&application).await.unwrap_err().starts_with("404")) });
+        }
     }
 
     #[test]
