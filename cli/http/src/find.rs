@@ -6,14 +6,15 @@
 use crate::application::{Action, Question};
 use crate::response::{self, Failure, Response};
 use crate::routes::{Site, parameters};
-use chatroom_client::entities::sans_io::{Request, parse_found};
-use chatroom_client::entities::{Code, Comparison, Error, Find};
+use chatroom_client::entities::sans_io::{Outcome, Request, parse_found};
+use chatroom_client::entities::{Code, Comparison, Error, Find, Page};
 use chatroom_entity_protocol::find::Collation;
 use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_PAGE};
 use chatroom_manifest::{Index, Manifest};
 use hyper::http::request::Parts;
 use serde_json::{Number, Value, json};
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 /// The parameters that are no conditions. A field with such a name needs the suffix `.eq`.
 pub(crate) const OPTIONS: [&str; 3] = ["sort", "limit", "after"];
@@ -165,7 +166,8 @@ pub(crate) async fn find(
         }
         error
     };
-    let request = Request::find(entity_type, find).map_err(no_page)?;
+    // The hook gets only valid names.
+    Request::find(entity_type, find.clone()).map_err(no_page)?;
     let question = Question {
         action: Action::Find(&equal),
         entity_type,
@@ -173,9 +175,31 @@ pub(crate) async fn find(
         headers: &head.headers,
     };
     site.admit(question).await?;
-    let page = parse_found(&site.ask(request, site.timeout).await.map_err(no_page)?);
+    let ask = async |find| (site.ask(Request::find(entity_type, find)?, site.timeout)).await;
+    let page = skip_empty(find, site.timeout, ask).await.map_err(no_page)?;
     let page = json!({ "keys": page.keys, "next": page.next });
     Ok(response::json(page.to_string()))
+}
+
+/// Returns the first page that has keys, or is the last. The cursor of any other one spells out a
+/// key that does not match, and so may be another user's.
+async fn skip_empty(
+    mut find: Find,
+    limit: Duration,
+    mut ask: impl AsyncFnMut(Find) -> Outcome,
+) -> Result<Page, Error> {
+    let start = Instant::now();
+    loop {
+        let page = parse_found(&ask(find.clone()).await?);
+        match &page.next {
+            Some(cursor) if page.keys.is_empty() => find = find.after(cursor),
+            _ => return Ok(page),
+        }
+        if start.elapsed() >= limit {
+            let message = format!("the search has found no key within {limit:?}");
+            return Err(Error::new(Code::Unavailable, message));
+        }
+    }
 }
 
 /// Returns a search, and the JSON object of the fields that must equal one value. All that it finds
@@ -298,6 +322,25 @@ mod tests {
             parsed("total.ge=5&sort=-owner&limit=3&after=c").unwrap().0,
             expected
         );
+    }
+
+    #[test]
+    fn the_cursor_of_an_empty_page_stays_in_the_gateway() {
+        let search = |last: &str, limit| {
+            let mut replies = [("", "a"), ("a", "b"), ("b", last)].into_iter();
+            let ask = async |find| {
+                let (after, reply) = replies.next().unwrap();
+                assert_eq!(find, Find::new().after(after));
+                Ok(reply.into())
+            };
+            let page = futures_lite::future::block_on(skip_empty(Find::new(), limit, ask));
+            page.map(|page| (page.keys, page.next))
+        };
+        let found = (vec!["key".into()], Some("c".into()));
+        assert_eq!(search("c\tkey", Duration::MAX).unwrap(), found);
+        assert_eq!(search("", Duration::MAX).unwrap(), (vec![], None));
+        let late = search("", Duration::ZERO).unwrap_err();
+        assert_eq!(late.code, Code::Unavailable);
     }
 
     #[test]
