@@ -33,6 +33,9 @@ pub struct Request {
     pub conditions: Map<String, Value>,
     /// The HTTP headers, with names in lower case.
     pub headers: BTreeMap<String, String>,
+    /// The arguments in the client's order, on which the handler's call may depend.
+    #[serde(skip)]
+    sent: Option<Json>,
 }
 
 /// What a [`Request`] asks for.
@@ -78,21 +81,70 @@ impl Request {
         if self.action != Action::Call || self.entity_type != E::NAME {
             return None;
         }
+        let arguments = Json::of("the arguments", &self.arguments).ok()?;
+        let sent = self.sent.clone().filter(|sent| *sent == arguments);
         let call = Call {
             handler: self.handler.clone(),
-            arguments: Json::of("the arguments", &self.arguments).ok()?,
+            arguments: sent.unwrap_or(arguments),
         };
         call.decode_public::<E>().ok()
     }
 }
 
+#[derive(Deserialize)]
+struct Sent {
+    arguments: Option<Json>,
+}
+
 /// Returns the caller.
-pub(crate) fn run(hook: &Hook, request: &str) -> Result<Json> {
-    let caller = hook(&serde_json::from_str(request)?).map_err(|error| {
+pub(crate) fn run(hook: &Hook, json: &str) -> Result<Json> {
+    let request = Request {
+        sent: serde_json::from_str::<Sent>(json)?.arguments,
+        ..serde_json::from_str(json)?
+    };
+    let caller = hook(&request).map_err(|error| {
         if error.kind() == ErrorKind::Refused {
             return error;
         }
         Error::failed(error.reason())
     })?;
     Ok(Json::Scalar(effect::name("the caller", &caller)?.into()))
+}
+
+#[test]
+fn the_hook_reads_the_call_that_the_handler_will_get() {
+    use crate::{Context, Reply, reply};
+    use serde::Serialize;
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Till {}
+
+    #[derive(Debug, Serialize, Deserialize)]
+    enum Order {
+        // Of several members that name a variant, serde takes the first.
+        Book {
+            #[serde(flatten)]
+            entry: Entry,
+        },
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    enum Entry {
+        Give(u32),
+        Take(u32),
+    }
+
+    impl Entity for Till {
+        const NAME: &str = "Till";
+        type Call = Order;
+
+        fn handle(&mut self, _: &mut Context<Self>, _: Order) -> Result<Reply> {
+            reply(())
+        }
+    }
+
+    let hook: Hook = Box::new(|request| Ok(format!("{:?}", request.call::<Till>())));
+    let request = r#"{"type":"Till","handler":"Book","arguments":{"Take":9,"Give":1}}"#;
+    let judged = run(&hook, request).unwrap().to_value();
+    assert_eq!(judged, "Some(Book { entry: Take(9) })");
 }
