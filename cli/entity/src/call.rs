@@ -129,7 +129,9 @@ impl Call {
             Ok(without_fields)
         } else {
             let json = Json::Object([(handler.clone(), arguments.clone())].into());
-            json.read(|path| unknown.push(segments(&path).join(".")))
+            let mut read = |json: &Json| json.read(|path| unknown.push(segments(&path).join(".")));
+            // To JSON Schema, and so to clients that follow it, `5.0` is an integer.
+            read(&json).or_else(|_| read(&json.with_integers()))
         };
         let unknown = unknown.iter().find(|field| !may_ignore(field));
         let call = call.map_err(|error| {
@@ -162,10 +164,7 @@ impl Call {
 }
 
 pub(crate) fn public_handlers<E: Entity>() -> Vec<&'static str> {
-    let handlers = names::of::<E::Call>().variants.iter().copied();
-    handlers
-        .filter(|name| !E::INTERNAL.contains(name))
-        .collect()
+    names::variants_except::<E::Call>(E::INTERNAL)
 }
 
 fn segments(path: &Path<'_>) -> Vec<String> {

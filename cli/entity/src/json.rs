@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess};
 use serde::{Serialize, Serializer};
 use serde_ignored::Path;
-use std::fmt;
+use std::{fmt, mem};
 
 /// The name of the struct in which serde_json passes a number under `arbitrary_precision`.
 const NUMBER: &str = "$serde_json::private::Number";
@@ -94,6 +94,24 @@ impl Json {
         Err(Error::failed(format!(
             "{what} could not be read back: {problem}"
         )))
+    }
+
+    /// Turns each float without a fraction into an integer, unless parsing may have rounded it.
+    pub(crate) fn with_integers(mut self) -> Self {
+        const EXACT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+        let convert = |json: &mut Self| *json = mem::replace(json, NULL.clone()).with_integers();
+        match &mut self {
+            Self::Array(elements) => elements.iter_mut().for_each(convert),
+            Self::Object(fields) => fields.values_mut().for_each(convert),
+            Self::Scalar(value) => {
+                let is_whole = |float: &f64| float.fract() == 0.0 && float.abs() < EXACT;
+                if let Some(float) = value.as_f64().filter(is_whole) {
+                    *value = (float as i64).into();
+                }
+            }
+            Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => {}
+        }
+        self
     }
 
     pub(crate) fn to_value(&self) -> Value {

@@ -4,6 +4,8 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, VariantAccess, Visitor,
 };
+use std::collections::BTreeSet;
+use std::mem;
 
 type Names = &'static [&'static str];
 
@@ -15,6 +17,8 @@ pub(crate) struct TypeNames {
     /// The variant to look into.
     variant: Option<&'static str>,
     has_fields: bool,
+    /// Tells that variant from others, under whichever name it was asked for.
+    identity: String,
 }
 
 pub(crate) fn of<T: DeserializeOwned>() -> TypeNames {
@@ -26,12 +30,31 @@ pub(crate) fn of<T: DeserializeOwned>() -> TypeNames {
 
 /// Returns the fields of an enum's variant, unless they are hidden, as by `serde(flatten)`.
 pub(crate) fn arguments<T: DeserializeOwned>(variant: &'static str) -> Option<Names> {
+    let names = of_variant::<T>(variant);
+    names.has_fields.then_some(names.fields)
+}
+
+/// Returns the names of an enum's variants, except for the `excluded` ones and their aliases.
+pub(crate) fn variants_except<T: DeserializeOwned>(excluded: Names) -> Vec<&'static str> {
+    let identity = |name: &&'static str| of_variant::<T>(name).identity;
+    let mut names = of::<T>().variants.to_vec();
+    let identities = BTreeSet::from_iter(names.iter().map(identity));
+    // Code that was not derived may give all variants the same identity.
+    if identities.len() > 1 {
+        let excluded = BTreeSet::from_iter(excluded.iter().map(identity));
+        names.retain(|name| !excluded.contains(&identity(name)));
+    }
+    names.retain(|name| !excluded.contains(name));
+    names
+}
+
+fn of_variant<T: DeserializeOwned>(variant: &'static str) -> TypeNames {
     let mut names = TypeNames {
         variant: Some(variant),
         ..TypeNames::default()
     };
     let _ = T::deserialize(&mut names);
-    names.has_fields.then_some(names.fields)
+    names
 }
 
 impl<'de> Deserializer<'de> for &mut TypeNames {
@@ -77,7 +100,10 @@ impl<'de> EnumAccess<'de> for &mut TypeNames {
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
         let name = StrDeserializer::new(self.variant.take().unwrap_or_default());
-        Ok((seed.deserialize(name)?, self))
+        // Derived code turns each name into a variant of a private enum.
+        let variant = seed.deserialize(name)?;
+        self.identity = format!("{:?}", mem::discriminant(&variant));
+        Ok((variant, self))
     }
 }
 

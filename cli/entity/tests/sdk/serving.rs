@@ -70,9 +70,29 @@ fn clients_reach_no_internal_handler_even_by_its_alias() {
     let mut worker = Worker::start("serve");
     for handler in ["forwarded", "answered", "missing"] {
         let task = format!(r#"client|{handler}|{{"result":{{"Ok":1}},"bonus":1}}"#);
-        assert_contains(worker.task(&task), "done|1|return|not-found|");
+        let answer = worker.task(&task);
+        assert_contains(&answer, "done|1|return|not-found|");
+        // The manifest has the same list.
+        let public = "clients may call: get, add, sell, forward, do";
+        assert!(answer.ends_with(public), "{answer}");
     }
     worker.finish();
+}
+
+#[test]
+fn an_argument_without_a_fraction_is_an_integer() {
+    check(
+        r#"client|add|{"amount":2.0}|{"total":3}
+            done|1|return|ok|5|event|7|state|{"caller":"","total":5}
+        client|add|{"amount":-1e2}
+            done|1|return|refused|too little left
+        client|sell|{"item":{"count":1.0,"parts":[{"count":2.0,"size":2}]}}
+            done|1|return|invalid|Till.sell: unknown field `item.parts.0.size`
+        client|add|{"amount":2.5}
+            done|1|return|invalid|Till.add: field `amount`: invalid type: floating point `2.5`, expected i64
+        client|add|{"amount":9007199254740993.0}
+            done|1|return|invalid|Till.add: field `amount`: invalid type: floating point `9007199254740992.0`, expected i64"#,
+    );
 }
 
 #[test]
