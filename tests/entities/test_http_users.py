@@ -241,6 +241,43 @@ class Deploys(Case):
         self.assertEqual([status(ANN), self.request("GET", "/readyz").status], [503, 503])
 
 
+SUBSCRIPTIONS = """
+    import uuid
+    from datetime import datetime
+    from typing import Optional
+
+    import chatroom
+
+    @chatroom.task
+    def work(task: chatroom.Task) -> None: ...
+
+    @chatroom.entity(index=["customer", "since"])
+    class Sub:
+        customer: Optional[uuid.UUID] = None
+        since: Optional[datetime] = None
+
+        def open(self, ctx, customer: uuid.UUID, since: datetime) -> None:
+            self.customer, self.since = customer, since
+"""
+
+
+class Mistakes(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.app = App(cls, SUBSCRIPTIONS, "--http-timeout", f"{TIMEOUT}s", http=True)
+
+    def test_a_search_takes_the_spelling_that_a_call_has_taken(self):
+        values = {"customer": "AAAAAAAA-0000-0000-0000-00000000000A", "since": "2020-01-01T00:00:00+01:00"}
+        self.assertEqual(self.app.post("/Sub/a/open", values), (200, None))
+        for field, text in values.items():
+            self.assertEqual(json.load(self.request("GET", f"/Sub?{field}={text}"))["keys"], ["a"])
+            self.assert_error(self.request("GET", f"/Sub?{field}=garbage"), 400, "invalid", f'{field}="garbage"')
+
+    def test_the_type_that_keeps_tasks_is_not_found(self):
+        for headers in [{}, {"Prefer": "respond-async"}]:
+            self.assert_error(self.request("POST", "/task-work/x/y", headers=headers), 404, "not-found", "keeps the tasks")
+
+
 class Https(Case):
     def certify(self, source):
         self.app, self.grid = App(self, source, start=False), Servers(1, PROGRAM)

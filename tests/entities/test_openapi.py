@@ -11,9 +11,10 @@ SECRET = "for this test"
 # What the examples lack: an index of each kind.
 INDEXED = """
     import enum
-    from datetime import datetime
+    import uuid
+    from datetime import date, datetime
     from decimal import Decimal
-    from typing import Optional
+    from typing import Literal, Optional, Union
 
     import chatroom
 
@@ -21,7 +22,7 @@ INDEXED = """
         SMALL = "s"
         LARGE = "l"
 
-    @chatroom.entity(index=["size", "limit", "weight", "price", "sold", "is_new"])
+    @chatroom.entity(index=["size", "limit", "weight", "price", "sold", "is_new", "maker", "made", "rank"])
     class Item:
         size: Size = Size.SMALL
         limit: int = 0
@@ -29,6 +30,9 @@ INDEXED = """
         price: Decimal = Decimal(0)
         sold: Optional[datetime] = None
         is_new: bool = True
+        maker: Optional[uuid.UUID] = None
+        made: Optional[date] = None
+        rank: Union[int, Literal["top"]] = 0
 
         def resize(self, ctx, size: Size) -> Size:
             self.size = size

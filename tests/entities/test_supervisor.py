@@ -174,6 +174,37 @@ class OneHost(Case):
         self.release("old")
         self.expect("old", "first", 1)
 
+    def deploy(self, code):
+        deploys = self.app.log().count("a new worker serves")
+        self.app.write(code)
+        self.app.process.send_signal(signal.SIGHUP)
+        until(lambda: self.app.log().count("a new worker serves") > deploys, "the new code serves")
+
+    def test_a_deploy_gives_pending_tasks_its_options(self):
+        for key in "abc":
+            self.begin("wait", key)
+        self.owner("d").start(function="wait")
+        self.deploy(CODE.replace("concurrency=3", "concurrency=4"))
+        until(lambda: self.attempts("d"), "the backlog has the higher limit")
+        # Only the options with which it was started would let this one wait without end.
+        self.owner("e").start(function="wait")
+        self.deploy(CODE.replace("attempts=3, backoff=0.1, concurrency=3", "attempts=1, timeout=0.5, concurrency=5"))
+        until(self.owner("e").get, "the task has ended")
+        self.assertEqual(self.owner("e").get(), ["timeout"])
+        self.assertEqual(self.app.log().count("it did not finish within 500ms"), 1)
+        for key in "abcd":
+            self.release(key)
+            self.expect(key, "first", 1)
+
+    def test_the_type_that_keeps_tasks_has_no_entity_to_call(self):
+        self.begin("wait", "a")
+        for key in ["x", "wait"]:
+            with self.assertRaisesRegex(chatroom.Error, "keeps the tasks of the function wait") as raised:
+                self.client.get("task-wait", key).anything()
+            self.assertEqual(raised.exception.code, "not-found")
+        self.release("a")
+        self.expect("a", "first", 1)
+
     def test_a_task_that_crashes_costs_its_neighbour_one_attempt(self):
         self.begin("cling", "poison")
         self.begin("cling", "innocent")

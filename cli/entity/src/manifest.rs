@@ -68,9 +68,18 @@ pub(crate) fn of(registry: &Registry) -> Result<Value> {
     for (name, entity_type) in &registry.types {
         types.insert((*name).to_owned(), (entity_type.describe)()?);
     }
+    let tasks = registry.functions.iter().map(|(name, function)| {
+        let options = json!({
+            "attempts": function.policy.attempts,
+            "timeout": function.policy.timeout,
+            "backoff": function.policy.backoff,
+            "concurrency": function.policy.concurrency,
+        });
+        ((*name).to_owned(), options)
+    });
     Ok(json!({
         "types": types,
-        "tasks": Vec::from_iter(registry.functions.keys()),
+        "tasks": Map::from_iter(tasks),
         "authorizes": registry.hook.is_some(),
     }))
 }
@@ -82,7 +91,7 @@ pub(crate) fn needs_supervisor(manifest: &Value) -> Option<&'static str> {
     let any = |member: &str| types.values().any(|it| it[member] != json!([]));
     let needs = [
         ("a hook", manifest["authorizes"] == true),
-        ("tasks", manifest["tasks"] != json!([])),
+        ("tasks", manifest["tasks"] != json!({})),
         ("indexes", any("indexes")),
         ("maps", any("maps")),
     ];

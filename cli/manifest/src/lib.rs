@@ -7,5 +7,5 @@
 mod manifest;
 mod schedule;
 
-pub use manifest::{Handler, Index, Manifest, Type, VERSION_FIELD};
+pub use manifest::{Function, Handler, Index, Manifest, Type, VERSION_FIELD};
 pub use schedule::next_date;

@@ -1,9 +1,9 @@
 //! The message `manifest`, which docs/entities/ENTITY-PROTOCOL.md specifies.
 
 use chatroom_entity_protocol::find::{self, Collation, Declaration};
-use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
+use chatroom_entity_protocol::job::{JOB_TYPE_PREFIX, Policy};
 use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
-use chatroom_entity_protocol::{Request, is_name, is_type_name};
+use chatroom_entity_protocol::{Fields, Request, is_name, is_type_name};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -17,8 +17,8 @@ pub const VERSION_FIELD: &str = "$version";
 pub struct Manifest {
     /// The entity types, by name.
     pub types: BTreeMap<String, Type>,
-    /// The names of the functions that run as jobs.
-    pub tasks: Vec<String>,
+    /// The functions that run as jobs, by name.
+    pub tasks: BTreeMap<String, Function>,
     /// Whether it has a hook that decides about the gateway's requests.
     pub authorizes: bool,
     /// The JSON schemas that others refer to as `#/components/schemas/NAME`.
@@ -36,6 +36,10 @@ impl Manifest {
                 "task {name:?}: expected at most {limit} ASCII letters, digits, `_` or `-`"
             ));
         }
+        for (name, function) in &manifest.tasks {
+            Policy::parse(&mut Fields::new(&function.policy().to_string()))
+                .map_err(|failure| format!("task {name:?}: {}", failure.reason))?;
+        }
         for (name, entity_type) in &manifest.types {
             entity_type
                 .check()
@@ -46,7 +50,44 @@ impl Manifest {
 
     /// Returns the names of the types that keep the jobs of its functions.
     pub fn job_types(&self) -> impl Iterator<Item = String> {
-        (self.tasks.iter()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
+        (self.tasks.keys()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
+    }
+
+    /// Fails with the reason if a type only keeps jobs, and so has no entity to call. Its name does
+    /// not tell, since that of an entity type may have the same prefix.
+    pub fn check_has_entities(&self, entity_type: &str) -> Result<(), String> {
+        match entity_type.strip_prefix(JOB_TYPE_PREFIX) {
+            Some(name)
+                if self.tasks.contains_key(name) && !self.types.contains_key(entity_type) =>
+            {
+                Err(format!(
+                    "{entity_type} keeps the tasks of the function {name}: expected an entity type"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The options of a function that runs as jobs, as in [`Policy`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Function {
+    attempts: u64,
+    timeout: u64,
+    backoff: u64,
+    concurrency: u64,
+}
+
+impl Function {
+    /// Returns how its jobs are run.
+    #[must_use]
+    pub const fn policy(&self) -> Policy {
+        Policy {
+            attempts: self.attempts,
+            timeout: self.timeout,
+            backoff: self.backoff,
+            concurrency: self.concurrency,
+        }
     }
 }
 
@@ -166,11 +207,33 @@ mod tests {
         );
     }
 
+    fn with_task(name: &str, concurrency: u64) -> String {
+        let options =
+            format!(r#""attempts":1,"timeout":1,"backoff":0,"concurrency":{concurrency}"#);
+        format!(r#"{{"types": {{"task-x": {{}}}}, "tasks": {{"{name}": {{{options}}}}}}}"#)
+    }
+
+    #[test]
+    fn an_entity_type_may_have_the_prefix_of_those_that_keep_jobs() {
+        for (task, entity_type, has_entities) in [
+            ("f", "task-f", false),
+            ("f", "f", true),
+            ("f", "task-x", true),
+            ("f", "task-other", true),
+            ("x", "task-x", true),
+        ] {
+            let manifest = Manifest::parse(&with_task(task, 1)).unwrap();
+            let checked = manifest.check_has_entities(entity_type);
+            assert_eq!(checked.is_ok(), has_entities, "{task} {entity_type}");
+        }
+    }
+
     #[test]
     fn what_a_server_would_refuse_is_named() {
         let of_type = |members: &str| format!(r#"{{"types": {{"T": {{{members}}}}}}}"#);
         for (json, start) in [
-            (r#"{"tasks": ["größe"]}"#.into(), "task \"größe\""),
+            (with_task("größe", 1), "task \"größe\""),
+            (with_task("f", 0), "task \"f\": concurrency"),
             (
                 of_type(r#""indexes": [{"field": "a", "collation": "odd"}]"#),
                 "T: collation \"odd\"",

@@ -278,7 +278,8 @@ class Cases(unittest.TestCase):
             )
         with worker, ours, ours.makefile("rb") as answers:
             manifest = json.loads(answers.readline().removeprefix(b"manifest\t"))
-            self.assertEqual((manifest["tasks"], manifest["authorizes"]), (["work"], True))
+            work = {"attempts": 2, "timeout": 60_000, "backoff": 1_000, "concurrency": 3}
+            self.assertEqual((manifest["tasks"], manifest["authorizes"]), ({"work": work}, True))
             self.assertEqual(manifest["types"]["Puppet"]["maps"], ["notes"])
             self.assertTrue(manifest["types"]["Puppet"]["handlers"]["look"]["query"])
             self.assertEqual(answers.readline(), b"hello\t1\tPuppet\n")

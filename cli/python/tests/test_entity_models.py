@@ -238,7 +238,7 @@ class Models(unittest.TestCase):
     def test_generated_calls_meet_the_constraints_and_the_schemas(self):
         random.seed(0)
         types = {"Cart": type_of(Cart)}
-        described, calls = json.loads(manifest(types, [], False)), make_calls(types, [], 60)
+        described, calls = json.loads(manifest(types, {}, False)), make_calls(types, [], 60)
         for call in calls:
             self.load(call["handler"], json.dumps(call["arguments"]))
             schema = described["types"]["Cart"]["handlers"][call["handler"]]["arguments"]

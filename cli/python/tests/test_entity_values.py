@@ -26,6 +26,7 @@ from unittest import mock
 import chatroom
 from chatroom._entities.codec import INFERRED, Schemas, codec_for, loads_exactly
 from chatroom._entities.definition import type_of
+from chatroom._entities.jobs import Policy, TaskFunction
 from chatroom._entities.manifest import manifest
 from chatroom.testing._values import generate
 
@@ -386,9 +387,13 @@ class Description(unittest.TestCase):
             @chatroom.internal
             def hidden(self, ctx): ...
 
-        data = json.loads(manifest({"Order": type_of(Order), "Hook": type_of(Hook)}, ["charge"], True))
+        def charge(task): ...
+
+        tasks = {"charge": TaskFunction(charge, Policy(1, 2, 3, 4))}
+        data = json.loads(manifest({"Order": type_of(Order), "Hook": type_of(Hook)}, tasks, True))
+        options = {"attempts": 1, "timeout": 2, "backoff": 3, "concurrency": 4}
         order = data["types"]["Order"]
-        self.assertEqual((data["tasks"], data["authorizes"]), (["charge"], True))
+        self.assertEqual((data["tasks"], data["authorizes"]), ({"charge": options}, True))
         self.assertEqual((order["upgrades_to"], order["maps"]), (2, ["notes"]))
         self.assertEqual(
             [(index["field"], index["collation"], index["default"]) for index in order["indexes"]],

@@ -417,7 +417,7 @@ class Worker(unittest.TestCase):
         both = "import chatroom\n@chatroom.task\ndef work(task): ...\n@chatroom.authorize\ndef hook(request): ...\n"
         (self.folder / "other.py").write_text(both)
         self.start("import other" + APPLICATION, None, version="2")
-        self.assertIn('"tasks":["work"],"authorizes":true', self.ask())
+        self.assertRegex(self.ask(), r'"tasks":\{"work":\{[^}]+\}\},"authorizes":true')
         for second, message in [("hook", "are both the task work"), ("work", "both have @chatroom.authorize")]:
             self.start("import other\n" + both.replace(second, "spare") + APPLICATION, "", version="2")
             self.assertEqual(self.process.wait(TIMEOUT), 1)

@@ -20,6 +20,7 @@ use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use chatroom_entity_protocol::{
     Assignment, Code, Effect, FromWorker, Hello, MANIFEST, Origin, Outcome, Task, TaskId, ToWorker,
 };
+use chatroom_manifest::Manifest;
 use leases::{End, Leases, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -160,8 +161,11 @@ impl Jobs {
             })
     }
 
-    /// Gives further attempts the code of the pool's new main worker.
-    pub(crate) fn deploy(&mut self, has_saved_code: bool) {
+    /// Gives further attempts the code of the pool's new main worker, and its options.
+    pub(crate) fn deploy(&mut self, manifest: &Manifest, has_saved_code: bool) {
+        let functions = manifest.tasks.iter();
+        let policies = functions.map(|(name, function)| (name.clone(), function.policy()));
+        self.leases.policies = policies.collect();
         self.has_saved_code = has_saved_code;
         // A worker may start hours after a deploy, when the files have changed again.
         self.source = if has_saved_code {
@@ -246,6 +250,9 @@ impl Jobs {
     /// Gives an attempt that has its lease to a worker.
     fn place(&mut self, io: &mut impl Io, id: AttemptId) {
         let attempt = self.attempts.get_mut(&id).expect("it has a lease");
+        if let Some(policy) = self.leases.policies.get(&*attempt.function) {
+            attempt.timeout = Duration::from_millis(policy.timeout);
+        }
         let shared = self.workers.iter().find(|(_, worker)| {
             !attempt.is_alone && !worker.is_retired && worker.function == attempt.function
         });

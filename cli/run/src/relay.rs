@@ -10,8 +10,11 @@ use crate::hook::{GATEWAY, Questions};
 use crate::jobs::{self, Jobs};
 use crate::pool::{self, Claim, Pool};
 use crate::program::{Code, Mode, Program};
+use crate::task::Task;
 use crate::workers::{Source, WorkerId, Workers};
-use chatroom_entity_protocol::{OriginKind, Report, SOURCES, ToWorker};
+use chatroom_entity_protocol::{
+    self as protocol, Effect, Fields, OriginKind, Outcome, Report, SOURCES, ToWorker,
+};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::collections::{BTreeMap, VecDeque};
@@ -201,11 +204,25 @@ impl Relay {
                 Received::Task(_, task) if task.origin == OriginKind::Job => {
                     to.jobs.handle_offer(&task.fields);
                 }
-                Received::Task(number, task) => to.pool.handle_task(self, claim(number), task),
+                Received::Task(number, task) => self.pass_call(&mut to.pool, claim(number), task),
                 Received::Data(number, result) => to.pool.handle_data(self, claim(number), &result),
                 Received::Reply(tag, result) => to.jobs.handle_reply(self, tag, &result),
             }
         }
+    }
+
+    /// Fails a call to a type that only keeps jobs. A worker would let it wait for other code.
+    fn pass_call(&mut self, pool: &mut Pool, claim: Claim, task: Task) {
+        let entity_type = Fields::new(&task.fields).text();
+        if let Some(manifest) = pool.manifest()
+            && let Err(reason) = manifest.check_has_entities(entity_type)
+            && let Some(server) = self.connections.get_mut(&claim.connection)
+        {
+            let effects =
+                &Effect::Return(Outcome::Error(protocol::Code::NotFound, &reason)).to_string();
+            return server.report(claim.number, Report::Done { effects });
+        }
+        pool.handle_task(self, claim, task);
     }
 
     /// Returns whether anything has arrived.

@@ -294,7 +294,7 @@ impl Supervisor {
         };
         self.manifest = Arc::clone(manifest);
         self.application.set_manifest(Arc::clone(manifest));
-        jobs.deploy(pool.has_saved_code());
+        jobs.deploy(manifest, pool.has_saved_code());
         self.upgrades = None;
         self.register_at = Some(Instant::now());
         self.support_due = Some(Instant::now() + SUPPORT_TIMEOUT);

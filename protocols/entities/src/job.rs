@@ -30,7 +30,7 @@ pub struct Policy {
     pub timeout: u64,
     /// The pause after the first. It doubles with each further one.
     pub backoff: u64,
-    /// How many jobs of its function run at a time. The latest start decides for all.
+    /// How many jobs of its function run at a time. The latest start or [`Hold`] decides for all.
     pub concurrency: u64,
 }
 
@@ -131,6 +131,8 @@ pub struct Hold<'a> {
     pub epoch: u64,
     /// The attempts.
     pub tickets: Tickets<'a>,
+    /// That of the supervisor's code. It replaces the one with which the jobs were started.
+    pub policy: Option<Policy>,
 }
 
 impl<'a> Hold<'a> {
@@ -139,13 +141,17 @@ impl<'a> Hold<'a> {
             holder: fields.name("holder")?,
             epoch: fields.number("epoch")?,
             tickets: Tickets::parse(fields.text())?,
+            policy: (!fields.is_empty())
+                .then(|| Policy::parse(&mut fields))
+                .transpose()?,
         })
     }
 }
 
 impl fmt::Display for Hold<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\t{}\t{}", self.holder, self.epoch, self.tickets.0)
+        write!(f, "{}\t{}\t{}", self.holder, self.epoch, self.tickets.0)?;
+        self.policy.map_or(Ok(()), |policy| write!(f, "\t{policy}"))
     }
 }
 

@@ -35,6 +35,7 @@ mod effect;
 mod fields;
 pub mod find;
 mod inbound;
+pub mod instant;
 pub mod job;
 pub mod job_messages;
 pub mod limits;

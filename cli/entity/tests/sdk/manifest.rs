@@ -120,7 +120,9 @@ fn types_are_described() {
 fn so_are_tasks_the_hook_and_the_names_of_arguments() {
     let mut worker = spawn_puppet("serve", "2");
     let manifest = Manifest::parse(&worker.receive()["manifest|".len()..]).unwrap();
-    assert!(manifest.authorizes && manifest.tasks == ["work"]);
+    assert!(manifest.authorizes);
+    let work = json!({"attempts": 2, "timeout": 60_000, "backoff": 1_000, "concurrency": 3});
+    assert_eq!(json!(manifest.tasks), json!({"work": work}));
     let arguments = json!(manifest.types["Puppet"].handlers["run"].arguments);
     assert_eq!(arguments["properties"], json!({"steps": {}}));
     assert_eq!(worker.receive(), "hello|1|Puppet");

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from .codec import Schemas
 from .definition import EntityType, Handler
+from .jobs import TaskFunction
 
 
-def manifest(types: Mapping[str, EntityType], tasks: Iterable[str], authorizes: bool) -> str:
-    """Describes an application's entity types, the names of its tasks, and whether it has a hook."""
+def manifest(types: Mapping[str, EntityType], tasks: Mapping[str, TaskFunction], authorizes: bool) -> str:
+    """Describes an application's entity types, the options of its tasks, and whether it has a hook."""
     schemas = Schemas()
     described = {name: _type(kind, schemas) for name, kind in types.items()}
-    data = {"types": described, "tasks": list(tasks), "authorizes": authorizes, "schemas": schemas.named}
+    policies = {name: function.policy._asdict() for name, function in tasks.items()}
+    data = {"types": described, "tasks": policies, "authorizes": authorizes, "schemas": schemas.named}
     # A docstring may have an unpaired surrogate, and a model's schema may have an infinite default.
     text = json.dumps(data, ensure_ascii=False).encode(errors="replace")
     return json.dumps(json.loads(text, parse_constant=lambda _: None), separators=(",", ":"))

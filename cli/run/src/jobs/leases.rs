@@ -4,7 +4,9 @@
 //! or `unavailable`, is sent again by the next *route*, which stands for another connection.
 
 use super::{AttemptId, Io};
-use chatroom_entity_protocol::job::{self, Ending, Held, Hold, JOB_TYPE_PREFIX, Progress, Tickets};
+use chatroom_entity_protocol::job::{
+    self, Ending, Held, Hold, JOB_TYPE_PREFIX, Policy, Progress, Tickets,
+};
 use chatroom_entity_protocol::limits::{LEASE, MAX_REPORT, MAX_WINDOW};
 use chatroom_entity_protocol::{Code, Operation, Outcome, Request, Ticket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -88,6 +90,8 @@ struct Open {
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     holder: String,
+    /// Those of the deployed code, by function. Each `hold` tells the servers.
+    pub(super) policies: BTreeMap<String, Policy>,
     leases: BTreeMap<AttemptId, Lease>,
     tickets: BTreeSet<(Rc<str>, Ticket)>,
     /// Those for which no `hold` has been sent yet.
@@ -198,6 +202,7 @@ impl Leases {
                     holder: &self.holder,
                     epoch,
                     tickets: Tickets::parse(&numbers).expect("they are few enough"),
+                    policy: self.policies.get(&**function).copied(),
                 };
                 self.last_tag += 1;
                 let request = encode(self.last_tag, function, Operation::Hold(hold));

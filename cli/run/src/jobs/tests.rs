@@ -376,7 +376,7 @@ fn a_deploy_lets_attempts_finish_in_their_worker() {
     let mut world = World::new();
     world.start("f", 1, "wait 10");
     world.run(1);
-    world.jobs.deploy(true);
+    world.jobs.deploy(&Manifest::default(), true);
     world.start("f", 1, "wait 1");
     world.run(11);
     assert_eq!(world.ends(), ["ok", "ok"]);
@@ -387,7 +387,7 @@ fn a_deploy_lets_attempts_finish_in_their_worker() {
 #[test]
 fn code_that_does_not_start_costs_no_attempt() {
     let mut world = World::new();
-    world.jobs.deploy(true);
+    world.jobs.deploy(&Manifest::default(), true);
     world.model.is_broken = true;
     world.start("f", 1, "wait 0");
     world.run(1);

@@ -209,12 +209,20 @@ impl Entities {
             .put(&Kind::Job.numbered(function, number), &job.encode());
         self.records
             .put_number(&Kind::JobId.with(function, job.id), number);
-        let limit = job.policy.concurrency;
-        if self.records.read(&limit_key(function), Read::number) > Some(limit) {
+        self.set_limit(function, job.policy.concurrency);
+        self.queue_job(function, number);
+    }
+
+    /// Returns `None` if the function has no jobs.
+    fn limit(&self, function: &str) -> Option<u64> {
+        self.records.read(&limit_key(function), Read::number)
+    }
+
+    fn set_limit(&mut self, function: &str, limit: u64) {
+        if self.limit(function) > Some(limit) {
             self.withdraw_offers(function);
         }
         self.records.put_number(&limit_key(function), limit);
-        self.queue_job(function, number);
     }
 
     fn revisit_job(
@@ -357,6 +365,15 @@ impl Entities {
 
     /// Returns the reply to the request `hold`.
     pub(super) fn hold(&mut self, turn: &Turn<'_>, function: &str, hold: Hold<'_>) -> String {
+        let new_limit = (hold.policy.map(|policy| policy.concurrency))
+            .filter(|new| self.limit(function).is_some_and(|old| old != *new));
+        // The offers that are out were made under the old limit. Those that fit are taken before
+        // the others are withdrawn, or a stream of older code's starts would let none be taken.
+        let mut room = new_limit.map_or(u64::MAX, |limit| {
+            let offers = self.offers(0).filter(|(_, of)| *of == function).count();
+            let running = self.records.count(Kind::Slot.key(function)) - offers;
+            limit.saturating_sub(running as u64)
+        });
         let mut held = Vec::new();
         for number in hold.tickets.numbers() {
             let epoch = hold.epoch;
@@ -364,12 +381,33 @@ impl Entities {
                 holder: hold.holder,
                 ticket: Ticket { epoch, number },
             };
-            if let Some(slot) = self.slot_for(turn, function, lease) {
+            if let Some(slot) = self.slot_for(turn, function, lease)
+                && (room > 0 || !slot.holder.is_empty())
+            {
+                room -= u64::from(slot.holder.is_empty());
+                if let Some(policy) = hold.policy {
+                    self.set_policy(function, slot.job, policy);
+                }
                 held.push((number, slot.is_cancelled));
                 self.lease(turn, function, lease, slot);
             }
         }
+        if let Some(limit) = new_limit {
+            self.set_limit(function, limit);
+            self.fill_slots(function);
+        }
         encode_held(&held)
+    }
+
+    fn set_policy(&mut self, function: &str, number: u64, mut policy: Policy) {
+        let mut job = self.job(function, number).expect("a slot has a job");
+        // The attempt that has the slot counts, even if it is one too many now.
+        policy.attempts = policy.attempts.max(job.failures + 1);
+        if job.policy != policy {
+            job.policy = policy;
+            self.records
+                .replace(&Kind::Job.numbered(function, number), &job.encode());
+        }
     }
 
     /// Returns the reply to the request `emit`.

@@ -68,6 +68,7 @@ fn each_request_keeps_its_text() {
         "result|t|Account|ann|order-17|1|bob",
         "pending|t|Account|ann|",
         "hold|t|task-charge|charge|h|1|7 9",
+        "hold|t|task-charge|charge|h|1|7 9|5|600000|1000|100",
         "emit|t|task-charge|charge|h|1|7|0|\"a\"|\"b\"",
         "end|t|task-charge|charge|h|1|7|timeout|why",
         "end|t|task-charge|charge|h|1|7|again|why",

@@ -167,6 +167,54 @@ fn a_lower_limit_withdraws_offers() {
 }
 
 #[test]
+fn the_concurrency_of_a_hold_applies_to_the_backlog_and_to_offers_that_are_out() {
+    let mut grid = Loop::default();
+    grid.commit(&["start||0|1|9|0|1|f|{}||"; 5].join("|"));
+    let first = grid.hold();
+    grid.ask(&format!("hold|f|s|1|{first}|1|9|0|4"));
+    let [second, third, fourth] = grid.offers()[..] else {
+        panic!("expected three offers")
+    };
+    assert_eq!(
+        grid.ask(&format!("hold|f|s|1|{second} {third} {first}|1|9|0|2")),
+        format!("ok|{second} {first}|")
+    );
+    assert_eq!(grid.ask(&format!("hold|f|s|1|{fourth}")), "ok||");
+    grid.ask(&format!("hold|f|s|1|{first}|1|9|0|1"));
+    for ticket in [first, second] {
+        assert!(grid.offers().is_empty());
+        grid.ask(&format!("end|f|s|1|{ticket}|ok|1"));
+    }
+    for _ in 0..3 {
+        assert_eq!(grid.offers().len(), 1);
+        grid.attempt("ok|1");
+    }
+    grid.ask(&format!("hold|f|s|1|{first}|1|9|0|7"));
+    grid.assert_empty();
+}
+
+#[test]
+fn the_attempts_and_the_backoff_of_a_hold_apply_to_its_jobs() {
+    let mut grid = Loop::default();
+    grid.commit("start||0|1|9|0|1|f|{}|then|{}");
+    let fail = |grid: &mut Loop, policy: &str| {
+        let ticket = grid.offers()[0];
+        grid.ask(&format!("hold|f|s|1|{ticket}|{policy}"));
+        grid.ask(&format!("end|f|s|1|{ticket}|failed|no"));
+    };
+    fail(&mut grid, "5|9|60000|1");
+    grid.wait(SECOND.times(59));
+    assert!(grid.offers().is_empty());
+    grid.wait(SECOND);
+    fail(&mut grid, "1|9|0|1");
+    assert_eq!(
+        callbacks(&mut grid.0),
+        ["then|failed|attempt 2 of 2 may have had its effect: no"]
+    );
+    grid.assert_empty();
+}
+
+#[test]
 fn a_lease_excludes_other_holders_until_it_lapses() {
     let mut grid = Loop::default();
     grid.commit("start||0|2|9|0|1|f|{}|then|{}");
