@@ -123,11 +123,9 @@ impl Application {
         limit: Duration,
     ) -> Result<String, Failure> {
         let manifest = self.manifest()?;
-        // No worker would ever run such a call, so it would stay among the jobs, and use their quota.
-        if let Some(name) = (manifest.job_types()).find(|name| name == question.entity_type) {
-            let message = format!("{name} keeps tasks: expected an entity type");
-            return Err(Failure::new(Code::NotFound, message));
-        }
+        // A server would log such a call, and its result would use the jobs' quota.
+        (manifest.check_has_entities(question.entity_type))
+            .map_err(|message| Failure::new(Code::NotFound, message))?;
         if !manifest.authorizes {
             return Ok(String::new());
         }
@@ -291,11 +289,12 @@ mod tests {
 
     #[test]
     fn the_type_that_keeps_jobs_is_not_served() {
+        let options = json!({ "attempts": 1, "timeout": 1, "backoff": 0, "concurrency": 1 });
         for authorizes in [false, true] {
             let application = Application::new(|_, reply| reply.send(Outcome::Ok(r#""ann""#)));
             application.set_manifest(Arc::new(Manifest {
                 authorizes,
-                tasks: vec!["a".into()],
+                tasks: serde_json::from_value(json!({ "a": options })).unwrap(),
                 ..Manifest::default()
             }));
             run(async { assert!(admit(&application).await.unwrap_err().starts_with("404")) });

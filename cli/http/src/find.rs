@@ -9,6 +9,7 @@ use crate::routes::{Site, parameters};
 use chatroom_client::entities::sans_io::{Outcome, Request, parse_found};
 use chatroom_client::entities::{Code, Comparison, Error, Find, Page};
 use chatroom_entity_protocol::find::Collation;
+use chatroom_entity_protocol::instant;
 use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_PAGE};
 use chatroom_manifest::{Index, Manifest};
 use hyper::http::request::Parts;
@@ -28,7 +29,11 @@ pub(crate) enum Kind {
     Boolean,
     Decimal,
     Instant,
+    Date,
+    Uuid,
     OneOf(Vec<Value>),
+    /// The first of these that can read a value.
+    Union(Vec<Self>),
     /// A value is JSON if it can be, and else a string.
     Unknown,
 }
@@ -50,13 +55,23 @@ impl Kind {
         } = alternatives;
         types.retain(|name| *name != "null");
         values.retain(|value| !value.is_null());
-        match (&types[..], values.is_empty()) {
-            ([], false) => Self::OneOf(values),
-            (["string"], true) => Self::Text,
-            (["integer"], true) => Self::Integer,
-            (["number"], true) => Self::Number,
-            (["boolean"], true) => Self::Boolean,
-            ([], true) if index.default.is_string() => Self::Text,
+        let mut kinds = Vec::from_iter(types.into_iter().map(|name| match name {
+            "string" => Self::Text,
+            "integer" => Self::Integer,
+            "number" => Self::Number,
+            "boolean" => Self::Boolean,
+            "date" => Self::Date,
+            "uuid" => Self::Uuid,
+            _ => Self::Unknown,
+        }));
+        if !values.is_empty() {
+            kinds.push(Self::OneOf(values));
+        }
+        let takes_all = |kind: &Self| matches!(kind, Self::Text | Self::Unknown);
+        match kinds.len() {
+            0 if index.default.is_string() => Self::Text,
+            1 => kinds.remove(0),
+            2.. if !kinds.iter().any(takes_all) => Self::Union(kinds),
             _ => Self::Unknown,
         }
     }
@@ -69,7 +84,12 @@ impl Kind {
             Self::Number | Self::Decimal => json!({ "type": "number" }),
             Self::Boolean => json!({ "type": "boolean" }),
             Self::Instant => json!({ "type": "string", "format": "date-time" }),
+            Self::Date => json!({ "type": "string", "format": "date" }),
+            Self::Uuid => json!({ "type": "string", "format": "uuid" }),
             Self::OneOf(values) => json!({ "enum": values }),
+            Self::Union(kinds) => {
+                json!({ "anyOf": Vec::from_iter(kinds.iter().map(Self::schema)) })
+            }
         }
     }
 
@@ -96,7 +116,32 @@ impl Kind {
                 let quoted = serde_json::from_str::<String>(text);
                 Ok(json!(quoted.as_deref().unwrap_or(text)).to_string())
             }
-            Self::Text | Self::Instant => Ok(json!(text).to_string()),
+            Self::Text => Ok(json!(text).to_string()),
+            Self::Instant => {
+                // The `+` of an offset arrives as a space, unless it was escaped.
+                let mended = (text.rsplit_once(' ')).map(|(time, zone)| format!("{time}+{zone}"));
+                let mut readings = [text].into_iter().chain(mended.as_deref());
+                let date = readings.find(|text| instant::parse(text).is_some());
+                date.map(|date| json!(date).to_string())
+                    .ok_or_else(|| "a date and time such as 2030-01-31T09:00:00Z".into())
+            }
+            Self::Date if text.len() == "YYYY-MM-DD".len() && instant::parse(text).is_some() => {
+                Ok(json!(text).to_string())
+            }
+            Self::Date => Err("a date such as 2030-01-31".into()),
+            // A state has it in lower case.
+            Self::Uuid if is_uuid(text) => Ok(json!(text.to_ascii_lowercase()).to_string()),
+            Self::Uuid => Err("a UUID with hyphens".into()),
+            Self::Union(kinds) => {
+                let mut expected = Vec::new();
+                for kind in kinds {
+                    match kind.read(text) {
+                        Ok(json) => return Ok(json),
+                        Err(what) => expected.push(what),
+                    }
+                }
+                Err(expected.join(", or "))
+            }
             Self::OneOf(values) => {
                 let spell = |value: &Value| {
                     value
@@ -115,7 +160,12 @@ impl Kind {
     }
 }
 
-/// What a JSON schema allows: all values of some types, and some further values.
+fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && (text.bytes()).all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+}
+
+/// What a JSON schema allows: all values of some types or formats, and some further values.
 #[derive(Default)]
 struct Alternatives<'a> {
     types: Vec<&'a str>,
@@ -129,6 +179,8 @@ impl<'a> Alternatives<'a> {
             self.values.push(value.clone());
         } else if schema["enum"].is_array() {
             self.values.extend(list("enum").cloned());
+        } else if let Some(format @ ("date" | "uuid")) = schema["format"].as_str() {
+            self.types.push(format);
         } else if let Some(name) = schema.get("type") {
             self.types
                 .extend(list("type").chain([name]).filter_map(Value::as_str));
@@ -287,6 +339,10 @@ mod tests {
                 { "field": "total", "collation": "decimal" },
                 { "field": "name", "default": "" },
                 { "field": "any", "schema": { "$ref": "#/components/schemas/Loop" } },
+                { "field": "sold", "collation": "instant" },
+                { "field": "day", "schema": { "type": "string", "format": "date" } },
+                { "field": "id", "schema": { "anyOf": [{ "type": "string", "format": "uuid" }, { "type": "null" }] } },
+                { "field": "rank", "schema": { "anyOf": [{ "type": "integer" }, { "const": "top" }] } },
             ] } },
             "schemas": {
                 "Level": { "type": "integer", "enum": [1, 2] },
@@ -310,6 +366,18 @@ mod tests {
             ("total=0.10", r#"{"total":"0.10"}"#),
             ("any=5", r#"{"any":5}"#),
             ("any=%225%22", r#"{"any":"5"}"#),
+            (
+                "id=AAAAAAAA-0000-0000-0000-00000000000A",
+                r#"{"id":"aaaaaaaa-0000-0000-0000-00000000000a"}"#,
+            ),
+            ("day=2024-02-29", r#"{"day":"2024-02-29"}"#),
+            (
+                "sold=2020-01-01T00:00:00+01:00",
+                r#"{"sold":"2020-01-01T00:00:00+01:00"}"#,
+            ),
+            ("sold=2020-01-01+05:00", r#"{"sold":"2020-01-01 05:00"}"#),
+            ("rank=5", r#"{"rank":5}"#),
+            ("rank=top", r#"{"rank":"top"}"#),
             ("owner=ann&owner.eq=bob", "{}"),
             ("owner=ann&owner.is=null", "{}"),
             ("owner.ge=ann", "{}"),
@@ -353,6 +421,12 @@ mod tests {
             ("limit.eq=1%09", "an integer"),
             ("level=3", "one of 1, 2"),
             ("total=x", "a number"),
+            ("id=garbage", "a UUID"),
+            ("id=GAAAAAAA-0000-0000-0000-00000000000A", "a UUID"),
+            ("day.ge=2023-02-29", "a date such as"),
+            ("day=2024-01-01T00:00:00Z", "a date such as"),
+            ("sold=soon", "a date and time"),
+            ("rank=low", "an integer, or one of top"),
             ("limit=0", "1 to 1000"),
             ("limit=1&limit=2", "only one"),
         ] {

@@ -125,13 +125,7 @@ impl Site {
 
     /// Returns the caller of a request that the application admits.
     pub(crate) async fn admit(&self, question: Question<'_>) -> Result<String, Failure> {
-        let entity_type = question.entity_type;
-        let caller = self.application.admit(question, self.timeout).await?;
-        if let Ok(manifest) = self.application.manifest() {
-            (manifest.check_has_entities(entity_type))
-                .map_err(|message| Failure::new(Code::NotFound, message))?;
-        }
-        Ok(caller)
+        self.application.admit(question, self.timeout).await
     }
 
     /// Sends a request to the servers. With a hook, an error may get a public message.
