@@ -45,6 +45,13 @@ pub(super) fn compare(direction: Direction, a: &[u8], b: &[u8]) -> Ordering {
 }
 
 impl Page {
+    /// Returns the position after which the next page begins, unless this is the last. Clients can
+    /// read it, so only that of an empty page is of a key that does not match.
+    pub(crate) fn cursor(&self) -> Option<&[u8]> {
+        let end = self.end.as_ref()?;
+        Some(self.rows.last().map_or(end, |row| &row.position))
+    }
+
     /// Sorts the rows, and ends the page after `limit` of them if there are more.
     pub(super) fn cut(&mut self, direction: Direction, limit: usize) {
         self.rows

@@ -1,6 +1,6 @@
 //! Turns the merged findings of all shards into the reply to `find`.
 //!
-//! A *cursor* is the last position that a page covers, and a checksum, in hexadecimal. The checksum
+//! A *cursor* is the position at which a page has ended, and a checksum, in hexadecimal. The checksum
 //! ties it to one order, in which alone the position has a meaning. It is no secret, since any
 //! position is safe to search from.
 
@@ -80,7 +80,7 @@ impl Finding {
         if !find.after.is_empty() && find.after != self.cursor(&find, &self.after) {
             return Err(wrong_cursor(find.after));
         }
-        let next = page.end.as_ref().map(|end| self.cursor(&find, end));
+        let next = page.cursor().map(|last| self.cursor(&find, last));
         let found = Found {
             next: next.as_deref().unwrap_or_default(),
             keys: page.rows.iter().map(|row| &*row.key).collect(),

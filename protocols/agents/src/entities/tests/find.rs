@@ -44,9 +44,9 @@ fn find_in(shards: &[&[Bucket]], request: &str) -> Result<Vec<String>, Failure> 
     let mut keys = Vec::new();
     let mut after = Some(Vec::new());
     while let Some(position) = after {
-        let Page { rows, end } = page(shards, request, &position).0?;
-        keys.extend(rows.into_iter().map(|row| row.key));
-        after = end;
+        let found = page(shards, request, &position).0?;
+        after = found.cursor().map(Vec::from);
+        keys.extend(found.rows.into_iter().map(|row| row.key));
     }
     Ok(keys)
 }
@@ -201,6 +201,12 @@ fn a_search_that_runs_out_of_work_ends_its_page_early_and_skips_nothing() {
     assert!(first.rows.is_empty() && first.end.is_some());
     let expected = (50..100).flat_map(|n| [format!("{n}-0"), format!("{n}-200000")]);
     assert_eq!(find_in(&shards, request).unwrap(), Vec::from_iter(expected));
+    // This page pauses among keys that do not match, of which its cursor must tell nothing.
+    let first = page(&shards, "n|asc|60||m|eq|0", &[]).0.unwrap();
+    let second = page(&shards, "n|asc|1000||m|eq|0", first.cursor().unwrap());
+    let second = second.0.unwrap();
+    assert_ne!(second.cursor(), second.end.as_deref());
+    assert!(second.cursor().unwrap().ends_with(b"49-200000"));
 }
 
 const FIELDS: [&str; 3] = ["a", "b", "c"];
