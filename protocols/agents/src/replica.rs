@@ -414,7 +414,7 @@ impl Replica {
             (message.bucket, message.from, message.last(), message.after);
         let applied = self.state.last_applied(bucket, from, at.epoch);
         let is_held_off = if from.is_agent() {
-            self.pressure >= Backpressure::Agents || self.state.is_overdrawn(env.scope)
+            self.pressure >= Backpressure::Agents || self.state.is_overdrawn(env.scope, &message)
         } else {
             // Once limits are in the log, the request is logged and refused when it is applied.
             // That way the refusal also reaches a server without a replica.

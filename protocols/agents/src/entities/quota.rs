@@ -6,6 +6,7 @@
 //! the results that are kept for their retries, come out of a bounded *reserve*.
 
 use super::mailbox::{Call, Caller, Setback};
+use super::ports::{OnReply, Port};
 use super::records::{Counter, Kind, number_of};
 use super::sizes::{OVERHEAD, size_of_call, size_of_text};
 use super::{Bug, Entities};
@@ -17,6 +18,7 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::job_messages::News;
 use chatroom_entity_protocol::limits::MAX_MAILBOX;
 use chatroom_entity_protocol::{Code, Effect, Failure};
 
@@ -107,6 +109,21 @@ impl Entities {
             return Err(Failure::new(Code::Full, reason));
         }
         Ok(())
+    }
+
+    /// Returns whether the bucket takes a message beyond [`MESSAGE_LIMIT`]. Posts hold their room
+    /// until their results come, so a shard that they have filled could not drain without those. A
+    /// result that is larger than what it frees waits until the earlier calls have run.
+    pub(crate) fn is_drained_by(&self, port: &str, message: &[u8]) -> bool {
+        let OnReply::Post(key, receipt) = Port::parse(port).on_reply else {
+            return false;
+        };
+        let Some(post) = self.records.get(&Kind::Post.numbered(key, receipt.number)) else {
+            // It is dropped, and must not hold up the results behind it.
+            return true;
+        };
+        !matches!(News::parse(message), Some(News::Events(_)))
+            && (message.len() <= post.len() || self.count_calls() == 0)
     }
 
     fn allowance(&self, call: &Call<'_>, deletes: bool, quota: usize) -> Option<Allowance> {

@@ -6,6 +6,7 @@ use super::{Scope, State};
 use crate::entities::quota::MESSAGE_LIMIT;
 use crate::entities::{Entities, RETENTION};
 use crate::format::Format;
+use crate::message::AgentMessage;
 use crate::settings::Settings;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
@@ -96,9 +97,11 @@ impl State {
             && any.is_some_and(|bucket| bucket.agent_as::<Entities>().is_some())
     }
 
-    /// Returns whether this is a shard of entities that is too full for calls from other agents.
-    pub(crate) fn is_overdrawn(&self, scope: Scope<'_>) -> bool {
+    /// Returns whether this is a shard of entities that is too full for a message from another agent.
+    pub(crate) fn is_overdrawn(&self, scope: Scope<'_>, message: &AgentMessage<'_>) -> bool {
+        let drains = |entities: &Entities| entities.is_drained_by(message.port, message.body);
         scope.agent.kind.is_entity()
             && self.used() / MESSAGE_LIMIT > Store::quota(&self.settings.attributes)
+            && !(self.format >= Format::V3 && self.entities(message.bucket).is_some_and(drains))
     }
 }

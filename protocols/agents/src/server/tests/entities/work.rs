@@ -211,3 +211,27 @@ fn a_job_whose_type_loses_its_state_calls_back() {
         "{callback}"
     );
 }
+
+#[test]
+fn a_shard_that_its_jobs_have_overdrawn_takes_their_results() {
+    let large = "1".repeat(3_000);
+    // A small result passes a call that waits, and a large one needs a bucket without calls.
+    for (result, is_busy) in [("1", true), (&*large.repeat(2), false)] {
+        let owners = AgentSpec {
+            attributes: [("quota".into(), "1000".into())].into(),
+            ..spec("A", "entity", &[1])
+        };
+        let mut grid = Grid::new(3, &[owners, spec("task-f", "entity", &[1])]);
+        let (client, supervisor) = (grid.greet(0), grid.greet(1));
+        grid.exchange(supervisor, "work|w|8|A|task-f");
+        let start = format!("start||0|1|9|0|1|f|{large}");
+        let offer = commit(&mut grid, client, supervisor, &start).remove(0);
+        if is_busy {
+            grid.exchange(client, "call|b|A|bob|h|{}|c|1|1");
+        }
+        let lease = format!("task-f|f|s|{}|{}", field(&offer, 16), field(&offer, 17));
+        grid.exchange(supervisor, &format!("end|w|{lease}|ok|{result}"));
+        grid.news(client);
+        assert_eq!(grid.exchange(client, "pending|p|A|ann"), ["p|ok"]);
+    }
+}
