@@ -203,7 +203,7 @@ class Dialogues(unittest.TestCase):
     def test_a_wrong_condition_is_named(self):
         for conditions, message in [
             ({"note": ""}, "Bill.note has no index: expected owner or total"),
-            ({"total__over": 1}, "Bill.total__over has no index"),
+            ({"total__over": 1}, "total__over: expected total, or total__in or __lt"),
             ({"total__lt": "1"}, "total__lt: expected an instance of Decimal"),
             ({"total__lt": None}, "total__lt: expected a bound"),
             ({"owner__in": "ann"}, "owner__in: expected a list"),

@@ -94,11 +94,11 @@ class Context:
         entity: type[E] | str,
         key: str,
         *,
+        then: Callable[..., object] | None = None,
+        context: Mapping[str, object] | None = None,
         name: str | None = None,
         delay: float | timedelta = 0,
         timeout: float | timedelta | None = None,
-        then: Callable[..., object] | None = None,
-        context: Mapping[str, object] | None = None,
     ) -> Sender[E]:
         """Calls an entity exactly once, after this handler and `delay`: `ctx.send(Account, "ann").deposit(5)`.
 

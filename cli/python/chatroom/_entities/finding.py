@@ -88,7 +88,10 @@ def parse_query(entity: type[Any] | str, keywords: Mapping[str, object]) -> Quer
         query = Query(type_name(entity), None if isinstance(entity, str) else type_of(entity))
         for keyword, given in keywords.items():
             field, _, suffix = keyword.rpartition("__")
-            if not field or suffix not in _COMPARISONS or (query.kind and keyword in query.kind.indexes):
+            indexes = query.kind.indexes if query.kind else {}
+            if field in indexes and keyword not in indexes and suffix not in _COMPARISONS:
+                raise Mismatch(f"expected {field}, or {field}__{' or __'.join(_COMPARISONS)}", keyword)
+            if not field or suffix not in _COMPARISONS or keyword in indexes:
                 field, suffix = keyword, ""
             elif suffix == "in" and field in keywords:
                 raise Mismatch(f"expected either this or {field}", keyword)
