@@ -155,7 +155,11 @@ impl Entities {
         let entries = entries.take_while(|entry| Kind::Plan.is_kind_of(entry.key));
         entries.filter_map(move |entry| {
             let dated = self.timer(entry.value)?.dated?;
-            let schedule = dated.schedule?;
+            let mut schedule = dated.schedule?;
+            if schedule.from > future {
+                // It was set by the wrong clock, and must not wait until the right one gets there.
+                schedule.from = 0;
+            }
             let is_wrong = dated.stage == Stage::Planned || dated.date > future;
             Some(Unplanned {
                 number: number_of(entry.key),

@@ -78,6 +78,16 @@ fn a_schedule_follows_a_corrected_clock_but_repeats_no_run_after_a_small_step() 
 }
 
 #[test]
+fn a_schedule_that_a_wrong_clock_has_set_follows_the_corrected_one() {
+    let host = &mut Alone::default();
+    commit(host, &format!("every|s|@daily|UTC|{}|tick|{{}}", 900 * DAY));
+    assert_eq!(plan(host, 900 * DAY, DAY), Some(901 * DAY));
+    assert_eq!(plan(host, 5, DAY), Some(DAY));
+    assert_eq!(fire(host, DAY, "ok|0"), [DAY]);
+    assert_eq!(plan(host, DAY, DAY), Some(2 * DAY));
+}
+
+#[test]
 fn a_late_plan_is_ignored_and_one_without_a_date_is_asked_for_again() {
     let host = &mut Alone::default();
     let asked = |host: &Alone<Entities>| Some(host.agent.unplanned(0, true).next()?.number);
