@@ -175,6 +175,15 @@ def intrude(user, own, other):
     assert {status for status, _ in answers} == {403}, answers
 
 
+def drain(what, count):
+    """Waits until `count()` is 0. Payments and the one key of the sales may lag far behind, but must not stall."""
+    left = count()
+    print(f"{left} {what} are left", flush=True)
+    while left:
+        until(lambda: time.sleep(1) or count() < left, f"fewer than {left} {what}")
+        left = count()
+
+
 def check(grid, payments, placed):
     def lines(*words):
         command = [grid.program, "entity", *words, "--grid", grid.file, "--timeout", f"{TIMEOUT}s"]
@@ -183,11 +192,13 @@ def check(grid, payments, placed):
     def states(kind):
         return {key: json.loads(state) for key, state in lines("keys", kind)}
 
+    def pending_calls():
+        shown = [line for kind, key, _ in lines("keys", "--busy") for [line] in lines("show", kind, key)]
+        return sum(int(line.split()[-1]) for line in shown if line.startswith("pending calls:"))
+
     manager = Visitor(grid.host, "manager", SECRET)
-    # Payments may lag far behind the orders.
-    while left := sum(1 for _ in manager.find(status=OPEN)):
-        until(lambda: time.sleep(1) or sum(1 for _ in manager.find(status=OPEN)) < left, "another order ends")
-    until(lambda: not lines("keys", "--busy") and not lines("pending", "task-refund", "refund"), "all work is done")
+    drain("open orders", lambda: sum(1 for _ in manager.find(status=OPEN)))
+    drain("pending calls", pending_calls)
     orders = states("Order")
     assert sorted(orders) == sorted(placed)
     for field in ("owner", "status"):
