@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Places orders in examples/webshop, through the gateways of three real servers, under the faults of cluster.py.
 
-Its code is changed only so that approvals expire and reports come within seconds, and orders note those times.
+Its code is changed so that approvals expire and reports come within seconds, and orders note those times. Each user
+also has a stock and a report, since one key takes only a call at a time.
 No user may get at another's order, `find` must have each order once it is placed, and at the end:
 
 - every order has ended, so no date was lost, and none has expired before its date;
@@ -36,7 +37,7 @@ import chatroom
 
 SECRET = "the secret"
 PAYMENTS_PORT = 8000
-CUSTOMERS = 32
+CUSTOMERS = 48
 STOCK = 10**7
 APPROVAL_SECONDS = 10
 OPEN = ["reserving", "approving", "charging"]
@@ -90,6 +91,9 @@ class Shop(Cluster):
              (f"self.due = ctx.date.timestamp() + {APPROVAL_SECONDS}\n"
              f"            ctx.at(ctx.date + timedelta(seconds={APPROVAL_SECONDS}),")),
             ("orders", "self.status = status\n", "self.status, self.changed = status, time.time()\n"),
+            ("orders", "Stock, item,", 'Stock, f"{item}/{self.owner}",'),
+            ("orders", "Stock, self.item)", 'Stock, f"{self.item}/{self.owner}")'),
+            ("orders", 'Sales, "all"', "Sales, self.owner"),
             ("reports", '"0 9 * * *"', '"*/5 * * * * *"'),
             ("stock", "    count: int = 10\n", f"    count: int = {STOCK}\n    added_{self.release}: int = 1\n"),
         ]:
@@ -176,7 +180,7 @@ def intrude(user, own, other):
 
 
 def drain(what, count):
-    """Waits until `count()` is 0. Payments and the one key of the sales may lag far behind, but must not stall."""
+    """Waits until `count()` is 0. Payments may lag far behind, but must not stall."""
     left = count()
     print(f"{left} {what} are left", flush=True)
     while left:
@@ -193,7 +197,9 @@ def check(grid, payments, placed):
         return {key: json.loads(state) for key, state in lines("keys", kind)}
 
     def pending_calls():
-        shown = [line for kind, key, _ in lines("keys", "--busy") for [line] in lines("show", kind, key)]
+        # The reports never cease.
+        busy = [(kind, key) for kind, key, _ in lines("keys", "--busy") if kind != "Sales"]
+        shown = [line for entity in busy for [line] in lines("show", *entity)]
         return sum(int(line.split()[-1]) for line in shown if line.startswith("pending calls:"))
 
     manager = Visitor(grid.host, "manager", SECRET)
@@ -219,10 +225,15 @@ def check(grid, payments, placed):
     kept = [order for key, (order, status) in payments.charges.items() if status == 200 and key not in payments.refunded]
     assert sorted(kept) == sorted(paid), "the payments differ from the paid orders"
     assert len({order for order, _ in payments.charges.values()}) == len(payments.charges), "an order had two payments"
-    sold = Counter(order["item"] for order in paid.values())
-    assert {item: STOCK - stock["count"] for item, stock in states("Stock").items()} == {**dict.fromkeys(states("Stock"), 0), **sold}
+    sold = Counter(f"{order['item']}/{order['owner']}" for order in paid.values())
+    assert {key: STOCK - stock["count"] for key, stock in states("Stock").items() if stock["count"] != STOCK} == sold
+
+    def reported():
+        weeks = [manager.ask("POST", f"/Sales/{key}/last_week")[1] for key in states("Sales")]
+        return sum(Decimal(sales) for week in weeks for _, sales in week)
+
     total = sum(Decimal(order["total"]) for order in paid.values())
-    until(lambda: sum(Decimal(sales) for _, sales in manager.ask("POST", "/Sales/all/last_week")[1]) == total, "all is reported")
+    until(lambda: reported() == total, "all sales are reported")
     assert not lines("keys", "--stuck") and not lines("dead-letters")
     print("orders:", dict(statuses), f"{len(payments.refunded)} refunds")
     print(f"passed: dates came {min(delays):.3f} to {max(delays):.1f} s late")
