@@ -161,7 +161,7 @@ class Users(Case):
         self.assertEqual(first["keys"] + second["keys"], ["17.2", "17.9", "17.10", "17.21"])
         for path, *expected in [
             ("/Order?owner=17&rank=high", 400, "invalid", "an integer"),
-            ("/Order?owner=17&placed.ge=today", 400, "invalid", "RFC 3339"),
+            ("/Order?owner=17&placed.ge=today", 400, "invalid", "a date and time"),
             ("/Order?owner=17&after=x", 404, "not-found", "cursor"),
             ("/Plain", 404, "not-found"),
         ]:
