@@ -83,7 +83,7 @@ impl HttpsOptions {
 #[group(conflicts_with = "grid")]
 pub(crate) struct LocalOptions {
     /// The folder for the data and for grid.toml, which remembers the number and addresses of the
-    /// servers [default: bank.state for bank.py, shop.main.state for main.py in the package shop].
+    /// servers [default: bank.state for bank.py, shop.main.state for the module shop.main].
     #[arg(long, value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,
     /// The number of servers in a new folder [default: 1].
