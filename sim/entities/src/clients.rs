@@ -302,6 +302,7 @@ impl Clients {
                 if application.is_traceable() && self.choice.on(tag).chance(losses) =>
             {
                 history.counts.hit("repeated a call whose reply was lost");
+                history.reply_lost_at = history.now;
             }
             (&Purpose::Call { request }, "ok") if history.requests[request].made.is_submitted => {
                 self.open.remove(&purpose);

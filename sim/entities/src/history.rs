@@ -51,6 +51,8 @@ pub(crate) struct History {
     pub(crate) calendar: Calendar,
     /// When a handler last ran for the first time, or asked for a retry.
     pub(crate) progress_at: u64,
+    /// When a client last discarded a reply on purpose. A run of such losses is not the servers' fault.
+    pub(crate) reply_lost_at: u64,
     /// What happened, with the time of [`clock`](Self::clock).
     pub(crate) timeline: Vec<(u64, Entry)>,
     pub(crate) counts: Sometimes,

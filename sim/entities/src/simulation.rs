@@ -390,6 +390,7 @@ impl Simulation<'_> {
             deliveries,
             requests,
             progress_at,
+            reply_lost_at,
             ..
         } = &self.history;
         if let Some(last) = deliveries.get(MAX_CALLS + requests.len() * MAX_CALLS / 5) {
@@ -402,7 +403,7 @@ impl Simulation<'_> {
                 ),
             );
         }
-        if *now > self.calm_at.max(*progress_at) + DEADLINE
+        if *now > self.calm_at.max(*progress_at).max(*reply_lost_at) + DEADLINE
             && let Some(pending) = self.pending()
         {
             return violated("progress", self.explain(&pending));
