@@ -354,9 +354,10 @@ impl Entities {
             self.records
                 .remove(&Kind::Stuck.numbered(function, slot.job));
         }
-        let millis = match self.injected_bug {
-            Some(Bug::LeaseNotAwaited) => 2_000,
-            _ => LEASE.as_millis() as u64,
+        let millis = if self.injected_bug == Some(Bug::LeaseNotAwaited) {
+            2_000
+        } else {
+            LEASE.as_millis() as u64
         };
         let record = Kind::Slot.numbered(function, ticket);
         self.records
