@@ -156,13 +156,14 @@ pub fn failed_accept_pauses_the_listener<R: Runtime>() {
     // This client stays, so that its descriptor is not released.
     let mut first = running.dial(0);
     expect_echo(&mut first, b"here");
+    // `accept` may fail as soon as the descriptors run out, even before a client waits.
+    let begin = Instant::now();
     let mut files = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
         files.push(file);
     }
     // One descriptor for the client. There is none for the other end.
     files.pop();
-    let begin = Instant::now();
     let mut waits = running.dial(0);
     until("`accept` fails 6 times", || {
         counts.handle_accept_failed.load(Relaxed) >= 6
