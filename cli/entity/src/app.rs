@@ -38,7 +38,7 @@ impl App {
         check_declaration::<E>();
         let previous = self.registry.types.insert(E::NAME, Type::of::<E>());
         assert!(previous.is_none(), "two entity types are named {}", E::NAME);
-        self.simulation.generators.push(Workload::generate::<E>);
+        self.simulation.add_type::<E>();
         self
     }
 

@@ -240,7 +240,12 @@ fn upgrade<E: Entity>(attempt: Attempt<'_>) -> Result<Effects> {
 }
 
 fn load<E: Entity>(attempt: Attempt<'_>) -> Result<(E, Original)> {
-    panics::catch(|| state::load::<E>(attempt.task.state, Some(attempt.reader)))
+    try_to_load(|| state::load::<E>(attempt.task.state, Some(attempt.reader)))
+}
+
+/// Reads a state. After an error or a panic, its calls wait for code that can read it.
+pub(crate) fn try_to_load<T>(load: impl FnOnce() -> Result<T>) -> Result<T> {
+    panics::catch(load)
         .unwrap_or_else(|panic| {
             Err(Error::failed(format!(
                 "panic{}: {}",

@@ -1,7 +1,8 @@
 //! Unit tests of handlers, and simulations of a whole application under faults.
 //!
 //! A [`Harness`] runs one entity without a server. [`simulate`] runs `chatroom test`, which checks
-//! the invariants of an [`App`](crate::App) while servers crash and calls are repeated.
+//! the invariants of an [`App`](crate::App) while servers crash and calls are repeated. A
+//! [`Rehearsal`] does so across a deploy, or from a backup.
 
 mod generator;
 mod harness;
@@ -14,11 +15,13 @@ mod world;
 pub use harness::Harness;
 pub use random::Random;
 pub use workload::Workload;
-pub use world::{Completed, World};
+pub use world::{Completed, Snapshot, World};
 
 use std::env;
+use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// Runs `chatroom test` on an application's executable, with this number of seeds.
 ///
@@ -29,22 +32,74 @@ use std::process::Command;
 /// Panics with the simulator's report if it finds a violation or can't run.
 #[track_caller]
 pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
-    let program = env::var_os("CHATROOM_TEST_BINARY").filter(|path| !path.is_empty());
-    let mut command = Command::new(program.unwrap_or_else(|| "chatroom".into()));
-    command
-        .arg("test")
-        .arg(executable.as_ref())
-        .args(["--seeds", &seeds.to_string()]);
-    match command.output() {
-        Ok(output) => assert!(
-            output.status.success(),
-            "{command:?} ended with {}\n{}{}",
-            output.status,
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        ),
-        Err(error) => panic!(
-            "can't run {command:?}: {error}; put `chatroom` on PATH, or its path in CHATROOM_TEST_BINARY"
-        ),
+    Rehearsal::new(executable).run(seeds);
+}
+
+/// [`simulate`] with the options that rehearse a deploy.
+///
+/// ```no_run
+/// # use chatroom_entity::testing::Rehearsal;
+/// let rehearsal = Rehearsal::new("target/debug/shop").old("deployed/shop");
+/// rehearsal.backup("shop.backup").run(100);
+/// ```
+#[derive(Debug)]
+#[must_use = "a rehearsal does nothing until `run` is called"]
+pub struct Rehearsal(Command);
+
+impl Rehearsal {
+    /// Takes the executable of the new version.
+    pub fn new(executable: impl AsRef<Path>) -> Self {
+        let program = env::var_os("CHATROOM_TEST_BINARY").filter(|path| !path.is_empty());
+        let command = Command::new(program.unwrap_or_else(|| "chatroom".into()));
+        Self(command).with("test").with(executable.as_ref())
+    }
+
+    /// Begins each run with the executable that is deployed now, as `--old` does.
+    pub fn old(self, executable: impl AsRef<Path>) -> Self {
+        self.with("--old").with(executable.as_ref())
+    }
+
+    /// Also goes back to the old version, as `--rollback` does.
+    pub fn rollback(self) -> Self {
+        self.with("--rollback")
+    }
+
+    /// Begins each run with entities of a backup, as `--from` does.
+    pub fn backup(self, file: impl AsRef<Path>) -> Self {
+        self.with("--from").with(file.as_ref())
+    }
+
+    /// Sets how far a run from a backup looks ahead, as `--horizon` does.
+    pub fn horizon(self, time: Duration) -> Self {
+        self.with("--horizon")
+            .with(format!("{}ms", time.as_millis()))
+    }
+
+    /// Runs this number of seeds, and prints the summary with its warnings.
+    ///
+    /// # Panics
+    /// Panics with the simulator's report if it finds a violation or can't run.
+    #[track_caller]
+    pub fn run(self, seeds: u64) {
+        let Self(mut command) = self.with("--seeds").with(seeds.to_string());
+        let output = match command.output() {
+            Ok(output) => output,
+            Err(error) => panic!(
+                "can't run {command:?}: {error}; put `chatroom` on PATH, or its path in CHATROOM_TEST_BINARY"
+            ),
+        };
+        let status = output.status;
+        let report = [output.stdout, output.stderr].concat();
+        let report = String::from_utf8_lossy(&report);
+        assert!(
+            status.success(),
+            "{command:?} ended with {status}\n{report}"
+        );
+        print!("{report}");
+    }
+
+    fn with(mut self, argument: impl AsRef<OsStr>) -> Self {
+        self.0.arg(argument);
+        self
     }
 }

@@ -73,7 +73,7 @@ fn simulate(
                 let link = Link::new(assignment.id, output, Some(input));
                 link.end(simulation.run(assignment, registry, &link)?);
             }
-            None => output.send(simulation.answer(&line)?),
+            None => output.send(simulation.answer(&line, registry)?),
         }
     }
     Ok(())

@@ -9,10 +9,19 @@ use std::collections::BTreeMap;
 type ByType = BTreeMap<TypeId, Box<dyn Any>>;
 type Mock<S> = Box<dyn Fn(S, &mut ByType, &mut Random) -> Result<<S as Service>::Response>>;
 
+/// How often a mock was called in this run.
+struct Usage {
+    service: &'static str,
+    calls: u64,
+    errors: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Mocks {
     /// A `Mock<S>` for each service `S`.
     services: ByType,
+    /// In the order of their declaration, since that of a `TypeId` differs between builds.
+    usages: Vec<Usage>,
     defaults: BTreeMap<TypeId, fn() -> Box<dyn Any>>,
     memories: ByType,
     seed: String,
@@ -36,12 +45,23 @@ impl Mocks {
                 .and_then(|memory| memory.downcast_mut());
             mock(request, memory.expect("every mock has a memory"), random)
         });
-        self.services.insert(TypeId::of::<S>(), Box::new(mock));
+        let replaced = self.services.insert(TypeId::of::<S>(), Box::new(mock));
+        if replaced.is_none() {
+            self.usages.push(Usage {
+                service: type_name::<S>(),
+                calls: 0,
+                errors: 0,
+            });
+        }
     }
 
     pub(crate) fn reset(&mut self, seed: &str) {
         self.seed = seed.to_owned();
         self.randoms.clear();
+        for usage in &mut self.usages {
+            usage.calls = 0;
+            usage.errors = 0;
+        }
         self.memories = self
             .defaults
             .iter()
@@ -70,7 +90,18 @@ impl Mocks {
             .randoms
             .entry(seed)
             .or_insert_with_key(|seed| Random::new(seed));
-        mock(request, &mut self.memories, random)
+        let response = mock(request, &mut self.memories, random);
+        let mut usages = self.usages.iter_mut();
+        if let Some(usage) = usages.find(|usage| usage.service == type_name::<S>()) {
+            usage.calls += 1;
+            usage.errors += u64::from(response.is_err());
+        }
+        response
+    }
+
+    /// Returns the name of each service, with its calls and errors in this run.
+    pub(crate) fn usages(&self) -> impl Iterator<Item = (&str, u64, u64)> {
+        (self.usages.iter()).map(|usage| (usage.service, usage.calls, usage.errors))
     }
 
     #[track_caller]

@@ -1,23 +1,29 @@
 //! Answers the messages of `chatroom test`, one at a time and deterministically.
 
 use super::mocks::Mocks;
-use super::{Random, Workload, World};
+use super::{Random, Workload, World, generator};
+use crate::call::Call;
 use crate::effect::plain;
 use crate::json::Json;
 use crate::task::{self, Registry};
 use crate::worker::link::Link;
-use crate::{Entity, Error, Result, json, panics, state, worker};
+use crate::{Entity, Error, Result, json, names, panics, state, worker};
 use chatroom_entity_protocol::Assignment;
 use chatroom_entity_protocol::testing::{Answer, Question};
+use std::any::Any;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A workload ends early after this many steps that add no call.
 const MAX_EMPTY_STEPS: usize = 10_000;
 /// The built-in invariant that no handler panics or fails.
 const NO_EXCEPTION: &str = "no-exception";
+/// The built-in invariant that this code can read each stored state.
+const SERVABLE: &str = "servable";
 
 /// Takes an entity's key and state.
-type EntityCheck = Box<dyn Fn(&str, &str)>;
+type EntityCheck = Box<dyn Fn(&str, &dyn Any)>;
 type WorldCheck = Box<dyn Fn(&World<'_>)>;
 type Step = Box<dyn Fn(&mut Workload, &mut Random)>;
 
@@ -52,12 +58,38 @@ fn violated(name: &str, reason: &str) -> String {
     Answer::Violated { name, reason }.to_string()
 }
 
+/// What a test needs of an entity type.
+struct Type {
+    load: fn(&str) -> Result<Box<dyn Any>>,
+    handlers: fn() -> BTreeSet<String>,
+}
+
+/// Returns `TYPE.HANDLER` for each handler. serde lists aliases like other names, and only writing
+/// a call shows which one is in use.
+fn handlers<E: Entity>() -> BTreeSet<String> {
+    let mut random = Random::new(E::NAME);
+    let variants = names::of::<E::Call>().variants.iter();
+    let names = variants.map(|&name| {
+        let call = panics::catch(|| {
+            let call = generator::variant::<E::Call>(name, &mut random).ok()?;
+            Call::encode::<E>(&call).ok()
+        });
+        let call = call.ok().flatten();
+        let name = call.as_ref().map_or(name, |call| &call.handler);
+        format!("{}.{name}", E::NAME)
+    });
+    names.collect()
+}
+
 #[derive(Default)]
 pub(crate) struct Simulation {
+    types: BTreeMap<&'static str, Type>,
+    /// The names of all handlers and tasks.
+    handlers: OnceCell<Vec<String>>,
     /// Each with the name of its entity type.
     invariants: Vec<(&'static str, Invariant<EntityCheck>)>,
     at_rest: Vec<Invariant<WorldCheck>>,
-    pub(crate) generators: Vec<fn(&mut Workload, &mut Random)>,
+    generators: Vec<fn(&mut Workload, &mut Random)>,
     workload: Option<Step>,
     warning: Option<&'static str>,
     pub(crate) mocks: Mocks,
@@ -66,13 +98,22 @@ pub(crate) struct Simulation {
 }
 
 impl Simulation {
+    pub(crate) fn add_type<E: Entity>(&mut self) {
+        let entity_type = Type {
+            load: |text| Ok(Box::new(state::load::<E>(text, None)?.0)),
+            handlers: handlers::<E>,
+        };
+        self.types.insert(E::NAME, entity_type);
+        self.generators.push(Workload::generate::<E>);
+    }
+
     pub(crate) fn add_invariant<E: Entity>(
         &mut self,
         name: &str,
         check: impl Fn(&str, &E) + 'static,
     ) {
-        let check: EntityCheck = Box::new(move |key, text| {
-            check(key, &state::load(text, None).expect("unreadable state").0);
+        let check: EntityCheck = Box::new(move |key, state| {
+            check(key, state.downcast_ref().expect("a name has one type"));
         });
         self.invariants.push((E::NAME, Invariant::new(name, check)));
     }
@@ -101,7 +142,7 @@ impl Simulation {
         Ok(answer)
     }
 
-    pub(crate) fn answer(&mut self, line: &str) -> Result<String> {
+    pub(crate) fn answer(&mut self, line: &str, registry: &Registry) -> Result<String> {
         let question = Question::parse(line).ok_or_else(|| worker::unknown_message(line))?;
         Ok(match (question, &self.failure) {
             (Question::Reset { seed }, _) => {
@@ -122,7 +163,9 @@ impl Simulation {
                 },
                 None,
             ) => self.check_entity(entity_type, key, state),
-            (Question::Rest { world }, None) => self.check_world(serde_json::from_str(world)?),
+            (Question::Rest { world }, None) => {
+                self.check_world(serde_json::from_str(world)?, registry)
+            }
         })
     }
 
@@ -168,24 +211,43 @@ impl Simulation {
     }
 
     fn check_entity(&mut self, entity_type: &str, key: &str, state: &str) -> String {
+        let holds = || Answer::Holds(None).to_string();
+        let Some(known) = self.types.get(entity_type).filter(|_| !state.is_empty()) else {
+            return holds();
+        };
+        let state = match task::try_to_load(|| (known.load)(state)) {
+            Ok(state) => state,
+            Err(error) => return violated(SERVABLE, &plain(error.reason())),
+        };
         self.invariants
             .iter_mut()
-            .filter(|(name, _)| *name == entity_type && !state.is_empty())
-            .find_map(|(_, invariant)| invariant.evaluate(|check| check(key, state)))
-            .unwrap_or_else(|| Answer::Holds(None).to_string())
+            .filter(|(name, _)| *name == entity_type)
+            .find_map(|(_, invariant)| invariant.evaluate(|check| check(key, &*state)))
+            .unwrap_or_else(holds)
     }
 
-    fn check_world(&mut self, json: Json) -> String {
-        let world = World {
-            events: json.field("events").to_value(),
-            json,
-            mocks: &self.mocks,
-        };
+    fn check_world(&mut self, json: Json, registry: &Registry) -> String {
+        let world = World::new(json, &self.mocks);
+        let mut warnings = Vec::from_iter(self.warning.map(str::to_owned));
         for invariant in &mut self.at_rest {
-            if let Some(verdict) = invariant.evaluate(|check| check(&world)) {
-                return verdict;
+            let verdict = invariant.evaluate(|check| check(&world));
+            match (verdict, world.take_excuse()) {
+                (None, _) => {}
+                (Some(verdict), None) => return verdict,
+                (Some(_), Some(excuse)) => {
+                    invariant.evaluations -= 1;
+                    let name = &invariant.name;
+                    warnings.push(format!(
+                        "the invariant {name:?} is set aside, since {excuse}"
+                    ));
+                }
             }
         }
+        let handlers = self.handlers.get_or_init(|| {
+            let of_types = self.types.values().flat_map(|it| (it.handlers)());
+            let tasks = registry.functions.keys().map(|name| format!("task {name}"));
+            of_types.chain(tasks).collect()
+        });
         let of_entities = self
             .invariants
             .iter()
@@ -193,7 +255,9 @@ impl Simulation {
         let of_world = self.at_rest.iter().map(|it| (&it.name, it.evaluations));
         let report = json!({
             "invariants": Vec::from_iter(of_entities.chain(of_world)),
-            "warnings": self.warning.as_slice(),
+            "warnings": warnings,
+        "handlers": handlers,
+        "mocks": Vec::from_iter(self.mocks.usages()),
         });
         Answer::Holds(Some(&report.to_string())).to_string()
     }

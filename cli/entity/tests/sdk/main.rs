@@ -7,6 +7,7 @@ mod harness;
 mod manifest;
 mod maps;
 mod puppet;
+mod rehearsal;
 mod serving;
 mod simulation;
 mod states;

@@ -36,7 +36,14 @@ fn mocks_begin_anew_with_each_seed() {
     let [first, other, again] = [1, 2, 1].map(|seed| {
         assert_eq!(worker.ask(&format!("reset|{seed}")), "ready");
         worker.ask("check|Other|ann|{}");
-        let report = r#"{"invariants":[["small",0],["empty",1],["no rolls",1]],"warnings":[]}"#;
+        // `Till.answered` is only an alias.
+        let handlers = ["add", "do", "forward", "forwarded", "get", "sell"];
+        let report = json!({
+            "invariants": [["small", 0], ["empty", 1], ["no rolls", 1]],
+            "warnings": [],
+            "handlers": handlers.map(|name| format!("Till.{name}")),
+            "mocks": [["sdk::fixture::Roll", 0, 0]],
+        });
         assert_eq!(worker.ask("rest|{}"), format!("holds|{report}"));
         let rolls = [worker.act("roll"), worker.act("roll")];
         assert_contains(worker.ask("rest|{}"), "left: 2, right: 0");
