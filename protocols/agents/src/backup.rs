@@ -2,6 +2,8 @@
 //! hold the data.
 
 pub use crate::backup_format::{Manifest, SavedAgent};
+#[cfg(not(feature = "_server-only"))]
+pub use crate::entities::saved;
 
 use crate::agent::BucketAddress;
 use crate::backup_format::MAX_PART;

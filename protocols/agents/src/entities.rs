@@ -38,6 +38,8 @@ mod reads;
 mod records;
 mod repair;
 mod retries;
+#[cfg(not(feature = "_server-only"))]
+pub mod saved;
 mod search;
 mod sends;
 mod sizes;

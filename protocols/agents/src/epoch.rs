@@ -59,6 +59,12 @@ pub(crate) const fn id_at(incarnation: u64, now: Instant) -> u64 {
     incarnation.wrapping_add(now.as_micros().wrapping_mul(1_000)) / NANOS_PER_ID
 }
 
+/// Returns the date of [`id_at`] in milliseconds since 1970.
+#[cfg(not(feature = "_server-only"))]
+pub(crate) const fn millis_of_id(id: u64) -> u64 {
+    id.saturating_mul(NANOS_PER_ID) / 1_000_000
+}
+
 /// Returns the first id of a history that continues a backup whose ids count from at most `saved`.
 /// `current` is the id for the present time.
 pub(crate) const fn id_after(saved: u64, current: u64) -> u64 {

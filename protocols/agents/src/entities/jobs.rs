@@ -34,7 +34,7 @@ pub(super) struct Job<'a> {
     reply_to: Address,
     /// The log time in milliseconds at which it came.
     pub(super) time: u64,
-    policy: Policy,
+    pub(super) policy: Policy,
     pub(super) arguments: &'a str,
     lineage: Lineage<'a>,
     /// That of its slot.
@@ -143,6 +143,11 @@ impl Entities {
             .map(Job::decode)
     }
 
+    pub(super) fn job_number(&self, function: &str, id: &str) -> Option<u64> {
+        self.records
+            .read(&Kind::JobId.with(function, id), Read::number)
+    }
+
     fn copy_job(&self, function: &str, number: u64) -> Vec<u8> {
         let job = self.records.get(&Kind::Job.numbered(function, number));
         job.expect("the job exists").into()
@@ -169,10 +174,7 @@ impl Entities {
             id,
             action,
         } = request;
-        let known = self
-            .records
-            .read(&Kind::JobId.with(function, id), Read::number);
-        match (known, action) {
+        match (self.job_number(function, id), action) {
             (Some(number), _) => self.revisit_job(turn, function, number, action),
             (None, Action::Cancel | Action::Check) => turn.reply(News::Lost.to_string()),
             (

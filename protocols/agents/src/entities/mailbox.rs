@@ -155,7 +155,7 @@ impl<'a> Details<'a> {
 pub(super) struct Call<'a> {
     pub(super) id: &'a str,
     /// The log time in milliseconds at which the call joined the mailbox.
-    time: u64,
+    pub(super) time: u64,
     pub(super) invocation: Invocation<'a>,
     pub(super) caller: Caller<'a>,
     /// Whether an operator has moved it. Its dead letter is then no new load, and evicts no other.

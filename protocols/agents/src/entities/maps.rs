@@ -3,7 +3,7 @@
 //! Items are stored under their map's *generation*, a number that it gets with its first item. So a
 //! map of any size is cleared in one step, and its items are left to the [chores](super::chores).
 
-use super::records::{Kind, OVERHEAD, text};
+use super::records::{Kind, OVERHEAD, name_of, text};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
@@ -51,13 +51,23 @@ impl Entities {
     }
 
     fn maps(&self, key: &str) -> impl Iterator<Item = (&str, Map)> {
-        let prefix = Kind::Map.key(key);
-        self.records
-            .starting_at(&prefix)
-            .map_while(move |mut pair| {
-                let name = text(pair.key.strip_prefix(&*prefix)?);
-                Some((name, Map::read(&mut pair.value)?))
-            })
+        let records = self.records.with_prefix(Kind::Map.key(key));
+        records.map_while(|mut pair| Some((name_of(pair.key), Map::read(&mut pair.value)?)))
+    }
+
+    /// Returns each map of an entity with all its items.
+    #[cfg(not(feature = "_server-only"))]
+    pub(super) fn whole_maps<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> impl Iterator<Item = (&'a str, impl Iterator<Item = (&'a str, &'a str)>)> {
+        self.maps(key).map(|(name, map)| {
+            let prefix = map.record("");
+            let length = prefix.len();
+            let items = self.records.with_prefix(prefix);
+            let items = items.map(move |pair| (text(&pair.key[length..]), text(pair.value)));
+            (name, items)
+        })
     }
 
     /// Returns the size of a stored item, or 0.

@@ -28,7 +28,7 @@ pub(super) const NEVER_BEGAN: &str = "cancelled before it began";
 pub(super) const HAD_BEGUN: &str = "cancelled after it had begun, so it may have had its effect";
 /// Begins the record of a post among the awaited callbacks, none of which has an empty key.
 pub(super) const POST_MARK: &str = "\t";
-const LOST: &str = "the type that kept the task was removed, reset or restored, so the task may or may not have had its effect";
+pub(super) const LOST: &str = "the type that kept the task was removed, reset or restored, so the task may or may not have had its effect";
 
 impl Post<'_> {
     /// Sends a message whose replies find the post's record, which has the key `record`.

@@ -274,6 +274,12 @@ impl Records {
         self.pairs.skip(self.pairs.rank(start))
     }
 
+    /// Returns the records whose keys have a prefix.
+    pub(super) fn with_prefix(&self, prefix: Vec<u8>) -> impl Iterator<Item = Pair<'_>> + use<'_> {
+        self.starting_at(&prefix)
+            .take_while(move |pair| pair.key.starts_with(&prefix))
+    }
+
     /// Returns how many records are below a key.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
         self.pairs.rank(key)

@@ -48,7 +48,7 @@ pub(super) struct Timer<'a> {
     /// The number of its call in the mailbox, or 0.
     pub(super) call: u64,
     pub(super) invocation: Invocation<'a>,
-    lineage: Lineage<'a>,
+    pub(super) lineage: Lineage<'a>,
     pub(super) dated: Option<Dated<'a>>,
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Bucket {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     /// The position of the newest message.
-    pub(super) last: Position,
+    pub(crate) last: Position,
     pub(crate) waiting: VecDeque<OutboxEntry>,
 }
 
@@ -133,7 +133,7 @@ impl Bucket {
 
     /// Reads the fields that follow the agent's snapshot. The agent is left in its default state,
     /// for the caller to restore.
-    pub(super) fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
+    pub(crate) fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
         let mut bucket = Self {
             agent: (kind.new)().into(),
             handled: from.number()?,

@@ -78,7 +78,7 @@ impl Bucket {
         }
     }
 
-    fn former_ids(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn former_ids(&self) -> impl Iterator<Item = u64> {
         self.inbox
             .iter()
             .filter_map(|(from, positions)| match from {

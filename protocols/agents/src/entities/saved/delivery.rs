@@ -1,0 +1,129 @@
+//! Lets the entities of a backup receive what was on its way to them, by the code that servers run.
+//! No handler runs and no time passes.
+
+use super::{SavedBucket, SavedEntities};
+use crate::agent::{Address, Agent, BucketAddress, Origin, Output, Turn};
+use crate::entities::ports::{OnReply, Port, Receipt};
+use crate::entities::post_record::{Post, Stage, Target};
+use crate::entities::posts::{HAD_BEGUN, LOST};
+use crate::entities::records::{Kind, number_of, owner_of};
+use crate::format::Format;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use chatroom_entity_protocol::job_messages::News;
+use chatroom_entity_protocol::{Code, Outcome};
+use chatroom_machine::Duration;
+
+/// A message between two buckets. A reply has no `reply_port`.
+pub(super) struct Message {
+    pub(super) from: BucketAddress,
+    pub(super) to: BucketAddress,
+    pub(super) port: Box<str>,
+    pub(super) reply_port: Box<str>,
+    pub(super) body: Vec<u8>,
+}
+
+impl SavedBucket {
+    /// Handles a message, and returns the replies that this causes.
+    fn receive(&mut self, format: Format, message: Message) -> impl Iterator<Item = Message> {
+        let mut outputs = Vec::new();
+        let mut turn = Turn {
+            format,
+            address: message.to,
+            epoch: self.epoch,
+            index: 0,
+            now: Duration::from_micros(self.now),
+            used_by_others: 0,
+            port: &message.port,
+            sender: &Address::new(Origin::Agent(message.from, message.reply_port)),
+            attributes: &BTreeMap::new(),
+            routes: &BTreeMap::new(),
+            declared: None,
+            outputs: &mut outputs,
+            warning: None,
+        };
+        self.entities.handle(&mut turn, &message.body);
+        outputs.into_iter().filter_map(move |output| {
+            let Output::Answer(Address(Origin::Agent(to, port), _), body) = output else {
+                return None;
+            };
+            Some(Message {
+                from: message.to,
+                to,
+                port,
+                reply_port: "".into(),
+                body,
+            })
+        })
+    }
+}
+
+impl SavedEntities {
+    /// Delivers messages in order, and returns those whose receiver is no entity.
+    pub(super) fn deliver(&mut self, mut messages: VecDeque<Message>) -> Vec<Message> {
+        let mut undelivered = Vec::new();
+        while let Some(mut message) = messages.pop_front() {
+            let Some(kind) = self.type_of(message.to.agent) else {
+                undelivered.push(message);
+                continue;
+            };
+            let format = kind.format;
+            message.to.agent = kind.id;
+            if !self.buckets.contains_key(&message.to) {
+                // A backup has only the buckets that have had a message.
+                let unused = SavedBucket {
+                    now: self.log_time() * 1_000,
+                    ..SavedBucket::default()
+                };
+                self.buckets.insert(message.to, unused);
+            }
+            let bucket = self.buckets.get_mut(&message.to).expect("it exists now");
+            messages.extend(bucket.receive(format, message));
+        }
+        undelivered
+    }
+
+    /// Gives each job that is cancelled or lost the result that it would soon get.
+    pub(super) fn end_hopeless_jobs(&mut self) {
+        let mut endings = VecDeque::new();
+        for (&address, bucket) in &self.buckets {
+            let posts = (bucket.entities.records).with_prefix([Kind::Post as u8].into());
+            for record in posts {
+                let post = Post::decode(record.value);
+                let Some(result) = self.certain_result(&post) else {
+                    continue;
+                };
+                let receipt = Receipt {
+                    number: number_of(record.key),
+                    epoch: post.history.epoch,
+                };
+                let port = Port {
+                    route: post.route,
+                    on_reply: OnReply::Post(owner_of(record.key), receipt),
+                };
+                endings.push_back(Message {
+                    from: address,
+                    to: address,
+                    port: port.to_string().into(),
+                    reply_port: "".into(),
+                    body: News::Ended(result).to_string().into(),
+                });
+            }
+        }
+        self.deliver(endings);
+    }
+
+    fn certain_result(&self, post: &Post<'_>) -> Option<Outcome<'static>> {
+        let Target::Job { id, .. } = post.target else {
+            return None;
+        };
+        if post.history.is_cancelled {
+            return Some(Outcome::Error(Code::Cancelled, HAD_BEGUN));
+        }
+        let is_kept = post.history.stage == Stage::Delayed
+            || (self.find_job(post.route, post.invocation.handler, id)).is_some();
+        (!is_kept).then_some(Outcome::Error(Code::Failed, LOST))
+    }
+}
