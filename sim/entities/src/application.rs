@@ -43,6 +43,16 @@ pub(crate) trait Application {
         None
     }
 
+    /// Returns whether the exception that a handler has just raised is no violation.
+    fn may_fail(&self) -> bool {
+        false
+    }
+
+    /// Learns that an overlap of two versions has begun or ended, and checks the stored states.
+    fn roll_out(&mut self, _history: &History) -> Checked {
+        Ok(())
+    }
+
     /// Learns that the simulation follows a directive now.
     fn observe(&mut self, _directive: &Directive) {}
 

@@ -7,8 +7,9 @@
 use crate::calendar::MAX_SKEW;
 use crate::feed::FEED;
 use crate::message::{Call, Lineage, Target, excerpt, fields};
+use crate::rollout::Code;
 use crate::search::Find;
-use crate::{HOUR, MS};
+use crate::{DAY, HOUR, MS};
 use chatroom_agents::BUCKETS;
 use chatroom_machine::Instant;
 use chatroom_sim::names::{Client, Host};
@@ -65,6 +66,20 @@ impl Fault {
     }
 }
 
+/// The longest [`Span::Time`].
+pub(crate) const MAX_SPAN: u64 = 10 * 366 * DAY;
+
+/// For how long a plan pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Span {
+    Time(u64),
+    /// Until `lead` before one of the pending timers, which are counted round and round.
+    Timer {
+        index: usize,
+        lead: u64,
+    },
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Directive {
     /// A client makes a call, first at the directive's host.
@@ -77,6 +92,10 @@ pub(crate) enum Directive {
     Skew(i64),
     /// All clocks advance by this time.
     Wait(u64),
+    /// The faults end, and the rest of the plan is put off while time passes.
+    Pass(Span),
+    /// This version of the code takes over. For `overlap`, the other one runs calls too.
+    Rollout { target: Code, overlap: u64 },
     /// The operator gives an entity type this many shards.
     Reshard { kind: String, shards: u16 },
     /// The host's supervisor disconnects for this time.
@@ -107,6 +126,12 @@ impl Directive {
             Self::Fault(fault, target) => format!("{}\t{}", fault.name(), target.encode()),
             Self::Skew(time) => format!("skew\t{}", time / MS.cast_signed()),
             Self::Wait(time) => format!("wait\t{}", time / MS),
+            Self::Pass(Span::Time(time)) => format!("pass\t{}", time / MS),
+            Self::Pass(Span::Timer { index, lead }) => format!("reach\t{index}\t{}", lead / MS),
+            Self::Rollout { target, overlap } => match target {
+                Code::New => format!("deploy\t{}", overlap / MS),
+                Code::Old => format!("rollback\t{}", overlap / MS),
+            },
             Self::Reshard { kind, shards } => format!("reshard\t{kind}\t{shards}"),
             Self::Disconnect(time) => format!("disconnect\t{}", time / MS),
             Self::Add => "add".into(),
@@ -127,13 +152,11 @@ impl Directive {
         let Change::Say(Client { host, number: 0 }, bytes) = change else {
             return None;
         };
-        let time = |millis: &str| {
-            millis
-                .parse::<u64>()
-                .ok()?
-                .checked_mul(MS)
-                .filter(|time| *time <= HOUR)
+        let up_to = |millis: &str, longest: u64| {
+            let time = millis.parse::<u64>().ok()?.checked_mul(MS);
+            time.filter(|time| *time <= longest)
         };
+        let time = |millis| up_to(millis, HOUR);
         let text = str::from_utf8(bytes)
             .ok()
             .filter(|text| !text.contains(['\n', '\r']))?;
@@ -158,6 +181,19 @@ impl Directive {
                 Self::Skew(skew.filter(|skew| skew.unsigned_abs() <= MAX_SKEW)?)
             }
             ["wait", millis, "", ..] => Self::Wait(time(millis)?),
+            ["pass", millis, "", ..] => Self::Pass(Span::Time(up_to(millis, MAX_SPAN)?)),
+            ["reach", index, lead, "", ..] => Self::Pass(Span::Timer {
+                index: index.parse().ok()?,
+                lead: time(lead)?,
+            }),
+            [verb @ ("deploy" | "rollback"), overlap, "", ..] => Self::Rollout {
+                target: if verb == "deploy" {
+                    Code::New
+                } else {
+                    Code::Old
+                },
+                overlap: time(overlap)?,
+            },
             ["reshard", kind, shards, "", ..] => Self::Reshard {
                 kind: kind.into(),
                 shards: shards
@@ -190,6 +226,14 @@ impl Directive {
             .filter_map(|event| Some(Self::of(&event.change)?.1))
     }
 
+    /// Returns the version that this lets take over, and the overlap.
+    pub(crate) const fn rollout(&self) -> Option<(Code, u64)> {
+        let Self::Rollout { target, overlap } = *self else {
+            return None;
+        };
+        Some((target, overlap))
+    }
+
     /// Returns whether this is about the feed, in a plan that has it.
     pub(crate) fn concerns_feed(&self) -> bool {
         match self {
@@ -200,6 +244,8 @@ impl Directive {
             | Self::Skew(_)
             | Self::Relocate
             | Self::Wait(_)
+            | Self::Pass(_)
+            | Self::Rollout { .. }
             | Self::Reshard { .. }
             | Self::Disconnect(_) => false,
         }
@@ -217,7 +263,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, submit, find, repeat, slow, crash, timeout, skew, wait, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

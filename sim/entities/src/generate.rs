@@ -1,9 +1,9 @@
 //! Generates plans, which list the calls and faults of one run.
 
-use crate::directive::{ClientCall, Directive};
+use crate::directive::{ClientCall, Directive, Span};
 use crate::effect::JOB_TYPE;
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
-use crate::{HOUR, MS, SECOND};
+use crate::{DAY, HOUR, MS, SECOND};
 use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::generate::{Commands, PlanBuilder, Profile, generate_for};
@@ -106,6 +106,33 @@ pub(crate) fn sparse_faults(seed: u64) -> Plan {
         );
     }
     plan
+}
+
+/// Lets long times pass between the calls, in every other plan. Most end at a timer, since a call
+/// just before or after one is the likeliest to find a bug.
+pub(crate) fn add_pauses(plan: &mut Plan) {
+    let choice = Choice::seed(plan.seed).on("pauses");
+    if choice.chance(500) {
+        return;
+    }
+    for choice in (0..choice.on("count").between(1, 3)).map(|index| choice.at(index)) {
+        let span = if choice.on("timer").chance(650) {
+            let lead = choice.on("lead").below(2_000) * MS;
+            Span::Timer {
+                index: choice.on("index").below(100) as usize,
+                lead: if choice.on("before").chance(400) {
+                    lead
+                } else {
+                    0
+                },
+            }
+        } else {
+            let longest = [HOUR, DAY, 7 * DAY, 45 * DAY][choice.on("scale").below(4) as usize];
+            Span::Time(choice.between(1, longest / SECOND) * SECOND)
+        };
+        add(plan, choice, &Directive::Pass(span));
+    }
+    plan.events.sort_by_key(|event| event.at);
 }
 
 /// Adds `calls` in their order, and the faults that are specific to the entity types `kinds`.

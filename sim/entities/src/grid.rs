@@ -32,6 +32,10 @@ pub(crate) const HISTORY: Note = Note::new("history", 1..=u32::MAX, 1 << 20);
 pub(crate) const HIGH_WATER: Note = Note::new("high-water", 100..=1 << 20, 1 << 20);
 /// How many milliseconds a caller waits for a reply before it tries the next server as well.
 pub(crate) const TIMEOUT: Note = Note::new("timeout", 100..=3_600_000, 2_000);
+/// How many calls of an entity may put something off after the last call from any client.
+pub(crate) const ROUNDS: Note = Note::new("rounds", 1..=100_000, 50);
+/// After how many seconds a run ends although timers are left, or 0 for never.
+pub(crate) const HORIZON: Note = Note::new("horizon", 0..=10 * 366 * 86_400, 0);
 /// Whether the servers' check has the [feed](crate::feed).
 pub(crate) const HAS_FEED: Note = Note::new("feed", 0..=1, 0);
 

@@ -20,8 +20,10 @@ pub(crate) use versions::{Reading, Version};
 use crate::calendar::{Calendar, START};
 use crate::directive::ClientCall;
 use crate::effect::{Answer, Due, Effect};
+use crate::endless::Rounds;
 use crate::feed::FEED;
 use crate::message::{Address, Call, Origin, Reply, Task, excerpt, timer_tag};
+use crate::rollout::{Code, Rollout};
 use crate::search::Search;
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
@@ -49,6 +51,10 @@ pub(crate) struct History {
     pub(crate) readings: Vec<Reading>,
     pub(crate) searches: Vec<Search>,
     pub(crate) calendar: Calendar,
+    pub(crate) rounds: Rounds,
+    pub(crate) rollout: Rollout,
+    /// The version of each run on the timeline, by its index, if there are two.
+    versions: BTreeMap<usize, Code>,
     /// When a handler last ran for the first time, or asked for a retry.
     pub(crate) progress_at: u64,
     /// When a client last discarded a reply on purpose. A run of such losses is not the servers' fault.
@@ -155,6 +161,8 @@ pub(crate) enum Entry {
     Cancelled(String),
     Query(Box<Task>, Option<Answer>),
     Fault(String),
+    /// Anything else that a story tells, with the word for its cause.
+    Step(&'static str, String),
 }
 
 impl Run {
@@ -200,7 +208,20 @@ impl History {
     }
 
     pub(crate) fn record(&mut self, entry: Entry) {
+        let is_run = matches!(
+            entry,
+            Entry::Run { .. } | Entry::Attempt(_) | Entry::Query(..)
+        );
+        if is_run && self.rollout.has_old {
+            self.versions
+                .insert(self.timeline.len(), self.rollout.running);
+        }
         self.timeline.push((self.clock(), entry));
+    }
+
+    /// Returns which of two versions has had the run at this index of the timeline.
+    pub(crate) fn version_of(&self, index: usize) -> Option<Code> {
+        self.versions.get(&index).copied()
     }
 
     pub(crate) fn entity(&mut self, address: &Address) -> &mut Entity {
@@ -251,6 +272,13 @@ impl History {
             && (self.in_flight > 0
                 || self.unanswered().next().is_some()
                 || self.open_errands().next().is_some())
+    }
+
+    /// Returns whether nothing seems on its way: whoever waits for a reply, waits for a deferred one.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let deferred = self.entities.values().map(|entity| entity.deferred.len());
+        let awaited = self.unanswered().count() + usize::try_from(self.in_flight).unwrap_or(0);
+        awaited <= deferred.sum()
     }
 
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = usize> {

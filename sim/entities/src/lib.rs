@@ -25,9 +25,11 @@ mod message;
 mod network;
 mod operator;
 mod read;
+mod rollout;
 mod runner;
 #[cfg(test)]
 mod scenarios;
+mod script;
 mod search;
 mod servers;
 mod simulation;
@@ -38,7 +40,7 @@ mod waits;
 
 pub use servers::EntityServers;
 #[cfg(unix)]
-pub use user::{ApplicationTest, Counterexample, Coverage, Totals};
+pub use user::{ApplicationTest, Counterexample, Coverage, Finding, Totals};
 
 use chatroom_sim::observer::Violation;
 
@@ -46,6 +48,7 @@ use chatroom_sim::observer::Violation;
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
 const HOUR: u64 = 3_600 * SECOND;
+const DAY: u64 = 24 * HOUR;
 
 /// The result of a step that may find a violation, which ends the run.
 type Checked<T = ()> = Result<T, Violation>;

@@ -289,6 +289,10 @@ impl Live {
     }
 
     fn run(&self, history: &mut History, application: &mut dyn Application) -> Checked {
+        let Attempt { task, .. } = &history.attempts[self.index];
+        let earlier = history.attempts.iter();
+        let runs = earlier.filter(|other| other.task.id == task.id && other.answer.is_some());
+        history.rollout.begin_run(&task.call, runs.count());
         history.record(Entry::Attempt(self.index));
         let attempt = &history.attempts[self.index];
         let (events, answer) = application.run_job(attempt, history)?;

@@ -1,21 +1,26 @@
 //! One run: executes a plan's calls and faults, and continues until the entities are *at rest*,
 //! which is when no call, reply, timer or job is pending.
 
+mod time;
+
 use crate::application::Application;
-use crate::clients::{self, Clients};
-use crate::directive::{Directive, Fault};
-use crate::grid::{FlawedGrid, Grid, QUOTA};
+use crate::clients::Clients;
+use crate::directive::{Directive, Fault, Span};
+use crate::endless::{CUT_AT_HORIZON, Rounds};
+use crate::grid::{FlawedGrid, Grid, HORIZON, QUOTA};
 use crate::history::{Entry, Feed, History};
 use crate::message::{Address, Call, Target};
 use crate::network::{CLIENTS, Network};
 use crate::operator::Operator;
+use crate::rollout::{Code, Rollout};
+use crate::script::Script;
 use crate::supervisors::Supervisors;
-use crate::waits::{self, SHORT_WAIT, Wait};
-use crate::{Checked, HOUR, MS, SECOND, violated};
-use chatroom_machine::{Duration, Instant};
+use crate::waits;
+use crate::{Checked, MS, SECOND, violated};
+use chatroom_machine::Instant;
 use chatroom_sim::engine::Engine;
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::{Change, DiskFault, MAX_MOMENT, Plan, PlanError, ScheduledChange};
+use chatroom_sim::plan::{Change, DiskFault, Plan, PlanError};
 use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::Recorder;
 use std::collections::{BTreeSet, VecDeque};
@@ -24,9 +29,8 @@ use std::collections::{BTreeSet, VecDeque};
 const TICK: u64 = 20 * MS;
 /// How long something may be pending without any progress, once all faults have ended.
 const DEADLINE: u64 = 15 * SECOND;
-/// The longest skip while a client waits: servers may forget a client that is silent for a day.
-const MAX_SKIP_WITH_CLIENTS: u64 = 6 * HOUR;
-/// A run with more calls than this, and a fifth as many for each call from a client, is endless.
+/// A run with more calls than this is endless. Each call from a client allows a fifth as many more,
+/// and each wait a hundredth.
 const MAX_CALLS: usize = 1_000;
 
 /// What a run produces besides its verdict.
@@ -61,13 +65,18 @@ pub(crate) fn simulate(
     let mut history = History::default();
     history.feed = feed;
     history.has_quota = plan.notes.contains_key(QUOTA.name);
-    let mut schedule = Vec::from_iter(&plan.events);
-    schedule.sort_by_key(|event| event.at);
-    let last_change = schedule.last().map_or(Instant::ZERO, |event| event.at);
+    history.rollout = Rollout::new(plan);
+    history.rounds = Rounds::new(plan)?;
+    let horizon = u64::from(HORIZON.get(plan)?) * SECOND;
+    let script = Script::new(plan);
+    let known = script.before_pauses(plan);
     let mut simulation = Simulation {
         plan,
-        schedule: schedule.into(),
-        calm_at: last_change.max(plan.phases.heal).as_micros(),
+        script,
+        horizon: (horizon > 0).then_some(horizon),
+        has_reached_horizon: false,
+        disturbed_at: 0,
+        healed_at: 0,
         skipped_at: 0,
         must_relocate: false,
         feed_script: VecDeque::new(),
@@ -81,8 +90,8 @@ pub(crate) fn simulate(
     let observer = (recorder, Network::default());
     let flawed = grid.defect.map(|defect| FlawedGrid(grid, defect));
     let mut engine = match &flawed {
-        Some(flawed) => Engine::new(flawed, plan, observer),
-        None => Engine::new(grid, plan, observer),
+        Some(flawed) => Engine::new(flawed, &known, observer),
+        None => Engine::new(grid, &known, observer),
     };
     if detail != Detail::Hash {
         engine = engine.without_hash();
@@ -119,10 +128,14 @@ pub(crate) fn simulate(
 
 struct Simulation<'a> {
     plan: &'a Plan,
-    /// The plan's future changes, in order.
-    schedule: VecDeque<&'a ScheduledChange>,
-    /// When all faults have ended, and all calls have begun.
-    calm_at: u64,
+    script: Script<'a>,
+    /// The clock at which the run ends, even if timers are left.
+    horizon: Option<u64>,
+    has_reached_horizon: bool,
+    /// When the last fault or call that outlasts the plan has ended.
+    disturbed_at: u64,
+    /// When the faults after a pause were last ended.
+    healed_at: u64,
     /// When the clocks were last advanced.
     skipped_at: u64,
     /// Whether the directive `relocate` waits for the end of the faults.
@@ -142,9 +155,10 @@ impl Simulation<'_> {
             self.react(&mut engine.observer().1)?;
             if self.history.now.is_multiple_of(TICK) {
                 self.tick(&mut engine.observer().1)?;
-                let is_at_rest = self.schedule.is_empty() && self.pending().is_none();
-                let acts = self.improvise(&mut engine.observer().1, is_at_rest);
+                let is_at_rest = self.is_at_rest();
+                let acts = self.improvise(&mut engine.observer().1, is_at_rest)?;
                 if is_at_rest && !acts && self.has_read_dead_letters() {
+                    self.end_overlap(u64::MAX)?;
                     return self.application.check_at_rest(&self.history);
                 }
             }
@@ -157,22 +171,88 @@ impl Simulation<'_> {
         Ok(())
     }
 
+    /// Returns when all faults have ended, and all calls have begun.
+    fn calm_at(&self) -> u64 {
+        self.disturbed_at.max(self.script.calm_at())
+    }
+
+    fn is_idle(&self) -> bool {
+        // A skip would end the leases of running jobs.
+        let runs_job = self.supervisors.runner.current(&self.history).is_some();
+        self.history.unsettled().next().is_none() && !runs_job
+    }
+
+    /// Returns whether the run is over, because nothing is pending or the rest is beyond the horizon.
+    fn is_at_rest(&mut self) -> bool {
+        if !self.script.is_over() {
+            return false;
+        }
+        if let Some(horizon) = self.horizon.filter(|_| !self.has_reached_horizon) {
+            self.has_reached_horizon = true;
+            (self.script).begin_pause(Span::Time(horizon), self.history.now);
+            return false;
+        }
+        if self.pending().is_none() {
+            return true;
+        }
+        let is_cut = self.is_cut_at_horizon() && self.is_idle() && self.history.is_quiet();
+        if is_cut {
+            self.history.counts.hit(CUT_AT_HORIZON);
+        }
+        is_cut
+    }
+
+    /// Returns whether the entities wait only for what comes after the horizon.
+    fn is_cut_at_horizon(&self) -> bool {
+        let next = waits::all(&self.history).map(|wait| wait.due).min();
+        self.has_reached_horizon
+            && self.script.is_over()
+            && next.is_some_and(|due| due > self.history.clock())
+    }
+
+    /// Lets another version of the code take over.
+    fn begin_rollout(&mut self, target: Code, overlap: u64) -> Checked {
+        let (step, name) = match target {
+            Code::New => ("deploy", "new"),
+            Code::Old => ("rollback", "old"),
+        };
+        let text = match overlap {
+            0 => format!("the {name} code takes over"),
+            _ => format!("the {name} code starts, and both versions run calls"),
+        };
+        self.history.record(Entry::Step(step, text));
+        let clock = self.history.clock();
+        self.history.rollout.target = target;
+        self.history.rollout.overlap_until = Some(clock + overlap);
+        self.application.roll_out(&self.history)?;
+        self.end_overlap(clock)
+    }
+
+    /// Stops the version that is being replaced, if that is due by `clock`.
+    fn end_overlap(&mut self, clock: u64) -> Checked {
+        let until = &mut self.history.rollout.overlap_until;
+        match until.take_if(|until| *until <= clock) {
+            Some(_) => self.application.roll_out(&self.history),
+            None => Ok(()),
+        }
+    }
+
     fn has_read_dead_letters(&mut self) -> bool {
         let again = self.application.awaits_dead_letter(&self.history);
         !self.application.is_traceable() || self.clients.read_dead_letters(&mut self.history, again)
     }
 
     /// Lets the application's clients act beyond the plan. Returns whether they did.
-    fn improvise(&mut self, network: &mut Network, is_at_rest: bool) -> bool {
+    fn improvise(&mut self, network: &mut Network, is_at_rest: bool) -> Checked<bool> {
         let directives = self.application.improvise(&self.history, is_at_rest);
         let acts = !directives.is_empty();
         for directive in directives {
             let turn = self.history.requests.len() + self.history.searches.len();
             let host = Host((turn % usize::from(self.plan.hosts)) as u16);
-            self.calm_at = self.calm_at.max(self.history.now);
-            self.follow(network, host, directive);
+            self.disturbed_at = self.disturbed_at.max(self.history.now);
+            self.follow(network, host, directive)?;
         }
-        acts
+        Ok(acts)
     }
 
     fn react(&mut self, network: &mut Network) -> Checked {
@@ -190,20 +270,24 @@ impl Simulation<'_> {
                     .receive(&message, &mut self.history, self.application)?;
             }
         }
-        while let Some(&event) = self.schedule.front()
-            && event.at.as_micros() <= self.history.now
-        {
-            self.schedule.pop_front();
-            match Directive::of(&event.change) {
+        self.end_overlap(self.history.clock())?;
+        while let Some(change) = self.script.pop(self.history.now) {
+            match Directive::of(change) {
                 Some((host, directive))
                     if self.history.feed != Feed::None && directive.concerns_feed() =>
                 {
                     self.feed_script.push_back((host, directive));
                 }
-                Some((host, directive)) => self.follow(network, host, directive),
-                None => self.history.record(Entry::Fault(describe(&event.change))),
+                Some((host, directive)) => self.follow(network, host, directive)?,
+                None => {
+                    self.history.record(Entry::Fault(describe(change)));
+                    if self.script.was_paused() {
+                        network.changes.push(change.clone());
+                    }
+                }
             }
         }
+        self.history.rounds.is_ending = self.script.is_over() || self.application.is_traceable();
         let is_calm = self.history.now > self.plan.phases.heal.as_micros() + TICK;
         if self.must_relocate && is_calm && !self.operator.is_busy() {
             self.must_relocate = false;
@@ -213,13 +297,13 @@ impl Simulation<'_> {
         if self.operator.is_busy() {
             self.operator.work(network, self.history.now);
             if !self.operator.is_busy() {
-                self.calm_at = self.calm_at.max(self.history.now);
+                self.disturbed_at = self.disturbed_at.max(self.history.now);
             }
         }
         while !self.operator.is_busy()
             && let Some((host, directive)) = self.feed_script.pop_front()
         {
-            self.follow(network, host, directive);
+            self.follow(network, host, directive)?;
         }
         let time = std::mem::take(&mut self.supervisors.runner.skip);
         if time > 0 {
@@ -229,7 +313,7 @@ impl Simulation<'_> {
             .run_due(network, &mut self.history, self.application)
     }
 
-    fn follow(&mut self, network: &mut Network, host: Host, directive: Directive) {
+    fn follow(&mut self, network: &mut Network, host: Host, directive: Directive) -> Checked {
         self.application.observe(&directive);
         match directive {
             Directive::Call(made) => {
@@ -245,6 +329,8 @@ impl Simulation<'_> {
                 self.history.calendar.skews.insert(host, skew);
             }
             Directive::Wait(time) => self.skip(network, time),
+            Directive::Pass(span) => self.script.begin_pause(span, self.history.now),
+            Directive::Rollout { target, overlap } => self.begin_rollout(target, overlap)?,
             Directive::Reshard { kind, shards } => {
                 self.operator.reshard(network, host, &kind, shards);
                 self.history
@@ -252,7 +338,7 @@ impl Simulation<'_> {
             }
             Directive::Disconnect(time) => {
                 let until = self.history.now + time;
-                self.calm_at = self.calm_at.max(until);
+                self.disturbed_at = self.disturbed_at.max(until);
                 self.supervisors.disconnect(network, host, until);
                 self.history.record(Entry::Fault(format!(
                     "the worker of server {host} disconnects"
@@ -265,12 +351,19 @@ impl Simulation<'_> {
             Directive::Relocate => self.must_relocate = true,
             Directive::Subscribe(pause) => self.clients.subscribe_to_feed(host, pause),
         }
+        Ok(())
     }
 
     fn tick(&mut self, network: &mut Network) -> Checked {
         let now = self.history.now;
+        let heal_at = self.script.heal_at();
+        let is_ours = self.script.pause.is_some() || self.script.was_paused();
+        if is_ours && (self.healed_at + 1..=now).contains(&heal_at) {
+            self.healed_at = now;
+            network.changes.push(Change::Heal);
+        }
         // Servers start without the plan, so that a shrinker can't cause a lack of progress.
-        if now == 0 || now >= self.plan.phases.heal.as_micros() {
+        if now == 0 || now >= heal_at {
             for host in (0..self.plan.hosts).map(Host) {
                 if !network.is_running(host) {
                     network.changes.push(Change::Start(host));
@@ -291,8 +384,9 @@ impl Simulation<'_> {
             .keep_alive(network, &mut self.history, declarations);
         // While calls follow each other, their tasks show the states for free.
         let is_quiet = now >= self.history.progress_at + 2 * TICK;
-        let needs_states =
-            self.schedule.is_empty() || self.supervisors.faults.overtake_at.is_some();
+        let needs_states = self.script.is_over()
+            || self.script.pause.is_some()
+            || self.supervisors.faults.overtake_at.is_some();
         if needs_states && (is_quiet || now.is_multiple_of(10 * TICK)) {
             self.clients.inspect(&self.history);
         }
@@ -300,11 +394,9 @@ impl Simulation<'_> {
             self.clients.subscribe(&self.history);
         }
         self.clients.send_due(network, &mut self.history);
-        // A skip would end the leases of running jobs.
-        let runs_job = self.supervisors.runner.current(&self.history).is_some();
-        let is_idle = self.history.unsettled().next().is_none() && !runs_job;
-        if now >= self.calm_at && is_idle && !network.is_reserved {
-            self.skip_next_wait(network);
+        let may_skip = !network.is_reserved && !self.is_cut_at_horizon();
+        if now >= self.calm_at() && self.is_idle() && may_skip {
+            self.let_time_pass(network);
         }
         self.lift_quota_if_stalled(network);
         self.check_progress()
@@ -315,7 +407,7 @@ impl Simulation<'_> {
         let History {
             now, progress_at, ..
         } = self.history;
-        let is_stalled = now > self.calm_at.max(progress_at) + DEADLINE / 3;
+        let is_stalled = now > self.calm_at().max(progress_at) + DEADLINE / 3;
         if is_stalled
             && now.is_multiple_of(SECOND)
             && self.history.has_quota
@@ -327,63 +419,6 @@ impl Simulation<'_> {
         }
     }
 
-    /// Advances all clocks, which is much cheaper than simulating the heartbeats of that time.
-    fn skip(&mut self, network: &mut Network, time: u64) {
-        let jump = |host| Change::Jump(Host(host), Duration::from_micros(time));
-        network.changes.extend((0..self.plan.hosts).map(jump));
-        self.history.skipped += time;
-        self.skipped_at = self.history.now;
-    }
-
-    /// Lets the timers of the next hour fire: all of them, or in every other seed the first.
-    fn overtake_slow_handler(&mut self, network: &mut Network) {
-        let waits = waits::all(&self.history);
-        let left = waits.map(|wait| wait.due.saturating_sub(self.history.clock()));
-        let left = left.filter(|left| (SHORT_WAIT / 2..=HOUR).contains(left));
-        let time = if self.plan.seed.is_multiple_of(2) {
-            left.max()
-        } else {
-            left.min()
-        };
-        if let Some(time) = time {
-            self.skip(network, time);
-        }
-    }
-
-    fn skip_next_wait(&mut self, network: &mut Network) {
-        let history = &self.history;
-        let Some(Wait {
-            due,
-            slack,
-            is_delay,
-        }) = waits::all(history).min_by_key(|wait| wait.due)
-        else {
-            return;
-        };
-        let left = due.saturating_sub(history.clock());
-        let mut time = if left == 0 { slack } else { left };
-        if (if is_delay { slack } else { time }) <= SHORT_WAIT {
-            return;
-        }
-        if history.unanswered().next().is_some() {
-            time = time.min(MAX_SKIP_WITH_CLIENTS);
-        }
-        // Gives what is due the time to happen, and clients the time to repeat their calls.
-        let must_pause = left == 0 || time > HOUR / 4;
-        let mut since = self.skipped_at.max(self.calm_at);
-        if !is_delay && left == 0 {
-            since = since.max(history.progress_at);
-        }
-        if must_pause && history.now < since + clients::TIMEOUT {
-            return;
-        }
-        // What is merely late counts as progress, but what is lost must not.
-        if history.clock() < due + 2 * slack {
-            self.history.progress_at = self.history.now;
-        }
-        self.skip(network, time.min(MAX_MOMENT));
-    }
-
     fn check_progress(&self) -> Checked {
         let History {
             now,
@@ -391,9 +426,11 @@ impl Simulation<'_> {
             requests,
             progress_at,
             reply_lost_at,
+            rounds,
             ..
         } = &self.history;
-        if let Some(last) = deliveries.get(MAX_CALLS + requests.len() * MAX_CALLS / 5) {
+        let allowed = MAX_CALLS + requests.len() * MAX_CALLS / 5 + rounds.total * MAX_CALLS / 100;
+        if let Some(last) = deliveries.get(allowed) {
             return violated(
                 "comes-to-rest",
                 format!(
@@ -403,7 +440,7 @@ impl Simulation<'_> {
                 ),
             );
         }
-        if *now > self.calm_at.max(*progress_at).max(*reply_lost_at) + DEADLINE
+        if *now > self.calm_at().max(*progress_at).max(*reply_lost_at) + DEADLINE
             && let Some(pending) = self.pending()
         {
             return violated("progress", self.explain(&pending));

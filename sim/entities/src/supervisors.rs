@@ -5,7 +5,7 @@ use crate::application::Application;
 use crate::calendar::Schedule;
 use crate::directive::Fault;
 use crate::effect::{Answer, Due, Effect, Errand, millis};
-use crate::endless::{DROPPED_TIMER, Rounds, end_schedule};
+use crate::endless::{DROPPED_TIMER, end_schedule};
 use crate::faults::{Faults, SLOW_RUN};
 use crate::grid::Grid;
 use crate::history::{Entry, History, Reading, Run};
@@ -54,7 +54,6 @@ pub(crate) struct Supervisors<'a> {
     queue: Vec<Queued>,
     /// When each slow delivery runs.
     slow: BTreeMap<usize, u64>,
-    rounds: Rounds,
 }
 
 impl<'a> Supervisors<'a> {
@@ -67,7 +66,6 @@ impl<'a> Supervisors<'a> {
             supervisors: vec![Supervisor::default(); plan.hosts.into()],
             queue: Vec::new(),
             slow: BTreeMap::new(),
-            rounds: Rounds::default(),
         })
     }
 
@@ -200,9 +198,7 @@ impl<'a> Supervisors<'a> {
     /// Records the first task of a call, and decides whether it is slow.
     fn admit(&mut self, task: &Task, history: &mut History) -> Checked<usize> {
         let delivery = history.deliver(task)?;
-        if task.origin == Origin::Client {
-            self.rounds.reset();
-        }
+        history.rounds.observe(&task.origin);
         self.faults.draw_for_handler(&task.call.target);
         if self.faults.is_slow(&task.call.target, history.now) {
             self.slow.insert(delivery, history.now + SLOW_RUN);
@@ -254,6 +250,7 @@ impl<'a> Supervisors<'a> {
         application: &mut dyn Application,
     ) -> Checked {
         let task = &queued.task;
+        history.rollout.begin_run(&task.call, 0);
         let answer = queued.answer(0, history, application);
         history.record(Entry::Query(task.clone().into(), answer.clone().ok()));
         let answer = answer?;
@@ -305,6 +302,7 @@ impl<'a> Supervisors<'a> {
     ) -> Checked<&'h mut Run> {
         let (task, at) = (&queued.task, history.clock());
         let attempt = history.deliveries[index].runs.len();
+        history.rollout.begin_run(&task.call, attempt);
         history.record(Entry::Run {
             delivery: index,
             run: attempt,
@@ -319,7 +317,7 @@ impl<'a> Supervisors<'a> {
         let delivery = &mut history.deliveries[index];
         let verdict = match &mut answer {
             Answer::Done(effects) => {
-                if self.rounds.limit(task, attempt == 0, effects, at) {
+                if history.rounds.limit(task, attempt == 0, effects, at) {
                     history.counts.hit(DROPPED_TIMER);
                 }
                 history.calendar.is_needed |= effects.iter().any(
@@ -360,6 +358,7 @@ impl<'a> Supervisors<'a> {
         let kind = &task.entity().kind;
         if let Effect::Return(reply) = effect
             && reply.code == "failed"
+            && !application.may_fail()
         {
             return match application.explain_exception() {
                 Some(violation) => Err(violation),

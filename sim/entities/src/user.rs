@@ -1,20 +1,27 @@
 //! The check of a user's application, for `chatroom test`.
 
 mod coverage;
+mod deploy;
+mod patience;
+mod process;
 mod shrink;
 mod story;
 mod worker;
 
 pub use coverage::Coverage;
 
+use crate::directive::Fault;
 use crate::endless::DROPPED_TIMER;
-use crate::generate::{add_workload, sparse_faults};
+use crate::generate::{add_pauses, add_workload, sparse_faults};
 use crate::grid::Grid;
 use crate::history::Entry;
+use crate::message::Target;
+use crate::rollout::{Code, Rollout};
 use crate::simulation::{Detail, Outcome, simulate};
 use chatroom_agents::{Composition, entity_type};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
+use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::{self, Path};
 use std::process::Child;
@@ -24,11 +31,14 @@ use worker::Worker;
 
 /// The note that marks a plan as one for a user's application.
 const PROTOCOL: (&str, &str) = ("protocol", "application");
+const DEFAULT_HORIZON: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Runs an application's real handlers on simulated servers, and checks its invariants.
 pub struct ApplicationTest {
     worker: Worker,
     agents: Composition,
+    rolls_back: bool,
+    horizon: Duration,
     totals: Totals,
     coverage: Option<Coverage>,
 }
@@ -58,6 +68,14 @@ pub struct Counterexample {
     pub property: String,
     reason: String,
     story: Vec<String>,
+}
+
+/// A violation that has yet to be [shrunk](ApplicationTest::shrink).
+#[derive(Clone, Debug)]
+pub struct Finding {
+    found: Counterexample,
+    /// The faults of handlers and jobs that were in force.
+    handler_faults: BTreeSet<(Fault, Target)>,
 }
 
 impl Counterexample {
@@ -110,6 +128,8 @@ impl ApplicationTest {
         Ok(Self {
             worker: Worker::start(Box::new(spawn), timeout)?,
             agents,
+            rolls_back: false,
+            horizon: DEFAULT_HORIZON,
             totals: Totals::default(),
             coverage: None,
         })
@@ -120,13 +140,49 @@ impl ApplicationTest {
     /// # Errors
     /// The path can't be sent to the worker, or the worker can't load the file.
     pub fn load_tests(&mut self, file: &Path) -> io::Result<()> {
-        let path = path::absolute(file)?;
-        match path.to_str() {
-            Some(path) if !path.contains(char::is_control) => self.worker.load(path),
-            Some(_) | None => Err(io::Error::other(format!(
-                "{path:?}: expected a path in UTF-8, without control characters"
-            ))),
-        }
+        let path = path_field(file)?;
+        self.worker
+            .set_up(format!("load\t{path}"), format!("loading {path}"))
+    }
+
+    /// Makes each run a deploy over the Python application `file`, which the worker loads too. Call
+    /// it before anything else.
+    ///
+    /// # Errors
+    /// The path can't be sent to the worker, or the worker can't load the file.
+    pub fn load_old(&mut self, file: &Path) -> io::Result<()> {
+        self.worker.load_old(&path_field(file)?)
+    }
+
+    /// Makes each run a deploy over the application that `spawn` starts, in a process of its own.
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    pub fn spawn_old(
+        &mut self,
+        spawn: impl FnMut() -> io::Result<(Child, UnixStream)> + 'static,
+    ) -> io::Result<()> {
+        self.worker.spawn_old(Box::new(spawn))
+    }
+
+    /// Sets whether the old version comes back after a deploy.
+    pub const fn set_rollback(&mut self, rolls_back: bool) {
+        self.rolls_back = rolls_back;
+    }
+
+    /// Sets how far a run from a backup looks ahead.
+    pub const fn set_horizon(&mut self, horizon: Duration) {
+        self.horizon = horizon;
+    }
+
+    /// Sets the simulated time after which a Python worker gives up a handler.
+    ///
+    /// # Errors
+    /// The worker does not take that message.
+    pub fn set_call_timeout(&mut self, timeout: Duration) -> io::Result<()> {
+        let message = format!("timeout\t{}", timeout.as_millis());
+        self.worker
+            .set_up(message, "setting its call timeout".into())
     }
 
     /// Runs the calls and faults that `seed` generates. Returns a violation after shrinking it.
@@ -134,17 +190,62 @@ impl ApplicationTest {
     /// # Errors
     /// The worker provides no valid workload, or the agents are misconfigured.
     pub fn run_seed(&mut self, seed: u64) -> io::Result<Option<Counterexample>> {
-        let calls = self
-            .worker
-            .workload(seed, Choice::seed(seed).on("calls").between(8, 30))?;
+        match self.find(seed)? {
+            Some(finding) => self.shrink(finding),
+            None => Ok(None),
+        }
+    }
+
+    /// Does the first half of [`run_seed`](Self::run_seed), so that of several seeds that fail at
+    /// once only one need be shrunk.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn find(&mut self, seed: u64) -> io::Result<Option<Finding>> {
+        let plan = self.generate(seed)?;
+        self.examine(plan)
+    }
+
+    /// Removes what a violation does not need. Returns `None` if that shows it to be none: the old
+    /// version has it by itself, or the run only ended too early.
+    ///
+    /// # Errors
+    /// The worker can't be started.
+    pub fn shrink(&mut self, finding: Finding) -> io::Result<Option<Counterexample>> {
+        let found = shrink::shrink(self, finding)?;
+        let is_void = self.is_old_fault(&found)? || self.passes_in_the_long_run(&found.plan)?;
+        Ok((!is_void).then_some(found))
+    }
+
+    fn generate(&mut self, seed: u64) -> io::Result<Plan> {
+        let count = Choice::seed(seed).on("calls").between(8, 30);
+        let calls = self.worker.workload(Code::New, seed, count)?;
         let mut plan = sparse_faults(seed);
         plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
         add_workload(&mut plan, &self.worker.all_kinds(), calls);
-        let outcome = self.run(&plan)?;
+        add_pauses(&mut plan);
+        if self.worker.has_old() {
+            let calls = self.worker.workload(Code::Old, seed, count)?;
+            deploy::add_rollouts(&mut plan, self.rolls_back, calls);
+        }
+        Ok(plan)
+    }
+
+    /// Runs a plan, and returns its violation unless that is the old version's own.
+    fn examine(&mut self, plan: Plan) -> io::Result<Option<Finding>> {
+        let (plan, outcome) = self.run_patiently(plan)?;
         self.count(&outcome);
-        Counterexample::of(&plan, &outcome)
-            .map(|found| shrink::shrink(self, found, &outcome))
-            .transpose()
+        let Some(found) = Counterexample::of(&plan, &outcome) else {
+            return Ok(None);
+        };
+        if self.is_old_fault(&found)? {
+            // The new version may have the same fault.
+            return self.examine(deploy::without_rollouts(plan));
+        }
+        Ok(Some(Finding {
+            found,
+            handler_faults: outcome.handler_faults,
+        }))
     }
 
     /// Runs the plan of an earlier [`Counterexample`].
@@ -152,9 +253,12 @@ impl ApplicationTest {
     /// # Errors
     /// The plan is not one for this application, or the worker can't be started.
     pub fn replay(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {
-        let outcome = self.run(plan)?;
-        self.count(&outcome);
-        Ok(Counterexample::of(plan, &outcome))
+        match self.examine(plan.clone())? {
+            Some(Finding { found, .. }) if !self.passes_in_the_long_run(&found.plan)? => {
+                Ok(Some(found))
+            }
+            Some(_) | None => Ok(None),
+        }
     }
 
     /// Returns what the runs so far have covered.
@@ -169,17 +273,47 @@ impl ApplicationTest {
         self.coverage.as_ref()
     }
 
+    /// Returns sentences about what the runs so far could not judge.
+    #[must_use]
+    pub const fn warnings(&self) -> &BTreeSet<String> {
+        &self.worker.warnings
+    }
+
+    fn warn(&mut self, warning: String) {
+        self.worker.warnings.insert(warning);
+    }
+
     fn run(&mut self, plan: &Plan) -> io::Result<Outcome> {
+        self.run_as(plan, false)
+    }
+
+    /// Runs a plan. In a *control*, the old version runs throughout, with its own invariants.
+    fn run_as(&mut self, plan: &Plan, is_control: bool) -> io::Result<Outcome> {
+        let rollout = Rollout::new(plan);
+        if rollout.has_old && !self.worker.has_old() {
+            return Err(io::Error::other(
+                "the plan has a deploy: expected --old with the version that it replaces",
+            ));
+        }
         let invalid = |error: PlanError| io::Error::other(error.to_string());
         let grid = Grid::new(plan, &self.agents, entity_type(), &self.worker.all_kinds())
             .map_err(invalid)?;
         self.worker.reset(plan.seed)?;
+        let first = if is_control {
+            Code::Old
+        } else {
+            rollout.target
+        };
+        self.worker.begin_with(first, is_control);
         let outcome = simulate(plan, &grid, &mut self.worker, Detail::None).map_err(invalid)?;
         if outcome.verdict.simulated >= plan.phases.end.as_micros() {
             return Err(io::Error::other(format!(
                 "the plan ends at {}, before the entities are at rest: expected a later `end`",
                 plan.phases.end
             )));
+        }
+        if self.worker.has_old() {
+            return Ok(outcome);
         }
         // Otherwise a misspelt workload, or the plan of another application, would pass.
         for request in &outcome.history.requests {
@@ -211,10 +345,21 @@ impl ApplicationTest {
                 Entry::Run { run, .. } => *run > 0,
                 Entry::Attempt(index) => history.attempts[*index].offer.number > 1,
                 Entry::Query(..) => false,
-                Entry::Cancelled(_) | Entry::Fault(_) => continue,
+                Entry::Cancelled(_) | Entry::Fault(_) | Entry::Step(..) => continue,
             };
             self.totals.runs += 1;
             self.totals.repeats += usize::from(is_repeat);
         }
+    }
+}
+
+/// Returns a path as a field of a message.
+fn path_field(file: &Path) -> io::Result<String> {
+    let path = path::absolute(file)?;
+    match path.to_str() {
+        Some(path) if !path.contains(char::is_control) => Ok(path.into()),
+        Some(_) | None => Err(io::Error::other(format!(
+            "{path:?}: expected a path in UTF-8, without control characters"
+        ))),
     }
 }

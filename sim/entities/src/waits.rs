@@ -28,7 +28,7 @@ impl Wait {
         }
     }
 
-    const fn until(due: u64, slack: u64) -> Self {
+    pub(crate) const fn until(due: u64, slack: u64) -> Self {
         Self {
             due,
             slack,
@@ -50,6 +50,21 @@ pub(crate) fn awaited_timers(history: &History) -> impl Iterator<Item = &Timer> 
 pub(crate) fn all(history: &History) -> impl Iterator<Item = Wait> {
     let timers = awaited_timers(history).filter_map(|timer| of_timer(history, timer));
     let errands = history.open_errands();
+    timers.chain(errands.filter_map(|errand| of_errand(history, errand)))
+}
+
+/// Returns the waits that a pause of the plan takes one by one. Those of an endless series are left
+/// out, so they end late, as after an outage.
+pub(crate) fn in_order(history: &History) -> impl Iterator<Item = Wait> {
+    let rounds = &history.rounds;
+    let entities = history.entities.iter();
+    let timers = entities.flat_map(move |(address, entity)| {
+        let timers = entity.timers.values();
+        timers.filter(move |timer| !rounds.is_tired(address) && timer.fired.len() < rounds.limit)
+    });
+    let errands = history.open_errands();
+    let errands = errands.filter(move |errand| !rounds.is_tired(history.owner(errand)));
+    let timers = timers.filter_map(|timer| of_timer(history, timer));
     timers.chain(errands.filter_map(|errand| of_errand(history, errand)))
 }
 

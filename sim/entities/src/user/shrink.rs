@@ -3,11 +3,10 @@
 //! Unlike the simulator's general shrinker, this one spends no runs on details that an application
 //! can't see, and its budget counts work instead of time. So a seed always gives the same report.
 
-use super::worker::{CRASH, HANG};
-use super::{ApplicationTest, Counterexample};
+use super::process::{CRASH, HANG};
+use super::{ApplicationTest, Counterexample, Finding, deploy};
 use crate::directive::Directive;
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
-use crate::simulation::Outcome;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use std::io;
@@ -21,18 +20,17 @@ struct Shrinker<'a> {
     spent: u64,
 }
 
-/// Shrinks `found`, whose run had `outcome`.
-pub(super) fn shrink(
-    test: &mut ApplicationTest,
-    found: Counterexample,
-    outcome: &Outcome,
-) -> io::Result<Counterexample> {
+pub(super) fn shrink(test: &mut ApplicationTest, finding: Finding) -> io::Result<Counterexample> {
+    let Finding {
+        found,
+        handler_faults,
+    } = finding;
     let mut plan = found.plan.clone();
     for note in [REPEATS, SLOW, FAILURES] {
         plan.notes.remove(note.name);
     }
-    for (fault, target) in &outcome.handler_faults {
-        Directive::Fault(*fault, target.clone()).add_to(&mut plan, 0, Host(0));
+    for (fault, target) in handler_faults {
+        Directive::Fault(fault, target).add_to(&mut plan, 0, Host(0));
     }
     // Every run that still hangs takes a whole timeout.
     let timeout = test.worker.timeout;
@@ -59,9 +57,11 @@ impl Shrinker<'_> {
         loop {
             let before = self.best.plan.clone();
             self.remove_events()?;
-            let simple = on_one_server(&self.best.plan);
-            if simple != self.best.plan {
-                self.keep_if_failing(&simple)?;
+            for simplify in [on_one_server, deploy::without_overlaps] {
+                let simple = simplify(&self.best.plan);
+                if simple != self.best.plan {
+                    self.keep_if_failing(&simple)?;
+                }
             }
             if self.best.plan == before {
                 return Ok(());

@@ -4,7 +4,8 @@
 use crate::effect::{Answer, Due, Edit, Effect, ErrandKind};
 use crate::history::{Attempt, Delivery, Entry, History, Run};
 use crate::message::{Origin, Task, excerpt};
-use crate::{HOUR, MS, SECOND};
+use crate::rollout::Code;
+use crate::{DAY, MS, SECOND};
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -17,9 +18,10 @@ const SHORT_STATE: usize = 60;
 pub(super) fn tell(history: &History) -> Vec<String> {
     let start = history.timeline.first().map_or(0, |(at, _)| *at);
     let mut lines = Vec::new();
-    for (at, entry) in &history.timeline {
+    for (position, (at, entry)) in history.timeline.iter().enumerate() {
         let (who, what) = match entry {
             Entry::Fault(text) => ("fault", text.clone()),
+            Entry::Step(cause, text) => (*cause, text.clone()),
             Entry::Cancelled(text) => ("cancel", text.clone()),
             Entry::Attempt(index) => ("task", describe_attempt(&history.attempts[*index])),
             Entry::Query(task, answer) => {
@@ -40,7 +42,15 @@ pub(super) fn tell(history: &History) -> Vec<String> {
                 (cause(delivery, *run), describe_run(history, *index, *run))
             }
         };
-        lines.push(format!("{:>9}  {who:<8}  {what}", seconds(at - start)));
+        let code = match history.version_of(position) {
+            Some(Code::Old) => "old ",
+            Some(Code::New) => "new ",
+            None => "",
+        };
+        lines.push(format!(
+            "{:>9}  {who:<8}  {code}{what}",
+            seconds(at - start)
+        ));
     }
     if lines.len() > MAX_LINES {
         let middle = MAX_LINES / 2..lines.len() - MAX_LINES / 2;
@@ -51,7 +61,6 @@ pub(super) fn tell(history: &History) -> Vec<String> {
 }
 
 fn seconds(time: u64) -> String {
-    const DAY: u64 = 24 * HOUR;
     match time / DAY {
         0 => format!("{}.{:03}s", time / SECOND, time % SECOND / MS),
         days => {

@@ -1,214 +1,254 @@
-//! The application's worker process in test mode, in which it answers one line at a time.
+//! The application as the simulation sees it: the handlers and invariants of its one or two
+//! versions, which run in worker processes.
 
 use super::Coverage;
+use super::process::{Greeting, Process, SETUP_TIMEOUT, Spawn, setup_error, unexpected};
 use crate::application::Application;
 use crate::directive::ClientCall;
 use crate::effect::{Answer, Effect};
 use crate::history::{Attempt, Entity, History, Request, Version};
-use crate::message::{Address, Call, Lineage, Reply, Target, Task, excerpt, fields};
+use crate::message::{Address, Call, Lineage, Origin, Reply, Target, Task, fields};
 use crate::read;
+use crate::rollout::Code;
 use crate::{Checked, violated};
-use chatroom_manifest::Manifest;
 use chatroom_sim::observer::Violation;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
-use std::os::unix::net::UnixStream;
-use std::process::Child;
 use std::time::Duration;
 
 /// The property of all the application's invariants. The text is the name, a tab and the reason.
 pub(super) const INVARIANT: &str = "invariant";
-pub(super) const CRASH: &str = "no-crash";
-pub(super) const HANG: &str = "no-hang";
+pub(super) const NO_EXCEPTION: &str = "no-exception";
+pub(super) const NO_NETWORK: &str = "no-network";
+pub(super) const SERVABLE: &str = "servable";
 
-/// The maximum length of a worker's line, in bytes.
-const MAX_LINE: u64 = 64 << 20;
 /// How many events an attempt of a job may have, so that one which emits for ever is noticed.
 const MAX_EVENTS: usize = 100_000;
-/// How long a worker may take to load the application, or to prepare a run.
-const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Spawn = Box<dyn FnMut() -> io::Result<(Child, UnixStream)>>;
-
-struct Process {
-    child: Child,
-    socket: BufReader<UnixStream>,
-    has_failed: bool,
+/// Where the old version runs.
+enum Home {
+    /// In the new version's process, which loads this file.
+    Shared(String),
+    Own(Spawn, Process),
 }
 
-impl Process {
-    /// Starts a worker, and returns it with its entity types and its manifest.
-    fn start(spawn: &mut Spawn) -> io::Result<(Self, Vec<String>, Manifest)> {
-        let (child, socket) = spawn()?;
-        let mut process = Self {
-            child,
-            socket: BufReader::new(socket),
-            has_failed: false,
-        };
-        let mut next = || {
-            let line = process.exchange("", SETUP_TIMEOUT, "loading the application");
-            line.map_err(setup_error)
-        };
-        let mut hello = next()?;
-        let mut manifest = Manifest::default();
-        if let Some(json) = hello.strip_prefix("manifest\t") {
-            let invalid = |expected: String| io::Error::other(unexpected(&hello, &expected));
-            manifest = Manifest::parse(json).map_err(invalid)?;
-            hello = next()?;
-        }
-        match fields(&hello) {
-            ["hello", "1", kinds] if !kinds.is_empty() => Ok((
-                process,
-                kinds.split('\t').map(String::from).collect(),
-                manifest,
-            )),
-            _ => Err(io::Error::other(unexpected(
-                &hello,
-                "`hello 1` and at least one entity type",
-            ))),
-        }
-    }
-
-    /// Sends a message whose answer is `ready`.
-    fn prepare(&mut self, message: &str, activity: &str) -> io::Result<()> {
-        let answer = self.exchange(&format!("{message}\n"), SETUP_TIMEOUT, activity);
-        match &*answer.map_err(setup_error)? {
-            "ready" => Ok(()),
-            other => Err(io::Error::other(unexpected(other, "`ready`"))),
-        }
-    }
-
-    fn load(&mut self, file: &str) -> io::Result<()> {
-        self.prepare(&format!("load\t{file}"), &format!("loading {file}"))
-    }
-
-    /// Writes `request`, and reads a line. `activity` says what the worker does meanwhile.
-    fn exchange(&mut self, request: &str, timeout: Duration, activity: &str) -> Checked<String> {
-        self.try_exchange(request, timeout).or_else(|error| {
-            self.has_failed = true;
-            if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
-                violated(HANG, format!("the worker hangs while {activity}"))
-            } else if error.kind() == ErrorKind::InvalidData {
-                violated(
-                    "protocol",
-                    format!("the worker's answer is not a line of UTF-8 within {MAX_LINE} bytes"),
-                )
-            } else {
-                violated(CRASH, format!("the worker exited while {activity}"))
-            }
-        })
-    }
-
-    fn try_exchange(&mut self, request: &str, timeout: Duration) -> io::Result<String> {
-        let socket = self.socket.get_mut();
-        socket.set_read_timeout(Some(timeout))?;
-        socket.set_write_timeout(Some(timeout))?;
-        socket.write_all(request.as_bytes())?;
-        let mut line = String::new();
-        let length = self.socket.by_ref().take(MAX_LINE).read_line(&mut line)?;
-        match line.pop() {
-            Some('\n') => Ok(line),
-            _ if length as u64 == MAX_LINE => Err(ErrorKind::InvalidData.into()),
-            _ => Err(ErrorKind::UnexpectedEof.into()),
-        }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // A worker may still be printing why it failed, or flushing its output.
-        const GRACE_MILLIS: u32 = 300;
-        let _ = self.socket.get_ref().shutdown(std::net::Shutdown::Both);
-        for _ in 0..GRACE_MILLIS {
-            if !matches!(self.child.try_wait(), Ok(None)) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// What the worker knows of the current run.
+#[derive(Default)]
+pub(super) struct Run {
+    /// The version whose invariants hold, or `None` before the deploy.
+    judge: Option<Code>,
+    /// Whether the old version runs throughout, to show what it does by itself.
+    is_control: bool,
+    /// The version of the last handler or task, and all that have had one.
+    running: Code,
+    have_run: BTreeSet<Code>,
+    /// The handlers and tasks that have failed, in order.
+    pub(super) failures: Vec<(Code, String)>,
 }
 
 pub(super) struct Worker {
     spawn: Spawn,
     process: Process,
-    /// The further files of tests, which each process loads.
-    files: Vec<String>,
+    new: Greeting,
+    old: Option<(Greeting, Home)>,
+    /// The messages that each process gets first, each with what it does then.
+    setup: Vec<(String, String)>,
     /// What the worker has said of this run's invariants.
     pub(super) coverage: Option<Coverage>,
-    /// The application's entity types.
-    kinds: Vec<String>,
-    manifest: Manifest,
+    /// Sentences about what the runs could not judge.
+    pub(super) warnings: BTreeSet<String>,
+    /// The version that clients and servers know, and what it declares to them.
+    serving: Code,
     declarations: Vec<String>,
+    pub(super) run: Run,
     /// How long a handler or an invariant may take, in real time.
     pub(super) timeout: Duration,
 }
 
 impl Worker {
     pub(super) fn start(mut spawn: Spawn, timeout: Duration) -> io::Result<Self> {
-        let (process, kinds, manifest) = Process::start(&mut spawn)?;
-        let declaring = manifest.types.iter().filter(|(_, declared)| {
-            !declared.indexes.is_empty() || declared.handlers.values().any(|handler| handler.query)
-        });
-        let declarations = declaring.map(|(name, declared)| declared.declaration(name, "declare"));
+        let (process, new) = Process::start(&mut spawn)?;
         Ok(Self {
-            declarations: declarations.collect(),
-            manifest,
             spawn,
             process,
-            files: Vec::new(),
+            new,
+            old: None,
+            setup: Vec::new(),
             coverage: None,
-            kinds,
+            warnings: BTreeSet::new(),
+            serving: Code::New,
+            declarations: Vec::new(),
+            run: Run::default(),
             timeout,
         })
     }
 
-    /// Returns the entity types, with those for the application's jobs.
+    pub(super) fn load_old(&mut self, file: &str) -> io::Result<()> {
+        self.old = Some((self.process.load_old(file)?, Home::Shared(file.into())));
+        Ok(())
+    }
+
+    pub(super) fn spawn_old(&mut self, mut spawn: Spawn) -> io::Result<()> {
+        let (process, greeting) = Process::start(&mut spawn)?;
+        self.old = Some((greeting, Home::Own(spawn, process)));
+        Ok(())
+    }
+
+    pub(super) const fn has_old(&self) -> bool {
+        self.old.is_some()
+    }
+
+    pub(super) const fn greeting(&self, code: Code) -> &Greeting {
+        match (code, &self.old) {
+            (Code::Old, Some((old, _))) => old,
+            _ => &self.new,
+        }
+    }
+
+    /// Returns the process that has a version, ready for a message to it.
+    pub(super) fn process(&mut self, code: Code) -> &mut Process {
+        match &mut self.old {
+            Some((_, Home::Own(_, process))) if code == Code::Old => return process,
+            Some((_, Home::Shared(_))) => self.process.select(code),
+            Some(_) | None => {}
+        }
+        &mut self.process
+    }
+
+    /// Returns the entity types of both versions, with those for their jobs.
     pub(super) fn all_kinds(&self) -> Vec<String> {
-        let kinds = self.kinds.iter().cloned();
-        kinds.chain(self.manifest.job_types()).collect()
+        let mut kinds = Vec::new();
+        for version in [Code::New, Code::Old].map(|code| self.greeting(code)) {
+            for kind in (version.kinds.iter().cloned()).chain(version.manifest.job_types()) {
+                if !kinds.contains(&kind) {
+                    kinds.push(kind);
+                }
+            }
+        }
+        kinds
     }
 
-    pub(super) fn load(&mut self, file: &str) -> io::Result<()> {
-        self.files.push(file.into());
-        self.process.load(file)
+    /// Sends a message whose answer is `ready`, now and to each later process.
+    pub(super) fn set_up(&mut self, message: String, activity: String) -> io::Result<()> {
+        self.process.prepare(&message, &activity)?;
+        self.setup.push((message, activity));
+        Ok(())
     }
 
-    /// Prepares a run, with a new process if the last one has failed.
+    /// Prepares a run, with new processes in place of failed ones.
     pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
         if self.process.has_failed {
             self.process = Process::start(&mut self.spawn)?.0;
-            for file in &self.files {
-                self.process.load(file)?;
+            if let Some((_, Home::Shared(file))) = &self.old {
+                self.process.load_old(file)?;
+            }
+            for (message, activity) in &self.setup {
+                self.process.prepare(message, activity)?;
             }
         }
+        if let Some((_, Home::Own(spawn, process))) = &mut self.old {
+            if process.has_failed {
+                *process = Process::start(spawn)?.0;
+            }
+            process.reset(seed)?;
+        }
         self.coverage = None;
-        self.process
-            .prepare(&format!("reset\t{seed}"), "resetting its mocks")
+        self.begin_with(Code::New, false);
+        self.process.reset(seed)
     }
 
-    pub(super) fn workload(&mut self, seed: u64, count: u64) -> io::Result<Vec<ClientCall>> {
+    /// Sets the version with which the run begins. In a control, it stays.
+    pub(super) fn begin_with(&mut self, code: Code, is_control: bool) {
+        self.run = Run {
+            judge: (code == Code::New || is_control).then_some(code),
+            is_control,
+            ..Run::default()
+        };
+        self.serve(code);
+    }
+
+    /// Returns whether only the old version has run so far.
+    pub(super) const fn is_before_deploy(&self) -> bool {
+        self.run.judge.is_none()
+    }
+
+    fn serve(&mut self, code: Code) {
+        let types = self.greeting(code).manifest.types.iter();
+        // With two versions, an empty declaration may have to replace the other's.
+        let declaring = types.filter(|(_, declared)| {
+            let has_queries = declared.handlers.values().any(|handler| handler.query);
+            has_queries || !declared.indexes.is_empty() || self.has_old()
+        });
+        let declarations = declaring.map(|(name, declared)| declared.declaration(name, "declare"));
+        (self.serving, self.declarations) = (code, declarations.collect());
+    }
+
+    pub(super) fn workload(
+        &mut self,
+        code: Code,
+        seed: u64,
+        count: u64,
+    ) -> io::Result<Vec<ClientCall>> {
         self.reset(seed)?;
         let request = format!("workload\t{seed}\t{count}\n");
         let answer = self
-            .process
+            .process(code)
             .exchange(&request, SETUP_TIMEOUT, "generating calls")
             .map_err(setup_error)?;
         let expected = "`calls` and an array of objects with type, key, handler and arguments, without control characters";
         parse_calls(&answer).ok_or_else(|| io::Error::other(unexpected(&answer, expected)))
     }
 
-    /// Has a task run, and returns the events that it has emitted and its answer. Its reads are
-    /// answered from the model, since the servers stand still while the worker runs.
+    /// Has a task run by the version whose turn it is, and returns the events that it has emitted
+    /// and its answer.
     fn perform(&mut self, task: &Task, history: &History) -> Checked<(Vec<String>, Answer)> {
+        let code = if self.run.is_control {
+            Code::Old
+        } else {
+            history.rollout.running
+        };
+        self.run.running = code;
+        self.run.have_run.insert(code);
+        let Target { entity, handler } = &task.call.target;
+        // Clients can't know which version they reach, so their calls don't wait for the other.
+        let is_clients = matches!(task.origin, Origin::Client | Origin::Query);
+        if is_clients && !self.greeting(code).kinds.contains(&entity.kind) {
+            let reply = Reply::new("not-found", &format!("there is no type {}", entity.kind));
+            return Ok((Vec::new(), Answer::Done(vec![Effect::Return(reply)])));
+        }
+        let (events, answer) = self.converse(code, task, history)?;
+        if matches!(answer.effects(), [Effect::Return(reply)] if reply.code == "failed") {
+            let name = format!("{}.{handler}", entity.kind);
+            if self.may_fail()
+                && let Some(violation) = self.explain_exception()
+            {
+                if violation.text.starts_with(NO_NETWORK) {
+                    return Err(violation);
+                }
+                let warning = format!("the old code raises an exception by itself, in {name}");
+                self.warnings.insert(warning);
+            }
+            self.run.failures.push((code, name));
+        }
+        Ok((events, answer))
+    }
+
+    /// Sends a task. Its reads are answered from the model, since the servers stand still while the
+    /// worker runs.
+    fn converse(
+        &mut self,
+        code: Code,
+        task: &Task,
+        history: &History,
+    ) -> Checked<(Vec<String>, Answer)> {
+        let (timeout, process) = (self.timeout, self.process(code));
         let mut request = format!("{}\n", task.line_at(history.date()));
         let mut events = Vec::new();
         loop {
-            let line = (self.process).exchange(&request, self.timeout, "running a handler")?;
+            let line = process.exchange(&request, timeout, "running a handler")?;
             let [verb, number, rest] = fields(&line);
             let is_own = number.parse() == Ok(task.number);
             if let Some(read) = read::Read::parse(rest).filter(|_| is_own && verb == "read") {
@@ -220,7 +260,7 @@ impl Worker {
                 return Ok((events, answer));
             } else {
                 // Whatever else it sends would be taken for the answers to later messages.
-                self.process.has_failed = true;
+                process.has_failed = true;
                 let expected =
                     format!("`done` or `again` for its task, after at most {MAX_EVENTS} events");
                 return violated("protocol", unexpected(&line, &expected));
@@ -229,35 +269,115 @@ impl Worker {
     }
 
     /// Returns a state with each of its maps as an object.
-    fn whole_state(&self, kind: &str, version: &Version) -> String {
-        let maps = (self.manifest.types.get(kind)).map_or(&[][..], |declared| &declared.maps);
+    fn whole_state(&self, code: Code, kind: &str, version: &Version) -> String {
+        let maps = self.maps(code, kind);
         let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(&version.state);
         let (Ok(members), false) = (members, maps.is_empty()) else {
             return version.state.clone();
         };
-        let fields = members.iter().filter(|(name, _)| !maps.contains(name));
-        let fields = fields.map(|(name, json)| (&**name, json.get().into()));
-        object(fields.chain(maps.iter().map(|name| {
+        let mut fields = BTreeMap::from_iter(
+            members
+                .iter()
+                .map(|(name, json)| (&**name, json.get().into())),
+        );
+        for name in maps {
             let items = version.maps.get(name).into_iter().flatten();
-            (
-                &**name,
-                object(items.map(|(key, json)| (&**key, json.clone()))),
-            )
-        })))
+            let items = Vec::from_iter(items.map(|(key, json)| (&**key, json.clone())));
+            // A field that an earlier version has stored keeps its items until a call moves them.
+            if !items.is_empty() || !fields.contains_key(&**name) {
+                fields.insert(name, object(items));
+            }
+        }
+        object(fields)
     }
 
-    fn check(&mut self, request: &str) -> Checked {
+    fn maps(&self, code: Code, kind: &str) -> &[String] {
+        let declared = self.greeting(code).manifest.types.get(kind);
+        declared.map_or(&[], |declared| &declared.maps)
+    }
+
+    fn check(&mut self, code: Code, request: &str) -> Checked {
+        let timeout = self.timeout;
         let answer = self
-            .process
-            .exchange(request, self.timeout, "checking invariants")?;
+            .process(code)
+            .exchange(request, timeout, "checking invariants")?;
         match fields(&answer) {
             ["holds", report, _] => {
-                self.coverage = Coverage::parse(report);
+                self.coverage = Coverage::parse(report).filter(|_| code == Code::New);
                 Ok(())
             }
             ["violated", name, reason] => violated(INVARIANT, format!("{name}\t{reason}")),
             _ => violated("protocol", unexpected(&answer, "`holds` or `violated`")),
         }
+    }
+
+    /// Checks that a version has not lost sight of stored data by renaming its type or map. A name
+    /// that is only gone may have been removed on purpose.
+    fn check_names(&self, code: Code, entity: &Address, version: &Version) -> Checked {
+        let (other, name) = match code {
+            Code::New => (Code::Old, "new"),
+            Code::Old => (Code::New, "old"),
+        };
+        let kind = &entity.kind;
+        let [kinds, maps] = [
+            [code, other].map(|code| &*self.greeting(code).kinds),
+            [code, other].map(|code| self.maps(code, kind)),
+        ];
+        let filled = version.maps.iter().filter(|(_, items)| !items.is_empty());
+        let stored = filled.map(|(map, _)| ("map", map, maps));
+        for (what, used, [own, others]) in [("type", kind, kinds)].into_iter().chain(stored) {
+            if !own.contains(used)
+                && let Some(added) = own.iter().find(|own| !others.contains(own))
+            {
+                return violated(
+                    SERVABLE,
+                    format!(
+                        "the {name} code has no {what} {used}, so the data of {entity} is out of reach: it does not move to {added}"
+                    ),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    // The application's JSON is passed on as text, since parsing it would round large numbers.
+    fn check_world(&mut self, code: Code, history: &History) -> Checked {
+        let by_type_and_key = |value: &dyn Fn(&str, &Entity) -> Option<String>| {
+            object(self.greeting(code).kinds.iter().map(|kind| {
+                let entities = history
+                    .entities
+                    .iter()
+                    .filter(|(address, _)| address.kind == *kind);
+                (
+                    &**kind,
+                    object(entities.filter_map(|(address, entity)| {
+                        Some((&*address.key, value(kind, entity)?))
+                    })),
+                )
+            }))
+        };
+        let calls = Vec::from_iter(history.requests.iter().filter_map(answered_call));
+        let mut world = vec![
+            (
+                "entities",
+                by_type_and_key(&|kind, entity| {
+                    (!entity.state.is_empty())
+                        .then(|| self.whole_state(code, kind, entity.versions.latest()))
+                }),
+            ),
+            (
+                "events",
+                by_type_and_key(&|_, entity| {
+                    (!entity.events.is_empty()).then(|| array(&entity.events))
+                }),
+            ),
+            ("calls", array(&calls)),
+        ];
+        let is_apart = matches!(self.old, Some((_, Home::Own(..))));
+        if is_apart && self.run.have_run.iter().any(|other| *other != code) {
+            world.push(("own_mocks", "true".into()));
+        }
+        self.check(code, &format!("rest\t{}\n", object(world)))
     }
 }
 
@@ -271,7 +391,11 @@ impl Application for Worker {
     }
 
     fn is_query(&self, target: &Target) -> bool {
-        let declared = self.manifest.types.get(&target.entity.kind);
+        let declared = self
+            .greeting(self.serving)
+            .manifest
+            .types
+            .get(&target.entity.kind);
         let handler = declared.and_then(|declared| declared.handlers.get(&target.handler));
         handler.is_some_and(|handler| handler.query)
     }
@@ -317,52 +441,50 @@ impl Application for Worker {
 
     // A worker may report an exception, with its place in the code, as the verdict of the next check.
     fn explain_exception(&mut self) -> Option<Violation> {
-        let violation = self.check_at_rest(&History::default()).err()?;
-        matches!(fields(&violation.text), ["no-exception" | "no-network", _]).then_some(violation)
+        let violation = self
+            .check_world(self.run.running, &History::default())
+            .err()?;
+        matches!(fields(&violation.text), [NO_EXCEPTION | NO_NETWORK, _]).then_some(violation)
+    }
+
+    // The deploy may be the fix for it.
+    fn may_fail(&self) -> bool {
+        self.is_before_deploy() || self.run.is_control
+    }
+
+    fn roll_out(&mut self, history: &History) -> Checked {
+        if self.run.is_control {
+            return Ok(());
+        }
+        let rollout = &history.rollout;
+        self.serve(rollout.target);
+        // The old invariants can't know what the new code writes while it still runs.
+        let judge = rollout.overlap_until.map_or(rollout.target, |_| Code::New);
+        if self.run.judge.replace(judge) == Some(judge) {
+            return Ok(());
+        }
+        let mut entities = history.entities.iter();
+        entities.try_for_each(|(address, entity)| match &*entity.state {
+            "" => Ok(()),
+            _ => self.check_state(address, entity.versions.latest()),
+        })
     }
 
     fn check_state(&mut self, entity: &Address, version: &Version) -> Checked {
-        let state = self.whole_state(&entity.kind, version);
-        self.check(&format!(
-            "check\t{}\t{}\t{state}\n",
-            entity.kind, entity.key
-        ))
+        let Some(code) = self.run.judge else {
+            return Ok(());
+        };
+        self.check_names(code, entity, version)?;
+        let Address { kind, key } = entity;
+        if !self.greeting(code).kinds.contains(kind) {
+            return Ok(());
+        }
+        let state = self.whole_state(code, kind, version);
+        self.check(code, &format!("check\t{kind}\t{key}\t{state}\n"))
     }
 
-    // The application's JSON is passed on as text, since parsing it would round large numbers.
     fn check_at_rest(&mut self, history: &History) -> Checked {
-        let by_type_and_key = |value: &dyn Fn(&str, &Entity) -> Option<String>| {
-            object(self.kinds.iter().map(|kind| {
-                let entities = history
-                    .entities
-                    .iter()
-                    .filter(|(address, _)| address.kind == *kind);
-                (
-                    &**kind,
-                    object(entities.filter_map(|(address, entity)| {
-                        Some((&*address.key, value(kind, entity)?))
-                    })),
-                )
-            }))
-        };
-        let calls = Vec::from_iter(history.requests.iter().filter_map(answered_call));
-        let world = object([
-            (
-                "entities",
-                by_type_and_key(&|kind, entity| {
-                    (!entity.state.is_empty())
-                        .then(|| self.whole_state(kind, entity.versions.latest()))
-                }),
-            ),
-            (
-                "events",
-                by_type_and_key(&|_, entity| {
-                    (!entity.events.is_empty()).then(|| array(&entity.events))
-                }),
-            ),
-            ("calls", array(&calls)),
-        ]);
-        self.check(&format!("rest\t{world}\n"))
+        self.check_world(self.run.judge.unwrap_or_default(), history)
     }
 }
 
@@ -420,12 +542,4 @@ fn parse_calls(answer: &str) -> Option<Vec<ClientCall>> {
         })
     };
     calls.iter().map(parse).collect()
-}
-
-fn unexpected(answer: &str, expected: &str) -> String {
-    format!("the worker sent {:?}: expected {expected}", excerpt(answer))
-}
-
-fn setup_error(violation: Violation) -> io::Error {
-    io::Error::other(violation.text)
 }

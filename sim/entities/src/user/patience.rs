@@ -1,0 +1,77 @@
+//! Gives a run more time if it has violated a property after some of its timers were dropped, or
+//! were left at the horizon. Those might have put things right, as a poll that gives up in the end.
+
+use super::ApplicationTest;
+use crate::directive::{Directive, Span};
+use crate::endless::{CUT_AT_HORIZON, DROPPED_TIMER};
+use crate::grid::{HORIZON, ROUNDS};
+use crate::simulation::Outcome;
+use crate::{DAY, HOUR};
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::Plan;
+use std::io;
+
+/// The rounds that any plan gets, and those for a shrunk one, which has few entities.
+const MORE_ROUNDS: u64 = 500;
+const MOST_ROUNDS: u64 = 10_000;
+/// Timers that have gone on for this long count as endless.
+const ENDLESS: u64 = 2 * 366 * DAY;
+
+impl ApplicationTest {
+    /// Returns the run that decides on `plan`, with its own plan.
+    pub(super) fn run_patiently(&mut self, plan: Plan) -> io::Result<(Plan, Outcome)> {
+        let outcome = self.run(&plan)?;
+        if !may_be_premature(&outcome) {
+            return Ok((plan, outcome));
+        }
+        let longer = extended(&plan, MORE_ROUNDS);
+        let later = self.run(&longer)?;
+        Ok(if fails_unfinished(&later) {
+            (plan, outcome)
+        } else {
+            (longer, later)
+        })
+    }
+
+    /// Returns whether a plan that fails does so only because its timers need very many rounds.
+    pub(super) fn passes_in_the_long_run(&mut self, plan: &Plan) -> io::Result<bool> {
+        let mut outcome = self.run(plan)?;
+        for rounds in [MORE_ROUNDS, MOST_ROUNDS] {
+            if !may_be_premature(&outcome) {
+                break;
+            }
+            outcome = self.run(&extended(plan, rounds))?;
+            if outcome.verdict.violation.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn fails_unfinished(
+    Outcome {
+        verdict, history, ..
+    }: &Outcome,
+) -> bool {
+    let left = [DROPPED_TIMER, CUT_AT_HORIZON].map(|name| history.counts.get(name));
+    verdict.violation.is_some() && left != [0, 0]
+}
+
+fn may_be_premature(outcome: &Outcome) -> bool {
+    fails_unfinished(outcome) && outcome.history.clock() < ENDLESS
+}
+
+/// Returns the plan with that many rounds and no horizon. A month passes at its end, for the timers
+/// that go on until a deadline.
+fn extended(plan: &Plan, rounds: u64) -> Plan {
+    let mut longer = plan.clone();
+    longer.notes.remove(HORIZON.name);
+    ROUNDS.set(&mut longer, rounds);
+    let last = plan.events.iter().map(|event| event.at).max();
+    let end = last.unwrap_or_default().max(plan.phases.heal);
+    for time in [HOUR, DAY, 30 * DAY] {
+        Directive::Pass(Span::Time(time)).add_to(&mut longer, end.as_micros(), Host(0));
+    }
+    longer
+}

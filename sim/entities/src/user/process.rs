@@ -1,0 +1,165 @@
+//! An application's worker process in test mode, in which it answers one line at a time.
+
+use crate::message::{excerpt, fields};
+use crate::rollout::Code;
+use crate::{Checked, violated};
+use chatroom_manifest::Manifest;
+use chatroom_sim::observer::Violation;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::process::Child;
+use std::time::Duration;
+
+pub(super) const CRASH: &str = "no-crash";
+pub(super) const HANG: &str = "no-hang";
+
+/// The maximum length of a worker's line, in bytes.
+const MAX_LINE: u64 = 64 << 20;
+/// How long a worker may take to load the application, or to prepare a run.
+pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) type Spawn = Box<dyn FnMut() -> io::Result<(Child, UnixStream)>>;
+
+/// What a version of the application says of itself.
+pub(super) struct Greeting {
+    /// Its entity types.
+    pub(super) kinds: Vec<String>,
+    pub(super) manifest: Manifest,
+}
+
+pub(super) struct Process {
+    child: Child,
+    socket: BufReader<UnixStream>,
+    pub(super) has_failed: bool,
+    /// The version that its messages are for, if it has two.
+    selected: Code,
+}
+
+impl Process {
+    pub(super) fn start(spawn: &mut Spawn) -> io::Result<(Self, Greeting)> {
+        let (child, socket) = spawn()?;
+        let mut process = Self {
+            child,
+            socket: BufReader::new(socket),
+            has_failed: false,
+            selected: Code::New,
+        };
+        let greeting = process.greet("", "loading the application")?;
+        Ok((process, greeting))
+    }
+
+    /// Has a Python worker load the old version too.
+    pub(super) fn load_old(&mut self, file: &str) -> io::Result<Greeting> {
+        self.greet(&format!("old\t{file}\n"), "loading the old version")
+    }
+
+    fn greet(&mut self, request: &str, activity: &str) -> io::Result<Greeting> {
+        let mut next = |request| {
+            self.exchange(request, SETUP_TIMEOUT, activity)
+                .map_err(setup_error)
+        };
+        let mut hello = next(request)?;
+        let mut manifest = Manifest::default();
+        if let Some(json) = hello.strip_prefix("manifest\t") {
+            let invalid = |expected: String| io::Error::other(unexpected(&hello, &expected));
+            manifest = Manifest::parse(json).map_err(invalid)?;
+            hello = next("")?;
+        }
+        match fields(&hello) {
+            ["hello", "1", kinds] if !kinds.is_empty() => Ok(Greeting {
+                kinds: kinds.split('\t').map(String::from).collect(),
+                manifest,
+            }),
+            _ => Err(io::Error::other(unexpected(
+                &hello,
+                "`hello 1` and at least one entity type",
+            ))),
+        }
+    }
+
+    /// Sends a message whose answer is `ready`.
+    pub(super) fn prepare(&mut self, message: &str, activity: &str) -> io::Result<()> {
+        let answer = self.exchange(&format!("{message}\n"), SETUP_TIMEOUT, activity);
+        match &*answer.map_err(setup_error)? {
+            "ready" => Ok(()),
+            other => Err(io::Error::other(unexpected(other, "`ready`"))),
+        }
+    }
+
+    pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
+        self.selected = Code::New;
+        self.prepare(&format!("reset\t{seed}"), "resetting its mocks")
+    }
+
+    /// Directs the following messages to one of the worker's two versions.
+    pub(super) fn select(&mut self, code: Code) {
+        if std::mem::replace(&mut self.selected, code) != code {
+            let message = match code {
+                Code::Old => b"use\told\n",
+                Code::New => b"use\tnew\n",
+            };
+            // A worker that has gone is noticed at the next exchange.
+            let _ = self.socket.get_mut().write_all(message);
+        }
+    }
+
+    /// Writes `request`, and reads a line. `activity` says what the worker does meanwhile.
+    pub(super) fn exchange(
+        &mut self,
+        request: &str,
+        timeout: Duration,
+        activity: &str,
+    ) -> Checked<String> {
+        self.try_exchange(request, timeout).or_else(|error| {
+            self.has_failed = true;
+            if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+                violated(HANG, format!("the worker hangs while {activity}"))
+            } else if error.kind() == ErrorKind::InvalidData {
+                violated(
+                    "protocol",
+                    format!("the worker's answer is not a line of UTF-8 within {MAX_LINE} bytes"),
+                )
+            } else {
+                violated(CRASH, format!("the worker exited while {activity}"))
+            }
+        })
+    }
+
+    fn try_exchange(&mut self, request: &str, timeout: Duration) -> io::Result<String> {
+        let socket = self.socket.get_mut();
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        socket.write_all(request.as_bytes())?;
+        let mut line = String::new();
+        let length = self.socket.by_ref().take(MAX_LINE).read_line(&mut line)?;
+        match line.pop() {
+            Some('\n') => Ok(line),
+            _ if length as u64 == MAX_LINE => Err(ErrorKind::InvalidData.into()),
+            _ => Err(ErrorKind::UnexpectedEof.into()),
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // A worker may still be printing why it failed, or flushing its output.
+        const GRACE_MILLIS: u32 = 300;
+        let _ = self.socket.get_ref().shutdown(std::net::Shutdown::Both);
+        for _ in 0..GRACE_MILLIS {
+            if !matches!(self.child.try_wait(), Ok(None)) {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+pub(super) fn unexpected(answer: &str, expected: &str) -> String {
+    format!("the worker sent {:?}: expected {expected}", excerpt(answer))
+}
+
+pub(super) fn setup_error(violation: Violation) -> io::Error {
+    io::Error::other(violation.text)
+}
