@@ -4,7 +4,7 @@ use crate::job::Function;
 use crate::json::Json;
 use crate::task::{Registry, Type};
 use crate::testing::simulation::Simulation;
-use crate::testing::{Random, Workload, World};
+use crate::testing::{Random, Session, Workload, World};
 use crate::{Entity, Error, Index, Request, Result, Service, Task};
 use crate::{defaults, manifest, names, state, worker};
 use chatroom_entity_protocol::limits::{MAX_INDEXES, MAX_TYPE_NAME};
@@ -109,6 +109,24 @@ impl App {
     /// repeated until the simulation has enough.
     pub fn workload(mut self, step: impl Fn(&mut Workload, &mut Random) + 'static) -> Self {
         self.simulation.set_workload(step);
+        self
+    }
+
+    /// Adds a kind of client that waits for the results of its calls, and for time to pass. Several
+    /// run at once, beside the [workload](Self::workload) and in place of generated calls.
+    ///
+    /// An error only ends that client, and a panic is a violation called `name`. `script` may await
+    /// only the methods of [`Session`], one at a time or joined.
+    ///
+    /// # Panics
+    /// Panics if the name is empty, taken, or has a control character.
+    #[track_caller]
+    pub fn session(
+        mut self,
+        name: &str,
+        script: impl AsyncFn(&Session, &mut Random) -> Result<()> + 'static,
+    ) -> Self {
+        self.simulation.sessions.add(name, script);
         self
     }
 

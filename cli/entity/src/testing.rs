@@ -8,12 +8,14 @@ mod generator;
 mod harness;
 pub(crate) mod mocks;
 mod random;
+mod session;
 pub(crate) mod simulation;
 mod workload;
 mod world;
 
 pub use harness::Harness;
 pub use random::Random;
+pub use session::Session;
 pub use workload::Workload;
 pub use world::{Completed, Snapshot, World};
 

@@ -1,6 +1,7 @@
 //! Answers the messages of `chatroom test`, one at a time and deterministically.
 
 use super::mocks::Mocks;
+use super::session::Sessions;
 use super::{Random, Workload, World, generator};
 use crate::call::Call;
 use crate::effect::plain;
@@ -47,11 +48,14 @@ impl<Check> Invariant<Check> {
     fn evaluate(&mut self, run: impl FnOnce(&Check)) -> Option<String> {
         self.evaluations += 1;
         let panic = panics::catch(|| run(&self.check)).err()?;
-        // The message of `assert_eq!` has several indented lines.
-        let message = Vec::from_iter(panic.message.lines().map(str::trim)).join(", ");
-        let reason = plain(&message) + &plain(&panic.location);
-        Some(violated(&plain(&self.name), &reason))
+        Some(violated_by(&self.name, &panic))
     }
+}
+
+pub(super) fn violated_by(name: &str, panic: &panics::Panic) -> String {
+    // The message of `assert_eq!` has several indented lines.
+    let message = Vec::from_iter(panic.message.lines().map(str::trim)).join(", ");
+    violated(&plain(name), &(plain(&message) + &plain(&panic.location)))
 }
 
 fn violated(name: &str, reason: &str) -> String {
@@ -91,6 +95,7 @@ pub(crate) struct Simulation {
     at_rest: Vec<Invariant<WorldCheck>>,
     generators: Vec<fn(&mut Workload, &mut Random)>,
     workload: Option<Step>,
+    pub(crate) sessions: Sessions,
     warning: Option<&'static str>,
     pub(crate) mocks: Mocks,
     /// The first failure of a handler in this run. No client sees that of a timer or callback.
@@ -143,6 +148,9 @@ impl Simulation {
     }
 
     pub(crate) fn answer(&mut self, line: &str, registry: &Registry) -> Result<String> {
+        if let Some(answer) = self.sessions.answer(line)? {
+            return Ok(answer);
+        }
         let question = Question::parse(line).ok_or_else(|| worker::unknown_message(line))?;
         Ok(match (question, &self.failure) {
             (Question::Reset { seed }, _) => {
@@ -170,6 +178,7 @@ impl Simulation {
     }
 
     fn reset(&mut self, seed: &str) {
+        self.sessions.reset();
         self.mocks.reset(seed);
         self.failure = None;
         for (_, invariant) in &mut self.invariants {
@@ -182,12 +191,13 @@ impl Simulation {
 
     fn calls(&self, seed: &str, count: usize) -> Result<String> {
         let mut random = Random::new(seed);
-        let mut workload = Workload {
-            calls: Vec::new(),
-            caller: String::new(),
-        };
+        let mut workload = Workload::new();
         let mut empty_steps = 0;
         while workload.count() < count && empty_steps < MAX_EMPTY_STEPS {
+            if let Some(name) = self.sessions.choose(self.workload.is_some(), &mut random) {
+                workload.add_session(name);
+                continue;
+            }
             let before = workload.count();
             workload.caller.clear();
             panics::catch(|| match &self.workload {
@@ -207,7 +217,7 @@ impl Simulation {
                 "there is nothing to test: the workload calls no public handler",
             ));
         }
-        Ok(serde_json::to_string(&workload.calls)?)
+        Ok(serde_json::to_string(&workload.steps)?)
     }
 
     fn check_entity(&mut self, entity_type: &str, key: &str, state: &str) -> String {

@@ -5,29 +5,82 @@ use crate::Entity;
 use crate::call::{Call, public_handlers};
 use crate::json::Json;
 use serde::Serialize;
+use std::time::Duration;
 
 /// How often a call is generated anew if its type rejects the values, as `NonZeroU32` may.
 const ATTEMPTS: usize = 200;
+/// For how many calls a session counts.
+const SESSION_CALLS: usize = 4;
 
 /// The calls that clients will make in one simulated run. They may overlap in time.
 #[derive(Debug)]
 pub struct Workload {
-    pub(super) calls: Vec<Planned>,
+    pub(super) steps: Vec<Step>,
     pub(super) caller: String,
+    count: usize,
 }
 
-/// An element of the `calls` message.
+/// An element of the messages `calls` and `steps`.
 #[derive(Debug, Serialize)]
-pub(super) struct Planned {
-    arguments: Json,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    caller: String,
-    handler: String,
-    key: String,
-    r#type: &'static str,
+#[serde(untagged)]
+pub(super) enum Step {
+    Call {
+        arguments: Json,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        caller: String,
+        handler: String,
+        key: String,
+        r#type: &'static str,
+    },
+    Wait {
+        /// In milliseconds.
+        wait: u64,
+    },
+    Session {
+        session: String,
+    },
+}
+
+impl Step {
+    #[track_caller]
+    pub(super) fn call<E: Entity>(key: &str, call: &E::Call, caller: &str) -> Self {
+        let call = Call::encode::<E>(call).expect("invalid call");
+        assert!(
+            !call.is_internal::<E>(),
+            "{}.{} is internal, so clients can't call it",
+            E::NAME,
+            call.handler
+        );
+        Self::Call {
+            arguments: call.arguments,
+            caller: caller.to_owned(),
+            handler: call.handler,
+            key: key.to_owned(),
+            r#type: E::NAME,
+        }
+    }
+
+    pub(super) fn wait(time: Duration) -> Self {
+        let wait = u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        Self::Wait { wait }
+    }
 }
 
 impl Workload {
+    pub(super) const fn new() -> Self {
+        Self {
+            steps: Vec::new(),
+            caller: String::new(),
+            count: 0,
+        }
+    }
+
+    pub(super) fn add_session(&mut self, name: &str) {
+        let session = name.to_owned();
+        self.steps.push(Step::Session { session });
+        self.count += SESSION_CALLS;
+    }
+
     /// Sets the [caller](crate::Context::caller) of the further calls of this step.
     pub fn set_caller(&mut self, caller: &str) {
         caller.clone_into(&mut self.caller);
@@ -39,20 +92,13 @@ impl Workload {
     /// Panics if the handler is internal, or the call has no JSON form.
     #[track_caller]
     pub fn call<E: Entity>(&mut self, key: &str, call: E::Call) {
-        let call = Call::encode::<E>(&call).expect("invalid call");
-        assert!(
-            !call.is_internal::<E>(),
-            "{}.{} is internal, so clients can't call it",
-            E::NAME,
-            call.handler
-        );
-        self.calls.push(Planned {
-            arguments: call.arguments,
-            caller: self.caller.clone(),
-            handler: call.handler,
-            key: key.to_owned(),
-            r#type: E::NAME,
-        });
+        self.steps.push(Step::call::<E>(key, &call, &self.caller));
+        self.count += 1;
+    }
+
+    /// Lets this much simulated time pass before the later calls, while timers fire.
+    pub fn wait(&mut self, time: Duration) {
+        self.steps.push(Step::wait(time));
     }
 
     /// Adds a call of a random public handler of `E`, if there is one. Numbers are at most 100 and
@@ -79,9 +125,10 @@ impl Workload {
         }
     }
 
-    /// Returns the number of calls so far, from which unique keys can be made.
+    /// Returns the number of calls so far, from which unique keys can be made. A session counts as
+    /// several.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.calls.len()
+        self.count
     }
 }

@@ -9,6 +9,7 @@ mod maps;
 mod puppet;
 mod rehearsal;
 mod serving;
+mod sessions;
 mod simulation;
 mod states;
 mod tasks;
