@@ -183,6 +183,7 @@ class Isolation(unittest.TestCase):
                 except asyncio.TimeoutError:
                     return round(time.time() - began)
             """)
+        worker.ask("timeout", 3_600_000)
         self.assertEqual(worker.act(), 3000)
 
     def test_a_network_call_is_blocked_and_reported_even_if_the_handler_catches_exceptions(self):

@@ -99,7 +99,8 @@ def main() -> None:
     # Only a supervisor that knows the message `code` sets this.
     exchange = sys._xoptions.get("chatroom_code")
     sources = _receive_sources(supervisor) if exchange == "receive" else Sources()
-    sources.install(os.path.abspath(sys.argv[0]))
+    file = os.path.abspath(sys.argv[0])
+    sources.install(file)
     if mode == "test":
         from .testing import _worker as simulated
 
@@ -110,7 +111,7 @@ def main() -> None:
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
         sys.exit(format_failure(error, sys.argv[0]))
     if mode == "test":
-        simulated.serve(supervisor, code, greeting)
+        simulated.serve(supervisor, code, greeting, file)
         return
     if exchange == "send" and (texts := sources.dump()):
         supervisor.sendall(f"{protocol.CODE}\t{texts}\n".encode())

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import ctypes
 import datetime
+import functools
 import gc
 import os
 import random
+import selectors
 import sys
+import threading
 import time
 from collections.abc import Callable
 from typing import Any
+
+from ._deadline import DEADLINE
 
 # The date at which a run begins, 2030-01-01, in seconds since 1970.
 _EPOCH = 1_893_456_000
@@ -26,6 +31,8 @@ _NETWORK_EVENTS = {
     "socket.gethostbyaddr": 0,
     "socket.getnameinfo": 0,
 }
+# Those of starting another program, each with the position of its name or command. A fork keeps these rules.
+_PROGRAM_EVENTS = {"subprocess.Popen": 0, "os.system": 0, "os.exec": 0, "os.posix_spawn": 0, "os.spawn": 1}
 
 
 class NetworkUse(BaseException):
@@ -54,11 +61,30 @@ class Clock:
         if seconds < 0:
             raise ValueError(f"sleep({seconds}): expected at least 0 seconds")
         self.elapsed += seconds
+        DEADLINE.spend(seconds)
 
 
 CLOCK = Clock()
 # Apart from the module `random`, so that an application's `random.seed` does not repeat its UUIDs.
 _ENTROPY = random.Random()
+
+
+class _Selector(selectors.DefaultSelector):
+    """Lets time pass for an event loop of the application's own, as in `asyncio.run`, that has only timers left."""
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        loop = sys.modules["asyncio"]._get_running_loop() if "asyncio" in sys.modules else None
+        if not timeout or getattr(loop, "_selector", None) is not self or not is_alone(self):
+            return super().select(timeout)
+        if not (ready := super().select(0)):
+            CLOCK.sleep(timeout)
+        return ready
+
+
+def is_alone(selector: selectors.BaseSelector) -> bool:
+    """Whether nothing but a timer can wake the event loop that has this selector."""
+    # A loop always watches a socket of its own.
+    return len(selector.get_map()) == 1 and threading.active_count() == 1
 
 
 def seed(text: str) -> None:
@@ -75,7 +101,14 @@ def isolate() -> None:
     _seed_new_generators()
     _replace_time()
     _replace_datetime()
+    vars(selectors)["DefaultSelector"] = _Selector
     sys.addaudithook(_block_network)
+
+
+@functools.cache
+def block_programs() -> None:
+    """From now on, starting another program counts as a use of the network, which that program could reach."""
+    sys.addaudithook(_block_program)
 
 
 def _seed_new_generators() -> None:
@@ -127,4 +160,12 @@ def _block_network(event: str, arguments: tuple[Any, ...]) -> None:
         raise NetworkUse(
             f"a real network call to {address!r} under `chatroom test`: "
             'replace the function that makes it, with @chatroom.testing.mock("MODULE.FUNCTION")'
+        )
+
+
+def _block_program(event: str, arguments: tuple[Any, ...]) -> None:
+    if event in _PROGRAM_EVENTS:
+        raise NetworkUse(
+            f"a start of the program {os.fsdecode(arguments[_PROGRAM_EVENTS[event]])!r} in a test on real data: "
+            'replace the function that starts it, with @chatroom.testing.mock("MODULE.FUNCTION")'
         )

@@ -3,22 +3,32 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from .._entities.executor import run_until
-from ._isolation import CLOCK
+from ._deadline import DEADLINE, Killed
+from ._isolation import CLOCK, is_alone
 
 T = TypeVar("T")
+
+# How often a task is cancelled that goes on waiting.
+_MAX_CANCELLATIONS = 10
 
 
 class _Selector(selectors.SelectSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Advances the clock to the loop's next timer instead of waiting for it."""
-        ready = super().select(None if timeout is None else 0)
+        is_endless = timeout is None and is_alone(self)
+        ready = super().select(None if timeout is None and not is_endless else 0)
+        DEADLINE.leave_loop()
+        if is_endless and not ready:
+            DEADLINE.wait_for_ever()
         if timeout and not ready:
             CLOCK.sleep(timeout)
+        DEADLINE.enter_loop()
         return ready
 
 
@@ -27,12 +37,29 @@ class _Loop(asyncio.SelectorEventLoop):
         super().__init__(_Selector())
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: object) -> asyncio.Future[Any]:
-        """Runs the function at once, since a thread would race with the simulated clock."""
+        """Runs the function at once, since a thread would race with the simulated clock.
+
+        Its sleeps hold up only its result, as they would in a thread.
+        """
         future = self.create_future()
+        settle: Callable[[Any], None] = future.set_result
+        began = CLOCK.elapsed
         try:
-            future.set_result(func(*args))
-        except Exception as error:  # noqa: BLE001 (whoever awaits the future gets it)
-            future.set_exception(error)
+            with DEADLINE.aside() as slept:
+                try:
+                    outcome = func(*args)
+                except Exception as error:  # noqa: BLE001 (whoever awaits the future gets it)
+                    outcome = error
+                    settle = future.set_exception
+                duration = slept()
+        except Killed:
+            CLOCK.elapsed = began
+            return future
+        if duration:
+            CLOCK.elapsed = began
+            self.call_later(duration, lambda: None if future.cancelled() else settle(outcome))
+        else:
+            settle(outcome)
         return future
 
 
@@ -49,9 +76,13 @@ def _run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 def complete(handler: Coroutine[Any, Any, str]) -> str:
     """Runs a coroutine to its end. Cancels the tasks that it leaves, which would otherwise affect a later run."""
-    answer = _run(handler)
-    if left := asyncio.all_tasks(_LOOP):
-        for task in left:
-            task.cancel()
-        _run(asyncio.wait(left))
-    return answer
+    try:
+        return _run(handler)
+    finally:
+        for _ in range(_MAX_CANCELLATIONS):
+            if not (left := asyncio.all_tasks(_LOOP)):
+                break
+            for task in left:
+                task.cancel()
+            with contextlib.suppress(Killed), DEADLINE.aside():
+                _run(asyncio.wait(left))

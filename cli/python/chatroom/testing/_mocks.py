@@ -8,27 +8,36 @@ import pkgutil
 import sys
 import types
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from .._entities.definition import is_entity
 from .._entities.jobs import is_task
-from ._modules import file_of, is_users, loaded_from
-from ._suite import SUITE, Function
+from ._modules import file_of, is_library, is_users, loaded_from
+from ._suite import Function
+
+# An object, and the name of one of its attributes.
+Place = tuple[object, str]
 
 # Equal values of these types may be one object without being one thing.
 _PLAIN = (type(None), bool, int, float, str, bytes, tuple, frozenset)
 
 
 class Mocks:
-    """The places of all mocks. They are found once, while they still hold the real things."""
+    """The places of a version's mocks. They are found once, while they still hold the real things.
 
-    def __init__(self, mocks: Mapping[str, Function]) -> None:
-        self._mocks = list(dict.fromkeys(mocks.values()))
-        # What stands in for each mock in this run: the function itself, or an instance of the class.
-        self._current: dict[object, Any] = {}
-        named = [(owner, name, mock) for target, mock in mocks.items() for owner, name in _resolve(target)]
+    A *guest* has its mocks in the libraries, which all versions share, only while it is active.
+    """
+
+    def __init__(self, named: Sequence[tuple[object, str, Function]], *, is_guest: bool = False) -> None:
+        self._is_guest = is_guest
+        self._is_suspended = False
+        # What a guest has displaced in the libraries.
+        self._displaced: list[tuple[object, str, object]] = []
+        # What stands in for each mock in this run.
+        self._current: Mapping[object, Any] = {}
         self._places: list[tuple[object, str, Function]] = []
+        self._borrowed: list[tuple[object, str, Function]] = []
         self.warnings: list[str] = []
         functions: dict[types.FunctionType, Function] = {}
         for owner, name, mock in named:
@@ -39,19 +48,34 @@ class Mocks:
                 functions[real] = mock
             else:
                 self._places += [(module, alias, mock) for module, alias in _aliases(real, mock)]
-                self.warnings += _instances(real)
+                self.warnings += _instances(real, named)
         for function, mock in functions.items():
             self._divert(function, mock)
         # A name that a mock gives has precedence over another mock's alias. `ctx.start` needs a task's own function.
-        self._places += [(owner, name, mock) for owner, name, mock in named if not is_task(getattr(owner, name))]
+        for owner, name, mock in named:
+            if not is_task(getattr(owner, name)):
+                (self._borrowed if is_guest and _is_shared(owner) else self._places).append((owner, name, mock))
 
-    def install(self) -> dict[object, object]:
-        """Puts each mock in its places for a run, and returns the new instance of each mock class."""
-        instances: dict[object, object] = {mock: mock() for mock in self._mocks if isinstance(mock, type)}
-        self._current = {mock: instances.get(mock, mock) for mock in self._mocks}
+    def install(self, stand_ins: Mapping[object, Any]) -> None:
+        """Puts what stands in for each mock in its places."""
+        self.suspend()
+        self._current = stand_ins
         for owner, name, mock in self._places:
+            setattr(owner, name, stand_ins[mock])
+        self.resume()
+
+    def suspend(self) -> None:
+        """Gives the libraries back, if this is a guest."""
+        self._is_suspended = self._is_guest
+        while self._displaced:
+            setattr(*self._displaced.pop())
+
+    def resume(self) -> None:
+        """Reverses `suspend`."""
+        self._is_suspended = False
+        for owner, name, mock in self._borrowed if self._current else ():
+            self._displaced.append((owner, name, inspect.getattr_static(owner, name, getattr(owner, name))))
             setattr(owner, name, self._current[mock])
-        return instances
 
     def _divert(self, function: types.FunctionType, mock: Function) -> None:
         """Makes a function call its mock, which reaches it in aliases, defaults, tables and decorators too."""
@@ -61,7 +85,11 @@ class Mocks:
         members = [mock, *(member for cls in getattr(mock, "__mro__", ()) for member in vars(cls).values())]
         own_code = {getattr(inspect.unwrap(each), "__code__", None) for each in members if inspect.isfunction(each)}
 
+        is_shared = is_library(code.co_filename) and not is_users(sys.modules.get(function.__module__))
+
         def choose() -> Any:
+            if is_shared and self._is_suspended:
+                return real
             # A mock may wrap the real function.
             frame = inspect.currentframe()
             while frame is not None and frame.f_code not in own_code:
@@ -92,7 +120,7 @@ def outer({free}):
     return code
 
 
-def _resolve(target: str) -> list[tuple[object, str]]:
+def resolve(target: str) -> list[Place]:
     """Returns the owner and name of a target, in each module that its file has."""
     path, _, name = target.rpartition(".")
     try:
@@ -108,6 +136,12 @@ def _resolve(target: str) -> list[tuple[object, str]]:
         attributes.insert(0, attribute)
     copies = loaded_from(file_of(sys.modules[module])) if is_users(sys.modules.get(module)) else []
     return [(each, name) for each in (owner, *(functools.reduce(getattr, attributes, copy) for copy in copies))]
+
+
+def _is_shared(owner: object) -> bool:
+    """Whether a module, a class or an object may belong to a library."""
+    module = owner if isinstance(owner, types.ModuleType) else sys.modules.get(getattr(owner, "__module__", ""))
+    return not is_users(module)
 
 
 def _is_replaced_everywhere(owner: object, name: str) -> bool:
@@ -136,13 +170,13 @@ def _aliases(real: object, mock: Function) -> list[tuple[object, str]]:
     ]
 
 
-def _instances(real: object) -> list[str]:
+def _instances(real: object, named: Sequence[tuple[object, str, Function]]) -> list[str]:
     """Warns of each global that was made from a class before its mock took effect."""
     return [
         f"{module.__name__}.{name} is a real {type(value).__name__}, made before the mock of its class: mock this name"
         for module in filter(is_users, _modules())
         for name, value in vars(module).items()
-        if type(value) is real and f"{module.__name__}.{name}" not in SUITE.mocks
+        if type(value) is real and not any(owner is module and mocked == name for owner, mocked, _ in named)
     ]
 
 

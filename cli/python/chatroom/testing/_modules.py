@@ -28,6 +28,11 @@ def file_of(module: object) -> str:
     return object.__getattribute__(module, "__dict__").get("__file__") or ""
 
 
+def is_library(path: str) -> bool:
+    """Whether a file is installed, for this interpreter or for one whose packages it uses."""
+    return path.startswith(LIBRARIES) or "/site-packages/" in path or "/dist-packages/" in path
+
+
 def is_users(module: object) -> bool:
     """Whether a module comes from a file that is not installed."""
     return bool(file := file_of(module)) and not file.startswith(LIBRARIES)

@@ -8,13 +8,14 @@ import sys
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar, Union
 
 from .._entities.definition import is_entity, type_of
 from .._entities.hints import signature_of
 
 Function = Callable[..., Any]
 F = TypeVar("F", bound=Function)
+Failure = Union[type[Exception], Exception]
 
 
 class Declaration(NamedTuple):
@@ -36,6 +37,8 @@ class Suite:
     workloads: list[Function] = field(default_factory=list)
     # By the dotted name of what they replace.
     mocks: dict[str, Function] = field(default_factory=dict)
+    # What a mock raises now and then, if its declaration says so. Empty if it never fails.
+    failures: dict[Function, tuple[Failure, ...]] = field(default_factory=dict)
     declarations: list[Declaration] = field(default_factory=list)
 
 
@@ -82,21 +85,45 @@ def workload(function: F) -> F:
     return function
 
 
-def mock(target: str) -> Callable[[F], F]:
+def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] | None = None) -> Callable[[F], F]:
     """Replaces the function or object with a dotted name, such as `"bank.post"`, under `chatroom test`.
 
     A decorated function is the replacement itself. For a class, each run has a new instance, made without
     arguments. Like an outside service, the instance keeps its state when a handler's effects are discarded.
+
+    `fails` is an exception, its class, or a tuple of those. The seed then makes some calls raise one, before or
+    after the mock has run. `False` says that the mock is not meant to fail.
     """
     if not isinstance(target, str) or "." not in target:
         raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')
+    failures = () if fails is None or fails is False else fails if isinstance(fails, tuple) else (fails,)
+    for failure in failures:
+        try:
+            make_failure(failure, "")
+        except TypeError:
+            expected = "False, an exception, or a class of exceptions that takes a message"
+            raise TypeError(f"@mock({target!r}, fails={_name(failure)}): expected {expected}") from None
 
     def declare(replacement: F) -> F:
         SUITE.mocks[target] = replacement
+        if fails is not None:
+            SUITE.failures[replacement] = failures
         _record(replacement)
         return replacement
 
     return declare
+
+
+def make_failure(failure: Failure, message: str) -> Exception:
+    """Returns the exception for an item of `fails`, or raises `TypeError`."""
+    if isinstance(failure, Exception):
+        return failure.with_traceback(None)
+    if not issubclass(failure, Exception):
+        raise TypeError(failure)
+    try:
+        return failure(message)
+    except TypeError:
+        return failure()
 
 
 def _record(declared: Function) -> None:

@@ -1,35 +1,41 @@
-"""The worker under `chatroom test`. It answers each of the simulator's messages before it reads the next."""
+"""The worker under `chatroom test`. It answers the simulator's messages one after the other."""
 
 from __future__ import annotations
 
 import collections
 import contextlib
-import inspect
 import itertools
 import json
 import os
 import random
 import socket
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
-from typing import NamedTuple
 
-from .._entities import protocol, wire
+from .._entities import protocol, run, wire
 from .._entities import task as tasks
 from .._entities.application import format_failure
-from .._entities.host import Code, Host, Types
+from .._entities.host import Code, Host
 from .._entities.jobs import Cancellation
+from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
-from ._discovery import EXPECTED, overlooked, test_files
+from .._startup import restore_path
+from ._deadline import DEADLINE, Killed
+from ._discovery import EXPECTED, overlooked
 from ._explain import explain
-from ._isolation import CLOCK, NetworkUse, isolate, seed
-from ._mocks import Mocks
-from ._modules import OneModulePerFile, import_file, package_root
-from ._suite import SUITE, Function
+from ._invariants import Invariants, violated
+from ._isolation import CLOCK, NetworkUse, block_programs, isolate, seed
+from ._modules import OneModulePerFile, import_file
+from ._outside import Outside
+from ._services import TRAFFIC
+from ._versions import Version
 from ._workload import make_calls
-from ._world import World
+
+# The most bytes that are read at once, and the most answers that wait for those to further `check` messages.
+_CHUNK = 64 << 10
+_MAX_UNSENT = 64
 
 
 def prepare() -> None:
@@ -38,65 +44,116 @@ def prepare() -> None:
         sys.exit("PYTHONOPTIMIZE is set, so Python would skip each `assert`: expected it to be unset")
     sys.dont_write_bytecode = True
     isolate()
+    restore_path()
+    Version.prepare()
 
 
-def serve(simulator: socket.socket, code: Code, greeting: str) -> None:
-    """Loads the application's tests, and answers messages until the socket closes."""
-
-    def send(line: str) -> None:
-        exit_if_forked()
-        simulator.sendall(line.encode() + b"\n")
-
+def serve(connection: socket.socket, code: Code, greeting: str, file: str) -> None:
+    """Loads the tests of the application in `file`, and answers messages until the socket closes."""
+    simulator = _Simulator(connection)
     try:
-        application = Path(os.path.abspath(sys.argv[0]))
         sys.meta_path.insert(sys.meta_path.index(PathFinder), OneModulePerFile())
-        # Tests name a module of a package by its full name.
-        sys.path.append(str(package_root(application)))
-        for file in test_files(application):
-            import_file(file)
-        send(greeting)
-        lines = (received.decode().removesuffix("\n") for received in simulator.makefile("rb"))
-        for answer in _answers(application, code, _Simulator(lines, send)):
-            send(answer)
+        new = Version.loaded(Path(file), code)
+        simulator.send(greeting)
+        _answer_all(new, simulator)
     except (Exception, NetworkUse) as error:  # noqa: BLE001 (the user's tests may raise anything)
+        with contextlib.suppress(OSError):
+            simulator.flush()
         sys.exit(format_failure(error, sys.argv[0]))
 
 
-class _Simulator(NamedTuple):
-    lines: Iterator[str]
-    send: Callable[[str], None]
+class _Simulator:
+    """The socket. It writes answers in batches, but none waits while the worker does."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._socket = connection
+        self._unsent: list[str] = []
+        self.lines = self._receive()
+
+    def send(self, line: str) -> None:
+        self._unsent.append(line)
+        if len(self._unsent) >= _MAX_UNSENT:
+            self.flush()
+
+    def flush(self) -> None:
+        if self._unsent:
+            exit_if_forked()
+            self._socket.sendall("\n".join([*self._unsent, ""]).encode())
+            self._unsent.clear()
+
+    def _receive(self) -> Iterator[str]:
+        partial = bytearray()
+        while True:
+            self.flush()
+            if not (arrived := self._socket.recv(_CHUNK)):
+                return
+            end, is_complete, rest = arrived.rpartition(b"\n")
+            if is_complete:
+                partial += end
+                yield from partial.decode().split("\n")
+                partial.clear()
+            partial += rest
 
 
-def _answers(application: Path, code: Code, simulator: _Simulator) -> Iterator[str]:
-    types, lines = code.types, simulator.lines
-    for line in lines:
-        if not line.startswith("load\t"):
+def _answer_all(new: Version, simulator: _Simulator) -> None:
+    old = None
+    for line in simulator.lines:
+        verb, _, value = line.partition("\t")
+        if verb == "load":
+            new.run(import_file, Path(value))
+            simulator.send("ready")
+        elif verb == "old":
+            old = new.load_old(value)
+            described = manifest(old.code.types, old.code.tasks, old.code.hook is not None)
+            simulator.send(f"{protocol.MANIFEST}\t{described}\n{protocol.hello(old.code.types)}")
+        elif _configure(line):
+            simulator.send("ready")
+        else:
             break
-        import_file(Path(line.removeprefix("load\t")))
-        yield "ready"
     else:
         return
-    mocks = Mocks(SUITE.mocks)
-    _check_declarations(types)
-    warnings = list(dict.fromkeys(mocks.warnings))
+    outside = Outside(new, old)
+    new.activate()
+    _check_declarations(new)
+    warnings = list(dict.fromkeys(outside.warnings))
     warnings += [
         f"{os.path.relpath(file)} has declarations, and was not loaded: import it in the tests, or name it with --tests"
-        for file in overlooked(application, types)
+        for file in overlooked(new.file, new.code.types)
+        if old is None or not old.has_loaded(file)
     ]
-    run = _Run(code, simulator, "0", mocks, warnings)
-    for message in itertools.chain([line], lines):
+    current = _Run(new, old, simulator, "0", outside, warnings)
+    for message in itertools.chain([line], simulator.lines):
+        if message.startswith("check\t"):
+            simulator.send(current.check(*message.split("\t")[1:]))
+            continue
+        # If this message ends the worker, the simulator must not blame an earlier one.
+        simulator.flush()
         if message.startswith("reset\t"):
-            run = _Run(code, simulator, message.split("\t")[1], mocks, warnings)
-            yield "ready"
+            current = _Run(new, old, simulator, message.split("\t")[1], outside, warnings)
+            simulator.send("ready")
+        elif message.startswith("use\t"):
+            current.use(message.split("\t")[1])
         else:
-            yield run.answer(message)
+            simulator.send(current.answer(message))
+        simulator.flush()
 
 
-def _check_declarations(types: Types) -> None:
-    for name, function, _ in SUITE.invariants:
+def _configure(line: str) -> bool:
+    """Obeys a message that changes a setting for all runs, and returns whether it was one."""
+    verb, _, value = line.partition("\t")
+    if verb == "timeout":
+        DEADLINE.call_timeout = int(value)
+    elif verb == "isolate":
+        block_programs()
+    return verb in ("timeout", "isolate")
+
+
+def _check_declarations(version: Version) -> None:
+    types = version.code.types
+    for name, function, _ in version.suite.invariants:
         if name not in types:
             raise TypeError(f"the invariant {function.__name__} is for {name}: expected {' or '.join(types)}")
-    places = {declaration.place for declaration in SUITE.declarations}
+    places = {declaration.place for declaration in version.suite.declarations}
     for place in json.loads(os.environ.get(EXPECTED, "[]")):
         if place not in places:
             raise TypeError(f"importing its file does not declare {place}: expected it at the top level of a file")
@@ -134,53 +191,102 @@ class _Run(Host):
     # An exporter would use threads and the network.
     has_spans = False
 
-    def __init__(self, code: Code, simulator: _Simulator, run_seed: str, mocks: Mocks, warnings: list[str]) -> None:
-        super().__init__(code)
-        self._types, self._simulator, self._seed = code.types, simulator, run_seed
-        self._warnings = warnings
-        self._evaluations: collections.Counter[Function] = collections.Counter()
+    def __init__(
+        self,
+        new: Version,
+        old: Version | None,
+        simulator: _Simulator,
+        run_seed: str,
+        outside: Outside,
+        warnings: list[str],
+    ) -> None:
+        super().__init__(new.code)
+        self._new = new
+        self._old = old
+        # The version that `use` has selected.
+        self._version = new
+        self._simulator = simulator
+        self._seed = run_seed
+        self._invariants = Invariants(outside, warnings)
         self._attempts: collections.Counter[str] = collections.Counter()
         # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
         self._violation: str | None = None
         seed(run_seed)
         CLOCK.reset()
-        self._mocks = mocks.install()
+        outside.reset(run_seed)
+
+    def use(self, name: str) -> None:
+        version = {"new": self._new, "old": self._old}.get(name)
+        if version is None:
+            raise wire.expected("new, or old after the message `old`", name, "the simulator's `use`")
+        self._version = version
+        self.code = version.code
+
+    def check(self, type_name: str, key: str, state: str = "") -> str:
+        return self._take_violation() or self._version.run(self._invariants.check_entity, type_name, key, state)
 
     def answer(self, line: str) -> str:
         kind, *fields = line.split("\t")
         if kind == protocol.TASK:
-            return self._run_task(protocol.parse_task(line))
-        if kind == "check":
-            return self._violation or self._check_entity(*fields)
+            return self._version.run(self._run_task, protocol.parse_task(line))
         if kind == "rest":
-            return self._violation or self._check_world(*fields)
+            return self._take_violation() or self._version.run(self._invariants.check_world, *fields)
         if kind == "workload":
             seed(f"workload {fields[0]}")
-            calls = make_calls(self._types, SUITE.workloads, int(fields[1]))
+            author = self._workloads_author()
+            calls = author.run(make_calls, author.code.types, author.suite.workloads, int(fields[1]))
             return "calls\t" + json.dumps(calls, ensure_ascii=False, separators=(",", ":"))
+        if _configure(line):
+            return "ready"
         if kind == protocol.PING:
             return protocol.PONG
-        raise wire.expected("task, reset, workload, check, rest or ping", kind, "the simulator's message")
+        known = "task, reset, use, workload, check, rest, isolate, timeout or ping"
+        raise wire.expected(known, kind, "the simulator's message")
+
+    def _workloads_author(self) -> Version:
+        """Returns the version whose workloads make the calls for the selected one."""
+        return self._new if self._new.suite.workloads and not self._version.suite.workloads else self._version
+
+    def _take_violation(self) -> str | None:
+        violation, self._violation = self._violation, None
+        return violation
 
     def _run_task(self, task: protocol.Task) -> str:
         # Randomness that depended on other calls, as the id does, would change when the shrinker removes them.
         call = f"{task.type}\t{task.owner or task.key}\t{task.handler}\t{task.arguments}"
         self._attempts[call] += 1
-        seed(f"{self._seed}\t{call}\t{self._attempts[call]}")
+        attempt = f"{self._seed}\t{call}\t{self._attempts[call]}"
+        seed(attempt)
         # As on real servers, a repeated call reads a later time, even in whole seconds.
         CLOCK.elapsed = int(task.time) / 1000 + self._attempts[call] + random.random()
         if task.date:
             CLOCK.epoch = (int(task.date) - int(task.time)) / 1000
-        answer = tasks.start(self, task, _Timeout(task.timeout) if task.origin == protocol.JOB else None)
-        if isinstance(answer, str):
-            return answer
-        # Importing asyncio would double the start-up time of an application that does not need it.
-        from ._loop import complete
+        luck = random.Random(f"luck {attempt}")
+        earlier = self._violation
+        with TRAFFIC.handling(luck), DEADLINE.watching(task, luck):
+            answer = self._finish(task)
+        if self._version is self._old and answer.startswith("again\t"):
+            # Old code may leave to the new code what it does not understand. If that never comes, the call is stuck.
+            self._violation = earlier
+        return answer
 
-        return complete(answer)
+    def _finish(self, task: protocol.Task) -> str:
+        timeout = _Timeout(task.timeout) if task.origin == protocol.JOB else None
+        answer = tasks.start(self, task, timeout)
+        if not isinstance(answer, str):
+            # Importing asyncio would double the start-up time of an application that does not need it.
+            from ._loop import complete
+
+            coroutine, answer = answer, ""
+            with contextlib.suppress(Killed):
+                answer = complete(coroutine)
+        if timeout is None:
+            return run.again(task, DEADLINE.lapse) if DEADLINE.lapse else answer
+        return run.failure(task, timeout.code, timeout.reason) if DEADLINE.is_killed else answer
 
     def read(self, task: protocol.Task, request: Sequence[str]) -> list[str]:
         self._simulator.send(protocol.read(task, request))
+        self._simulator.flush()
         line = next(self._simulator.lines, None)
         if line is None:
             exit_now(0)
@@ -188,48 +294,16 @@ class _Run(Host):
 
     def emit(self, task: protocol.Task, event: str) -> None:
         self._simulator.send(protocol.emit(task, event))
+        self._simulator.flush()
 
     def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
-        if self._violation is None:
+        if self._violation is None and not DEADLINE.is_killed:
             name = "no-network" if isinstance(error, NetworkUse) else "no-exception"
-            self._violation = _violated(name, f"{_place(task)}: {explain(error)}")
-
-    def _check_entity(self, type_name: str, key: str, state: str = "") -> str:
-        for name, function, count in SUITE.invariants:
-            if name == type_name and (verdict := self._check(function, *(self._types[name].load(state), key)[:count])):
-                return verdict
-        return "holds"
-
-    def _check_world(self, rest: str) -> str:
-        for function in SUITE.at_rest:
-            if verdict := self._check(function, World(json.loads(rest), self._mocks)):
-                return verdict
-        declared = dict.fromkeys([*(function for _, function, _ in SUITE.invariants), *SUITE.at_rest])
-        invariants = [(function.__name__, self._evaluations[function]) for function in declared]
-        return "holds\t" + json.dumps({"invariants": invariants, "warnings": self._warnings})
-
-    def _check(self, invariant: Function, *arguments: object) -> str | None:
-        """Returns the verdict if an invariant fails."""
-        self._evaluations[invariant] += 1
-        try:
-            returned = invariant(*arguments)
-            # Such a value is true, whatever it would compute.
-            if isinstance(returned, (Iterator, AsyncIterator, Awaitable)) or inspect.isroutine(returned):
-                problem = f"it returned an unevaluated {type(returned).__name__}: expected a bool, as from all(...)"
-                return _violated(invariant.__name__, problem)
-            if returned is None or returned:
-                return None
-        except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
-            return _violated(invariant.__name__, explain(error))
-        return _violated(invariant.__name__, f"it returned {returned!r}")
+            self._violation = violated(name, f"{_place(task)}: {explain(error)}")
 
 
 def _place(task: protocol.Task) -> str:
     if task.origin == protocol.JOB:
         return f"the task {task.handler} of {task.owner!r}"
     return f"{task.type}({task.key!r}).{task.handler}"
-
-
-def _violated(name: str, reason: str) -> str:
-    return f"violated\t{name}\t{wire.reason(reason)}"

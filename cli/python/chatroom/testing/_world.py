@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextvars
+import copy
 import json
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
-from .._entities.definition import Handler, type_of
-from .._entities.protocol import OK
+from .._entities.definition import EntityType, Handler, type_of
+from .._entities.protocol import INVALID, NOT_FOUND, OK
+from .._entities.wire import Mismatch, expected
+from ._services import TRAFFIC, Activity
 
 T = TypeVar("T")
 
@@ -36,38 +40,104 @@ class Call:
         return self.code == OK
 
 
-class World:
-    """The entities, the clients' calls and the mocks at the end of a run. `chatroom test` creates it."""
+@dataclass
+class Reads:
+    """What an invariant has looked at."""
 
-    def __init__(self, rest: Mapping[str, Any], mocks: Mapping[object, object]) -> None:
-        self._rest, self._mocks = rest, mocks
+    has_start: bool = False
+    # Calls or events, which a run has only from its start on.
+    has_history: bool = False
+    types: set[str] = field(default_factory=set)
+    # A successful call that `World.calls` has left out.
+    foreign_call: str | None = None
+
+
+class Snapshot:
+    """The entities at one moment of a run."""
+
+    def __init__(self, data: Mapping[str, Any], reads: Reads) -> None:
+        self._data = data
+        self._reads = reads
 
     def states(self, entity: type[T]) -> dict[str, T]:
         """Returns an instance for each key with a stored state. Deleted and never changed entities have none."""
         kind = type_of(entity)
-        return {key: kind.load(json.dumps(state)) for key, state in self._rest["entities"].get(kind.name, {}).items()}
+        return {key: read_state(kind, json.dumps(state)) for key, state in self._states(kind.name).items()}
+
+    def stored(self, entity: type[Any]) -> dict[str, dict[str, Any]]:
+        """Returns each key's state as JSON data, without an `upgrade` or defaults, and with unknown fields."""
+        return copy.deepcopy(self._states(type_of(entity).name))
 
     def events(self, entity: type[Any], key: str) -> list[Any]:
         """Returns the events of one entity as JSON data, oldest first."""
-        return list(self._rest["events"].get(type_of(entity).name, {}).get(key, []))
+        self._reads.has_history = True
+        return copy.deepcopy(list(self._data.get("events", {}).get(type_of(entity).name, {}).get(key, [])))
+
+    def _states(self, name: str) -> dict[str, dict[str, Any]]:
+        self._reads.types.add(name)
+        return cast(dict[str, Any], self._data.get("entities", {}).get(name, {}))
+
+
+class World(Snapshot):
+    """The entities, the clients' calls and the mocks at the end of a run. `chatroom test` creates it."""
+
+    def __init__(
+        self, rest: Mapping[str, Any], mocks: Callable[[type], object], reads: Reads, *, has_two_versions: bool
+    ) -> None:
+        super().__init__(rest, reads)
+        self._mocks = mocks
+        self._has_two_versions = has_two_versions
+
+    @property
+    def start(self) -> Snapshot:
+        """The `states`, `stored` and `events` with which the run began. They are empty unless it had a backup."""
+        self._reads.has_start = True
+        return Snapshot(self._data.get("start") or {}, self._reads)
 
     def calls(self, entity: type[Any], handler: str | None = None) -> list[Call]:
-        """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order."""
+        """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order.
+
+        In a deploy, this leaves out the calls that one of the versions does not understand.
+        """
         kind = type_of(entity)
         public = [name for name, signature in kind.handlers.items() if not signature.is_internal]
         if handler is not None and handler not in public:
             raise ValueError(f"clients can't call {kind.name}.{handler}: expected {' or '.join(public) or 'no name'}")
-        return [
-            _decode(call, kind.handlers[call["handler"]])
-            for call in self._rest["calls"]
-            if call["type"] == kind.name and handler in (None, call["handler"])
-        ]
+        self._reads.has_history = True
+        calls = []
+        for call in self._data["calls"]:
+            is_wanted = handler in (None, call["handler"])
+            is_ignored = call["code"] in (INVALID, NOT_FOUND) if self._has_two_versions else not is_wanted
+            if call["type"] != kind.name or is_ignored:
+                continue
+            try:
+                if call["handler"] not in kind.handlers:
+                    raise expected(" or ".join(public), call["handler"], f"the handler of a call to {kind.name}")
+                decoded = _decode(call, kind.handlers[call["handler"]])
+            except Mismatch:
+                if call["code"] == OK and not self._has_two_versions:
+                    raise
+                if call["code"] == OK:
+                    self._reads.foreign_call = f"{kind.name}.{call['handler']}"
+                continue
+            if is_wanted:
+                calls.append(decoded)
+        return calls
 
     def mock(self, cls: type[T]) -> T:
         """Returns this run's instance of a class that has the decorator `mock`."""
-        if cls not in self._mocks:
+        if (instance := self._mocks(cls)) is None:
             raise ValueError(f"{cls!r}: expected a class with the decorator @mock")
-        return cast(T, self._mocks[cls])
+        return cast(T, instance)
+
+
+def read_state(kind: EntityType, state: str) -> Any:
+    """Reads a state as a call would, but leaves no trace on the mocks that an `upgrade` or a default calls."""
+    TRAFFIC.activity = Activity.READING
+    try:
+        return contextvars.Context().run(kind.load, state)
+    finally:
+        TRAFFIC.activity = Activity.TESTS
 
 
 def _decode(call: Mapping[str, Any], signature: Handler) -> Call:

@@ -1,0 +1,111 @@
+"""Gives up a run whose simulated sleeps take longer than real servers would wait."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import random
+import threading
+from collections.abc import Callable, Iterator
+
+from .._entities import protocol
+
+# The default of `--call-timeout`, in milliseconds.
+_CALL_TIMEOUT = 30_000
+# For how many seconds a handler may block the event loop before a supervisor kills its worker.
+_MAX_BLOCKED = 3
+# A worker is killed only when its other calls have ended, so a late handler may go on. The seed chooses for how many
+# sleeps, including the one that has made it late. A job is meant to notice its timeout, and gets more.
+_SPARE_SLEEPS = (0, 10)
+_SPARE_SLEEPS_OF_JOB = 1000
+
+
+class Killed(BaseException):
+    """Unwinds a run whose worker real servers would have killed."""
+
+
+class Deadline:
+    """Adds up the sleeps of one run at a time. Those of other threads overlap with them, and do not count."""
+
+    def __init__(self) -> None:
+        # In milliseconds.
+        self.call_timeout = _CALL_TIMEOUT
+        self._thread = threading.get_ident()
+        self._begin(math.inf, 0)
+
+    def _begin(self, limit: float, spare_sleeps: int, *, may_block: bool = True) -> None:
+        # Why the run is too late, if it is.
+        self.lapse: str | None = None
+        self.is_killed = False
+        self._limit = limit
+        self._spare_sleeps = spare_sleeps
+        self._may_block = may_block
+        self._slept = 0.0
+        # The seconds slept since the event loop last ran, while it runs a coroutine.
+        self._blocked: float | None = None
+
+    @contextlib.contextmanager
+    def watching(self, task: protocol.Task, luck: random.Random) -> Iterator[None]:
+        """A task runs within this block."""
+        if task.origin == protocol.JOB:
+            self._begin(int(task.timeout) / 1000, _SPARE_SLEEPS_OF_JOB)
+        else:
+            self._begin(self.call_timeout / 1000, luck.choice(_SPARE_SLEEPS), may_block=False)
+        try:
+            yield
+        finally:
+            self._begin(math.inf, 0)
+
+    @contextlib.contextmanager
+    def aside(self) -> Iterator[Callable[[], float]]:
+        """The run does not wait for this block. Yields what tells for how long the block has slept."""
+        saved = dict(vars(self))
+        self._spare_sleeps = _SPARE_SLEEPS_OF_JOB
+        self._blocked = None
+        self._may_block = True
+        try:
+            yield lambda: self._slept - saved["_slept"]
+        finally:
+            vars(self).update(saved)
+
+    def enter_loop(self) -> None:
+        self._blocked = None if self._may_block else 0.0
+
+    def leave_loop(self) -> None:
+        self._blocked = None
+
+    def spend(self, seconds: float) -> None:
+        """Notes a sleep. Raises `Killed` if the run does not wake from it."""
+        if threading.get_ident() != self._thread:
+            return
+        self._slept += seconds
+        if self._blocked is not None:
+            self._blocked += seconds
+            if self._blocked > _MAX_BLOCKED:
+                self.lapse = self.lapse or (
+                    f"it blocks the event loop for over {_MAX_BLOCKED} s, so servers kill its worker: "
+                    "expected `await`, `asyncio.to_thread` or a plain `def`"
+                )
+        if self._slept >= self._limit:
+            self.lapse = self.lapse or self._timeout()
+        if self.lapse:
+            self._spare_sleeps -= 1
+            self.is_killed |= self._spare_sleeps < 0
+        self.check()
+
+    def wait_for_ever(self) -> None:
+        """Raises `Killed` for a run that nothing can wake."""
+        self.lapse = self.lapse or self._timeout()
+        self.is_killed = True
+        self.check()
+
+    def check(self) -> None:
+        """Raises `Killed` if the run must have no further effect."""
+        if self.is_killed:
+            raise Killed
+
+    def _timeout(self) -> str:
+        return f"no result within the call timeout of {self._limit:g} s"
+
+
+DEADLINE = Deadline()

@@ -1,0 +1,226 @@
+"""Keeps the old and the new version of an application apart, although they run in one process.
+
+One version is *active*: `sys.modules` has its modules, and the process has its settings. Libraries are shared.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import decimal
+import functools
+import json
+import os
+import sys
+import time
+import typing
+from collections.abc import Callable, Iterator
+from importlib.machinery import EXTENSION_SUFFIXES
+from pathlib import Path
+from types import ModuleType
+from typing import Any, ClassVar, NamedTuple, TypeVar
+
+from .._entities import hook, jobs
+from .._entities.application import load
+from .._entities.host import Code
+from ._discovery import test_files
+from ._isolation import seed
+from ._mocks import Mocks
+from ._modules import file_of, import_file, is_library, loaded_from, package_root
+from ._suite import SUITE, Suite
+
+T = TypeVar("T")
+
+# For a git revision, this variable has a JSON array with the repository's root and the root of its export.
+_EXPORT = "_ENTITY_TEST_EXPORT"
+_DECIMAL_SETTINGS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
+_EXTENSIONS = tuple(EXTENSION_SUFFIXES)
+
+
+class Settings(NamedTuple):
+    """What an import may change for its whole process."""
+
+    path: list[str]
+    argv: list[str]
+    folder: str
+    environment: dict[str, str]
+    # Each call's context of `decimal` is a copy of this one.
+    arithmetic: decimal.Context
+
+    @classmethod
+    def now(cls) -> Settings:
+        return cls(sys.path[:], sys.argv[:], os.getcwd(), dict(os.environ), decimal.DefaultContext.copy())
+
+    def replace(self, present: Settings) -> None:
+        """Puts these settings in the place of the present ones."""
+        sys.path[:] = self.path
+        sys.argv[:] = self.argv
+        if self.folder != present.folder:
+            os.chdir(self.folder)
+        if self.environment != present.environment:
+            for name in present.environment.keys() - self.environment.keys():
+                del os.environ[name]
+            os.environ.update(self.environment.items() - present.environment.items())
+            time.tzset()
+        for name in _DECIMAL_SETTINGS:
+            setattr(decimal.DefaultContext, name, getattr(self.arithmetic, name))
+
+
+class Version:
+    """An application's code and its tests."""
+
+    active: ClassVar[Version]
+    # The process before any application was loaded, and the names of the modules that belong to no version.
+    _initial: ClassVar[Settings]
+    _shared: ClassVar[set[str]]
+
+    code: Code
+    # The module of the application's file.
+    module: ModuleType
+
+    def __init__(self, file: Path, suite: Suite, settings: Settings) -> None:
+        self.file = file
+        self.suite = suite
+        self.mocks = Mocks([])
+        # Its own modules. This is up to date only while another version is active.
+        self.modules: dict[str, ModuleType] = {}
+        # The names of all modules before its tests were loaded.
+        self._imported: set[str] = set()
+        self._settings = settings
+        # The context variables that its imports have set. Tests see them, and handlers do not.
+        self._variables = contextvars.Context()
+
+    @classmethod
+    def prepare(cls) -> None:
+        """Notes what the process is like without an application."""
+        cls._initial = Settings.now()
+        cls._shared = set(sys.modules)
+
+    @classmethod
+    def loaded(cls, file: Path, code: Code) -> Version:
+        """Adds the tests to the application that this process has loaded first."""
+        version = cls.active = cls(file, Suite(), Settings.now())
+        version.suite.__dict__ = vars(SUITE)
+        version._variables = contextvars.copy_context()
+        version.code = code
+        version.module = loaded_from(file)[0]
+        version.run(version._load_tests)
+        return version
+
+    def load_old(self, file: str) -> Version:
+        """Loads an earlier version with its tests, as a process of its own would."""
+        path = Path(os.path.abspath(os.path.join(self._initial.folder, file)))
+        settings = self._initial._replace(path=_old_search_path(self._initial.path, self.file, path), argv=[file])
+        old = Version(path, Suite(), settings)
+        jobs._DEFINED.clear()
+        hook._DEFINED.clear()
+        seed("import")
+        old.code = old.run(lambda: Code(load(str(path)), jobs.defined(), hook.defined()))
+        old.module = loaded_from(path)[0]
+        if path.parent == self.file.parent:
+            # This copy stands for the file whose name its neighbours know.
+            sys.modules.setdefault(self.module.__name__, old.module)
+        old.run(old._load_tests)
+        return old
+
+    def _load_tests(self) -> None:
+        # Tests name a module of a package by its full name.
+        sys.path.append(str(package_root(self.file)))
+        self._imported = set(sys.modules)
+        for file in test_files(self.file):
+            import_file(file)
+
+    @functools.cached_property
+    def test_modules(self) -> set[str]:
+        """The names of the modules with mocks or their base classes, unless they belong to the application."""
+        parts = [part for mock in self.suite.mocks.values() for part in getattr(mock, "__mro__", [mock])]
+        return {getattr(part, "__module__", "builtins") for part in parts} - self._imported
+
+    def run(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Activates this version, and calls a function with the context variables of its tests."""
+        self.activate()
+        return self._variables.run(function, *arguments)
+
+    def activate(self) -> None:
+        """Makes this the active version."""
+        other = Version.active
+        if other is self:
+            return
+        other.mocks.suspend()
+        other._take_modules()
+        other._settings = Settings.now()
+        Version.active = self
+        sys.modules.update(self.modules)
+        self._settings.replace(other._settings)
+        SUITE.__dict__ = vars(self.suite)
+        # `Optional["Item"]` is cached, and remembers the class that it has found.
+        for clear in getattr(typing, "_cleanups", ()):
+            clear()
+        self.mocks.resume()
+
+    @contextlib.contextmanager
+    def visit(self) -> Iterator[None]:
+        """Activates this version within a block."""
+        other = Version.active
+        self.activate()
+        try:
+            yield
+        finally:
+            other.activate()
+
+    def has_loaded(self, file: Path) -> bool:
+        """Whether a file is one of its modules."""
+        with self.visit():
+            return bool(loaded_from(file))
+
+    def module_for(self, name: str, other: Version) -> ModuleType | None:
+        """Returns this version's module that corresponds to the one which has a name in the other."""
+        mine, theirs = (sys.modules if each is Version.active else each.modules for each in (self, other))
+        return self.module if theirs.get(name) is other.module else mine.get(name)
+
+    def _take_modules(self) -> None:
+        """Moves its modules out of `sys.modules`, also those that handlers have imported meanwhile."""
+        names = sys.modules.keys() - self._shared
+        if fresh := names - self.modules.keys():
+            own = self._own_among(fresh)
+            self._shared.update(fresh - own)
+            names -= fresh - own
+        self.modules = {name: sys.modules.pop(name) for name in sorted(names)}
+
+    def _own_among(self, names: set[str]) -> set[str]:
+        # The application's package, or else its file, may be installed.
+        root = package_root(self.file)
+        top = root / self.file.relative_to(root).parts[0]
+        places = {name: _places(sys.modules[name]) for name in names}
+        # An extension can't be loaded twice, so its package is a library wherever it lies.
+        compiled = {name.partition(".")[0] for name in names if file_of(sys.modules[name]).endswith(_EXTENSIONS)}
+
+        def is_own(name: str, place: str) -> bool:
+            return Path(place).is_relative_to(top) or not (is_library(place) or name.partition(".")[0] in compiled)
+
+        return {name for name in names if places[name] and all(is_own(name, place) for place in places[name])}
+
+
+def _places(module: object) -> list[str]:
+    """Returns a module's file, or the folders of a package without `__init__.py`."""
+    if file := file_of(module):
+        return [file]
+    return list(vars(module).get("__path__", ())) if type(module) is ModuleType else []
+
+
+def _old_search_path(folders: list[str], new: Path, old: Path) -> list[str]:
+    """Redirects those folders of the module path that lie in the new version's tree to the old one's."""
+    if _EXPORT in os.environ:
+        new_top, old_top = map(Path, json.loads(os.environ[_EXPORT]))
+    else:
+        new_top, old_top = new.parent, old.parent
+        while new_top != old_top and new_top.name == old_top.name:
+            new_top, old_top = new_top.parent, old_top.parent
+    path = []
+    for folder in folders:
+        real = Path(folder).resolve()
+        if real.is_relative_to(new_top.resolve()) and not is_library(f"{real}{os.sep}"):
+            path.append(str(old_top / real.relative_to(new_top.resolve())))
+        # The old tree may lack files that both use, such as generated ones.
+        path.append(folder)
+    return path
