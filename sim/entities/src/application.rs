@@ -1,14 +1,17 @@
 //! What the simulation needs from the application whose entities it runs.
 
-use crate::Checked;
-use crate::directive::Directive;
+use crate::directive::{Directive, Session};
 use crate::effect::Answer;
 use crate::history::{Attempt, History, Version};
 use crate::message::{Address, Reply, Target, Task};
 use crate::read::Read;
+use crate::{Checked, violated};
 use chatroom_sim::observer::Violation;
 use std::ops::Range;
 use std::rc::Rc;
+
+/// The calls, searches and sleeps that a session begins, each with its number.
+pub(crate) type Steps = Vec<(u64, Directive)>;
 
 /// The handlers and invariants of an application.
 pub(crate) trait Application {
@@ -60,6 +63,28 @@ pub(crate) trait Application {
     fn improvise(&mut self, _history: &History, _is_at_rest: bool) -> Vec<Directive> {
         Vec::new()
     }
+
+    /// Runs a session's workload until it waits.
+    fn begin_session(&mut self, _session: &Session, _history: &History) -> Checked<Steps> {
+        violated(
+            "protocol",
+            "the plan has a session: expected `chatroom test`".into(),
+        )
+    }
+
+    /// Gives the session with that index the result of a step, and runs it until it waits again.
+    fn resume_session(
+        &mut self,
+        _session: usize,
+        _step: u64,
+        _result: &Reply,
+        _history: &History,
+    ) -> Checked<Steps> {
+        Ok(Steps::new())
+    }
+
+    /// Learns that a session has asked for more steps than the plan allows it.
+    fn stop_session(&mut self, _session: &Session) {}
 
     /// Returns whether what the entities store may fill a shard, so that they need a larger quota.
     fn needs_more_room(&self, _history: &History) -> bool {

@@ -294,6 +294,12 @@ impl Clients {
                 open.host = Host((open.host.0 + self.hosts - 1) % self.hosts);
                 open.connection = None;
             }
+            // Only the other version may have the index.
+            (&Purpose::Find { search, .. }, "invalid") if history.rollout.has_old => {
+                history.searches[search].error = Some(Reply::new(code, rest));
+                history.searches[search].ended_at = Some(history.clock());
+                self.open.remove(&purpose);
+            }
             (_, "unavailable" | "uncertain" | "pending")
             // An index may not have been declared yet, or wait for room.
             | (Purpose::Find { .. }, "invalid" | "full")

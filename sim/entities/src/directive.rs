@@ -80,12 +80,24 @@ pub(crate) enum Span {
     },
 }
 
+/// A run of one of the application's workloads that waits for its results.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Session {
+    /// The workload's.
+    pub(crate) name: String,
+    pub(crate) seed: u64,
+    /// How many calls, sleeps and searches it may begin.
+    pub(crate) steps: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Directive {
     /// A client makes a call, first at the directive's host.
     Call(ClientCall),
     /// A client fetches all pages of a `find`.
     Find(Find),
+    /// A client begins a session.
+    Session(Session),
     /// From now on this handler or function has that fault.
     Fault(Fault, Target),
     /// From now on the date of the host's supervisor is ahead by this time.
@@ -123,6 +135,9 @@ impl Directive {
                 format!("{}\t{}{}", made.verb(), call.encode(), lineage.encode())
             }
             Self::Find(find) => format!("find\t{}", find.encode(None)),
+            Self::Session(Session { name, seed, steps }) => {
+                format!("session\t{name}\t{seed}\t{steps}")
+            }
             Self::Fault(fault, target) => format!("{}\t{}", fault.name(), target.encode()),
             Self::Skew(time) => format!("skew\t{}", time / MS.cast_signed()),
             Self::Wait(time) => format!("wait\t{}", time / MS),
@@ -176,6 +191,11 @@ impl Directive {
                 is_submitted: verb == "submit",
             }),
             ["find", ..] => Self::Find(Find::parse(text.strip_prefix("find\t")?)?),
+            ["session", name, seed, steps, "", ..] => Self::Session(Session {
+                name: name.into(),
+                seed: seed.parse().ok()?,
+                steps: steps.parse().ok()?,
+            }),
             ["skew", millis, "", ..] => {
                 let skew = millis.parse::<i64>().ok()?.checked_mul(MS.cast_signed());
                 Self::Skew(skew.filter(|skew| skew.unsigned_abs() <= MAX_SKEW)?)
@@ -240,6 +260,7 @@ impl Directive {
             Self::Call(made) => made.call.target.entity.kind == FEED,
             Self::Add | Self::Remove | Self::Backup | Self::Restore | Self::Subscribe(_) => true,
             Self::Find(_)
+            | Self::Session(_)
             | Self::Fault(..)
             | Self::Skew(_)
             | Self::Relocate
@@ -263,7 +284,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, submit, find, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, session, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

@@ -1,6 +1,6 @@
 //! Generates plans, which list the calls and faults of one run.
 
-use crate::directive::{ClientCall, Directive, Span};
+use crate::directive::{Directive, Span};
 use crate::effect::JOB_TYPE;
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::{DAY, HOUR, MS, SECOND};
@@ -135,8 +135,8 @@ pub(crate) fn add_pauses(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Adds `calls` in their order, and the faults that are specific to the entity types `kinds`.
-pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<ClientCall>) {
+/// Adds `calls`, which may include waits and sessions, in their order, and the faults that are specific to the entity types `kinds`.
+pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<Directive>) {
     let choice = Choice::seed(plan.seed).on("workload");
     SHARDS.set(plan, 1 + u64::from(choice.on("shards").chance(300)));
     for (note, rates) in [(REPEATS, [0, 200, 500]), (SLOW, [0, 100, 300])] {
@@ -155,7 +155,7 @@ pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<ClientC
     times.sort_unstable();
     for (index, (at, call)) in (0..).zip(times.into_iter().zip(calls)) {
         let host = any_host(plan, choice.at(index));
-        Directive::Call(call).add_to(plan, at, host);
+        call.add_to(plan, at, host);
     }
     for choice in some(choice.on("disconnects"), 2) {
         add(

@@ -1,6 +1,6 @@
 //! A client's `find`, through all its pages.
 
-use crate::message::fields;
+use crate::message::{Reply, fields};
 use crate::read::direction;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +58,8 @@ pub(crate) struct Search {
     pub(crate) ended_at: Option<u64>,
     pub(crate) pages: Vec<Vec<String>>,
     pub(crate) cursor: String,
+    /// What has ended it early.
+    pub(crate) error: Option<Reply>,
 }
 
 impl Search {
@@ -68,7 +70,15 @@ impl Search {
             ended_at: None,
             pages: Vec::new(),
             cursor: String::new(),
+            error: None,
         }
+    }
+
+    /// Returns its error or all its keys, once it has ended.
+    pub(crate) fn result(&self) -> Option<Reply> {
+        self.ended_at?;
+        let keys = || Reply::new("ok", &self.pages.concat().join("\t"));
+        Some(self.error.clone().unwrap_or_else(keys))
     }
 
     /// Takes the fields after `ok`.

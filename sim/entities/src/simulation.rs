@@ -1,6 +1,7 @@
 //! One run: executes a plan's calls and faults, and continues until the entities are *at rest*,
 //! which is when no call, reply, timer or job is pending.
 
+mod sessions;
 mod time;
 
 use crate::application::Application;
@@ -23,6 +24,7 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan, PlanError};
 use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::Recorder;
+use sessions::Sessions;
 use std::collections::{BTreeSet, VecDeque};
 
 /// How often clients and supervisors look at their timeouts.
@@ -83,6 +85,7 @@ pub(crate) fn simulate(
         operator: Operator::new(grid, plan.hosts),
         application,
         clients: Clients::new(plan)?,
+        sessions: Sessions::default(),
         supervisors: Supervisors::new(plan, grid)?,
         history,
     };
@@ -145,6 +148,7 @@ struct Simulation<'a> {
     operator: Operator<'a>,
     application: &'a mut dyn Application,
     clients: Clients,
+    sessions: Sessions,
     supervisors: Supervisors<'a>,
     history: History,
 }
@@ -287,7 +291,11 @@ impl Simulation<'_> {
                 }
             }
         }
-        self.history.rounds.is_ending = self.script.is_over() || self.application.is_traceable();
+        self.resume_sessions(network)?;
+        let goes_on =
+            self.sessions.next_wake().is_some() || self.sessions.are_busy(self.history.now);
+        self.history.rounds.is_ending =
+            self.script.is_over() && !goes_on || self.application.is_traceable();
         let is_calm = self.history.now > self.plan.phases.heal.as_micros() + TICK;
         if self.must_relocate && is_calm && !self.operator.is_busy() {
             self.must_relocate = false;
@@ -322,6 +330,7 @@ impl Simulation<'_> {
                 self.clients.send_due(network, &mut self.history);
             }
             Directive::Find(find) => self.clients.find(&mut self.history, host, find),
+            Directive::Session(session) => self.begin_session(network, session)?,
             Directive::Fault(fault, target) => {
                 self.supervisors.faults.in_force.insert((fault, target));
             }
@@ -476,6 +485,9 @@ impl Simulation<'_> {
         if history.in_flight > 0 {
             return Some(Pending::Messages);
         }
+        if !self.sessions.have_ended() {
+            return Some(Pending::Session);
+        }
         if self.clients.reads_dead_letters() {
             return Some(Pending::DeadLetters);
         }
@@ -502,6 +514,9 @@ impl Simulation<'_> {
             (Pending::Operator, _) => "a change, backup or restore never ends".into(),
             (Pending::DeadLetters, _) => "the dead letters are never listed in full".into(),
             (Pending::Search, _) => "a `find` never gets its last page".into(),
+            (Pending::Session, _) => {
+                "a session never wakes, since the entities are never idle".into()
+            }
             (Pending::Result(call), _) => format!("{call} never ends"),
             (Pending::Timer(call), _) => format!("the timer {call} never fires"),
             (Pending::Reply(_) | Pending::Messages, Some(delivery)) => {
@@ -525,6 +540,7 @@ enum Pending<'a> {
     Operator,
     DeadLetters,
     Search,
+    Session,
     Result(&'a Call),
     Timer(&'a Call),
     Reply(&'a Call),

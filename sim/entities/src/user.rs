@@ -7,6 +7,7 @@ mod process;
 mod shrink;
 mod story;
 mod worker;
+mod workload;
 
 pub use coverage::Coverage;
 
@@ -226,7 +227,7 @@ impl ApplicationTest {
         add_pauses(&mut plan);
         if self.worker.has_old() {
             let calls = self.worker.workload(Code::Old, seed, count)?;
-            deploy::add_rollouts(&mut plan, self.rolls_back, calls);
+            deploy::add_rollouts(&mut plan, self.rolls_back, &calls);
         }
         Ok(plan)
     }
@@ -311,6 +312,11 @@ impl ApplicationTest {
                 "the plan ends at {}, before the entities are at rest: expected a later `end`",
                 plan.phases.end
             )));
+        }
+        if let Some(violation) = &outcome.verdict.violation
+            && violation.property == workload::UNKNOWN_WORKLOAD
+        {
+            return Err(io::Error::other(violation.text.clone()));
         }
         if self.worker.has_old() {
             return Ok(outcome);

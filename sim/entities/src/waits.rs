@@ -68,6 +68,15 @@ pub(crate) fn in_order(history: &History) -> impl Iterator<Item = Wait> {
     timers.chain(errands.filter_map(|errand| of_errand(history, errand)))
 }
 
+/// Returns whether [`in_order`] leaves any out.
+pub(crate) fn has_endless(history: &History) -> bool {
+    let rounds = &history.rounds;
+    history.entities.iter().any(|(address, entity)| {
+        let mut timers = entity.timers.values();
+        rounds.is_tired(address) || timers.any(|timer| timer.fired.len() >= rounds.limit)
+    })
+}
+
 fn of_timer(history: &History, timer: &Timer) -> Option<Wait> {
     Some(match timer.due {
         Due::After(delay) => Wait::delay(timer.set_at, delay),

@@ -62,7 +62,11 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     let mut calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
     add_features(&mut plan, &mut calls, choice.on("features"));
     let kinds = exerciser::kinds(&plan).expect("its notes are valid");
-    add_workload(&mut plan, &kinds, calls);
+    add_workload(
+        &mut plan,
+        &kinds,
+        calls.into_iter().map(Directive::Call).collect(),
+    );
     plan.phases.heal = heal;
     plan
 }

@@ -2,6 +2,7 @@
 
 use super::Simulation;
 use crate::directive::Span;
+use crate::endless::DROPPED_TIMER;
 use crate::history::History;
 use crate::network::Network;
 use crate::waits::{self, SHORT_WAIT, Wait};
@@ -14,8 +15,14 @@ use chatroom_sim::plan::{Change, MAX_MOMENT};
 const MAX_SKIP_WITH_CLIENTS: u64 = 6 * HOUR;
 
 impl Simulation<'_> {
-    /// Advances all clocks, which is much cheaper than simulating the heartbeats of that time.
+    /// Advances all clocks, whatever is due meanwhile.
     pub(super) fn skip(&mut self, network: &mut Network, time: u64) {
+        self.sessions.oversleep(time);
+        self.advance(network, time);
+    }
+
+    /// Advances all clocks, which is much cheaper than simulating the heartbeats of that time.
+    fn advance(&mut self, network: &mut Network, time: u64) {
         let jump = |host| Change::Jump(Host(host), Duration::from_micros(time));
         network.changes.extend((0..self.plan.hosts).map(jump));
         self.history.skipped += time;
@@ -39,27 +46,44 @@ impl Simulation<'_> {
 
     /// Moves on to whatever comes next. No handler or job may be running.
     pub(super) fn let_time_pass(&mut self, network: &mut Network) {
-        if self.script.pause.is_some() {
+        if self.sessions.are_busy(self.history.now) {
+            return;
+        }
+        if self.script.pause.is_some() || self.sessions.next_wake().is_some() {
             self.continue_pause(network);
         } else if let Some(wait) = waits::all(&self.history).min_by_key(|wait| wait.due) {
             self.skip_to(network, &wait, u64::MAX);
         }
     }
 
+    /// Takes the waits in their order, until the plan's pause ends or a session wakes.
     fn continue_pause(&mut self, network: &mut Network) {
+        if !self.history.is_quiet() {
+            return;
+        }
+        let wake = self.sessions.next_wake();
+        if wake.is_some() && waits::has_endless(&self.history) {
+            // The session may miss their effects.
+            self.history.counts.hit(DROPPED_TIMER);
+        }
         let history = &self.history;
-        let (Some(pause), true) = (&mut self.script.pause, history.is_quiet()) else {
+        let horizon = self.horizon.unwrap_or(u64::MAX);
+        let end = self.script.pause.as_mut().map(|pause| {
+            *(pause.until).get_or_insert_with(|| end_of(pause.span, history).min(horizon))
+        });
+        let Some(until) = end.into_iter().chain(wake).min() else {
             return;
         };
-        let horizon = self.horizon.unwrap_or(u64::MAX);
-        let until = *(pause.until).get_or_insert_with(|| end_of(pause.span, history).min(horizon));
         let next = waits::in_order(history).min_by_key(|wait| wait.due);
         let next = next.filter(|wait| wait.due <= until);
         let left = until.saturating_sub(history.clock());
         if left > 0 {
             self.skip_to(network, &next.unwrap_or(Wait::until(until, 0)), left);
         } else if next.is_none() || history.now >= self.skipped_at + clients::TIMEOUT {
-            self.script.end_pause(history.now);
+            self.sessions.wake(until);
+            if end == Some(until) {
+                self.script.end_pause(history.now);
+            }
         }
     }
 
@@ -96,7 +120,12 @@ impl Simulation<'_> {
         if history.clock() < due + 2 * slack {
             self.history.progress_at = self.history.now;
         }
-        self.skip(network, time.min(limit).min(MAX_MOMENT));
+        let time = time.min(limit).min(MAX_MOMENT);
+        if left == 0 {
+            self.skip(network, time);
+        } else {
+            self.advance(network, time);
+        }
     }
 }
 

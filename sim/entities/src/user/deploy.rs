@@ -2,7 +2,7 @@
 
 use super::worker::{INVARIANT, NO_EXCEPTION, NO_NETWORK, SERVABLE};
 use super::{ApplicationTest, Counterexample};
-use crate::directive::{ClientCall, Directive};
+use crate::directive::Directive;
 use crate::generate::moment;
 use crate::rollout::{Code, Rollout};
 use crate::{MS, SECOND};
@@ -13,7 +13,7 @@ use std::io;
 
 /// Adds a deploy, and perhaps its rollback and a second try. While the old version is in charge,
 /// its own `calls` replace the plan's. Both come from one seed, so they tend to continue each other.
-pub(super) fn add_rollouts(plan: &mut Plan, rolls_back: bool, calls: Vec<ClientCall>) {
+pub(super) fn add_rollouts(plan: &mut Plan, rolls_back: bool, calls: &[Directive]) {
     let choice = Choice::seed(plan.seed).on("rollouts");
     let count = match choice.on("count").below(10) {
         // The new version must also be right by itself.
@@ -36,18 +36,21 @@ pub(super) fn add_rollouts(plan: &mut Plan, rolls_back: bool, calls: Vec<ClientC
         let lag = choice.on("clients").below(overlap.min(SECOND) + 1);
         clients.push((at + lag, target));
     }
-    let mut calls = calls.into_iter();
+    // A wait goes with the call after it.
+    let mut calls = calls.split_inclusive(|call| !matches!(call, Directive::Pass(_)));
     for event in std::mem::take(&mut plan.events) {
         let at = event.at.as_micros();
-        if let Some((host, Directive::Call(_))) = Directive::of(&event.change) {
+        if let Some((host, Directive::Call(_) | Directive::Session(_))) =
+            Directive::of(&event.change)
+        {
             let old = calls.next();
             let mut begun = clients.iter().filter(|(from, _)| *from <= at);
             if begun
                 .next_back()
                 .is_some_and(|(_, code)| *code == Code::Old)
             {
-                if let Some(call) = old {
-                    Directive::Call(call).add_to(plan, at, host);
+                for call in old.unwrap_or_default() {
+                    call.add_to(plan, at, host);
                 }
                 continue;
             }

@@ -57,6 +57,7 @@ impl Shrinker<'_> {
         loop {
             let before = self.best.plan.clone();
             self.remove_events()?;
+            self.cut_sessions()?;
             for simplify in [on_one_server, deploy::without_overlaps] {
                 let simple = simplify(&self.best.plan);
                 if simple != self.best.plan {
@@ -80,6 +81,29 @@ impl Shrinker<'_> {
                 plan.events.drain(start..end);
                 self.keep_if_failing(&plan)?;
                 end = start;
+            }
+        }
+        Ok(())
+    }
+
+    /// Allows each session only the steps that the violation needs, by bisection.
+    fn cut_sessions(&mut self) -> io::Result<()> {
+        for index in 0..self.best.plan.events.len() {
+            let event = self.best.plan.events[index].clone();
+            let Some((host, Directive::Session(mut session))) = Directive::of(&event.change) else {
+                continue;
+            };
+            let mut untried = 0..session.steps;
+            while !untried.is_empty() && self.spent < BUDGET {
+                session.steps = untried.start.midpoint(untried.end);
+                let mut plan = self.best.plan.clone();
+                Directive::Session(session.clone()).add_to(&mut plan, event.at.as_micros(), host);
+                plan.events.swap_remove(index);
+                if self.keep_if_failing(&plan)? {
+                    untried.end = session.steps;
+                } else {
+                    untried.start = session.steps + 1;
+                }
             }
         }
         Ok(())

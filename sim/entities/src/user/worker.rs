@@ -3,11 +3,12 @@
 
 use super::Coverage;
 use super::process::{Greeting, Process, SETUP_TIMEOUT, Spawn, setup_error, unexpected};
-use crate::application::Application;
-use crate::directive::ClientCall;
+use super::workload::{Begun, MAX_STEPS, parse_calls};
+use crate::application::{Application, Steps};
+use crate::directive::{ClientCall, Directive, Session};
 use crate::effect::{Answer, Effect};
 use crate::history::{Attempt, Entity, History, Request, Version};
-use crate::message::{Address, Call, Lineage, Origin, Reply, Target, Task, fields};
+use crate::message::{Address, Origin, Reply, Target, Task, fields};
 use crate::read;
 use crate::rollout::Code;
 use crate::{Checked, violated};
@@ -39,7 +40,7 @@ enum Home {
 #[derive(Default)]
 pub(super) struct Run {
     /// The version whose invariants hold, or `None` before the deploy.
-    judge: Option<Code>,
+    pub(super) judge: Option<Code>,
     /// Whether the old version runs throughout, to show what it does by itself.
     is_control: bool,
     /// The version of the last handler or task, and all that have had one.
@@ -47,6 +48,7 @@ pub(super) struct Run {
     have_run: BTreeSet<Code>,
     /// The handlers and tasks that have failed, in order.
     pub(super) failures: Vec<(Code, String)>,
+    pub(super) sessions: Vec<Begun>,
 }
 
 pub(super) struct Worker {
@@ -61,7 +63,7 @@ pub(super) struct Worker {
     /// Sentences about what the runs could not judge.
     pub(super) warnings: BTreeSet<String>,
     /// The version that clients and servers know, and what it declares to them.
-    serving: Code,
+    pub(super) serving: Code,
     declarations: Vec<String>,
     pub(super) run: Run,
     /// How long a handler or an invariant may take, in real time.
@@ -191,7 +193,7 @@ impl Worker {
         code: Code,
         seed: u64,
         count: u64,
-    ) -> io::Result<Vec<ClientCall>> {
+    ) -> io::Result<Vec<Directive>> {
         self.reset(seed)?;
         let request = format!("workload\t{seed}\t{count}\n");
         let answer = self
@@ -199,7 +201,7 @@ impl Worker {
             .exchange(&request, SETUP_TIMEOUT, "generating calls")
             .map_err(setup_error)?;
         let expected = "`calls` and an array of objects with type, key, handler and arguments, without control characters";
-        parse_calls(&answer).ok_or_else(|| io::Error::other(unexpected(&answer, expected)))
+        parse_calls(&answer, seed).ok_or_else(|| io::Error::other(unexpected(&answer, expected)))
     }
 
     /// Has a task run by the version whose turn it is, and returns the events that it has emitted
@@ -212,6 +214,9 @@ impl Worker {
         };
         self.run.running = code;
         self.run.have_run.insert(code);
+        for session in &mut self.run.sessions {
+            session.observe(code);
+        }
         let Target { entity, handler } = &task.call.target;
         // Clients can't know which version they reach, so their calls don't wait for the other.
         let is_clients = matches!(task.origin, Origin::Client | Origin::Query);
@@ -447,6 +452,28 @@ impl Application for Worker {
         matches!(fields(&violation.text), [NO_EXCEPTION | NO_NETWORK, _]).then_some(violation)
     }
 
+    fn begin_session(&mut self, session: &Session, history: &History) -> Checked<Steps> {
+        self.begin(session, history)
+    }
+
+    fn resume_session(
+        &mut self,
+        session: usize,
+        step: u64,
+        result: &Reply,
+        history: &History,
+    ) -> Checked<Steps> {
+        self.resume(session, step, result, history)
+    }
+
+    fn stop_session(&mut self, Session { name, steps, .. }: &Session) {
+        if *steps == MAX_STEPS {
+            self.warnings.insert(format!(
+                "a session of {name} was stopped after {steps} steps, so the rest of it did not run: let it end earlier"
+            ));
+        }
+    }
+
     // The deploy may be the fix for it.
     fn may_fail(&self) -> bool {
         self.is_before_deploy() || self.run.is_control
@@ -520,26 +547,4 @@ fn object<'a>(members: impl IntoIterator<Item = (&'a str, String)>) -> String {
         .into_iter()
         .map(|(name, json)| format!("{}:{json}", string(name)));
     format!("{{{}}}", Vec::from_iter(members).join(","))
-}
-
-fn parse_calls(answer: &str) -> Option<Vec<ClientCall>> {
-    let calls: Vec<BTreeMap<String, &RawValue>> =
-        serde_json::from_str(answer.strip_prefix("calls\t")?).ok()?;
-    let parse = |call: &BTreeMap<String, &RawValue>| {
-        let text = |name: &str| {
-            let text: String = serde_json::from_str(call.get(name)?.get()).ok()?;
-            (!text.contains(char::is_control)).then_some(text)
-        };
-        let caller = match call.get("caller") {
-            Some(_) => text("caller")?,
-            None => String::new(),
-        };
-        let arguments = call.get("arguments")?.get();
-        Some(ClientCall {
-            call: Call::new(&text("type")?, &text("key")?, &text("handler")?, arguments),
-            lineage: Lineage::new(&caller, ""),
-            is_submitted: false,
-        })
-    };
-    calls.iter().map(parse).collect()
 }

@@ -1,0 +1,151 @@
+//! What a worker's workloads ask for: the calls of a plan, and the steps of its sessions.
+
+use super::process::unexpected;
+use super::worker::{INVARIANT, Worker};
+use crate::application::Steps;
+use crate::directive::{ClientCall, Directive, MAX_SPAN, Session, Span};
+use crate::history::History;
+use crate::message::{Call, Lineage, Reply, fields};
+use crate::rollout::Code;
+use crate::search::Find;
+use crate::{Checked, MS, violated};
+use chatroom_sim::random::Choice;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+/// How many steps a generated session may take, so that an endless one ends.
+pub(super) const MAX_STEPS: u64 = 100;
+/// The property that a plan violates if no version has the workload of one of its sessions.
+pub(super) const UNKNOWN_WORKLOAD: &str = "workload";
+
+/// A session of the current run.
+pub(super) struct Begun {
+    /// The version whose workload it runs.
+    code: Code,
+    /// Whether the other version has run a handler since, whose results it can't judge.
+    is_mixed: bool,
+}
+
+impl Begun {
+    /// Learns that a version runs a handler.
+    pub(super) fn observe(&mut self, code: Code) {
+        self.is_mixed |= code != self.code;
+    }
+}
+
+impl Worker {
+    /// Begins a session in the version that clients know, or else in the one that has its workload.
+    pub(super) fn begin(&mut self, session: &Session, history: &History) -> Checked<Steps> {
+        let Session { name, seed, .. } = session;
+        let message = format!("session\t{name}\t{seed}\t{}\n", history.date() / MS);
+        for code in [self.serving, Code::New, Code::Old] {
+            let answer = self.ask_session(code, &message)?;
+            if answer != "unknown" {
+                let is_mixed = false;
+                self.run.sessions.push(Begun { code, is_mixed });
+                return self.read_steps(self.run.sessions.len() - 1, &answer);
+            }
+        }
+        let text =
+            format!("the plan has a session of {name:?}: expected the name of an async workload");
+        violated(UNKNOWN_WORKLOAD, text)
+    }
+
+    pub(super) fn resume(
+        &mut self,
+        session: usize,
+        step: u64,
+        result: &Reply,
+        history: &History,
+    ) -> Checked<Steps> {
+        let Reply { code, value } = result;
+        let message = format!("resume\t{step}\t{}\t{code}\t{value}\n", history.date() / MS);
+        let answer = self.ask_session(self.run.sessions[session].code, &message)?;
+        self.read_steps(session, &answer)
+    }
+
+    fn ask_session(&mut self, code: Code, message: &str) -> Checked<String> {
+        let timeout = self.timeout;
+        self.process(code)
+            .exchange(message, timeout, "running a session")
+    }
+
+    fn read_steps(&self, session: usize, answer: &str) -> Checked<Steps> {
+        let Begun { code, is_mixed } = self.run.sessions[session];
+        match (fields(answer), parse_steps(answer)) {
+            (_, Some(steps)) => Ok(steps),
+            (["violated", _, _], _) if is_mixed || self.run.judge != Some(code) => Ok(Vec::new()),
+            (["violated", name, reason], _) => violated(INVARIANT, format!("{name}\t{reason}")),
+            _ => violated(
+                "protocol",
+                unexpected(
+                    answer,
+                    "`violated`, or `steps` and an array of calls, waits and finds",
+                ),
+            ),
+        }
+    }
+}
+
+/// Parses the answer to `workload SEED`.
+pub(super) fn parse_calls(answer: &str, seed: u64) -> Option<Vec<Directive>> {
+    let parse = |(index, element): (u64, Element<'_>)| match element.text("session") {
+        Some(name) => Some(Directive::Session(Session {
+            name,
+            seed: Choice::seed(seed).on("sessions").at(index).below(1 << 32),
+            steps: MAX_STEPS,
+        })),
+        None => element.call_or_wait(),
+    };
+    (0..).zip(elements(answer, "calls\t")?).map(parse).collect()
+}
+
+fn parse_steps(answer: &str) -> Option<Steps> {
+    let parse = |element: Element<'_>| {
+        let directive = match element.json("find") {
+            Some(json) => {
+                let text: String = serde_json::from_str(json).ok()?;
+                Directive::Find(Find::parse(&text).filter(|_| !text.contains('\n'))?)
+            }
+            None => element.call_or_wait()?,
+        };
+        Some((element.json("step")?.parse().ok()?, directive))
+    };
+    elements(answer, "steps\t")?.map(parse).collect()
+}
+
+fn elements<'a>(answer: &'a str, verb: &str) -> Option<impl Iterator<Item = Element<'a>>> {
+    let objects: Vec<_> = serde_json::from_str(answer.strip_prefix(verb)?).ok()?;
+    Some(objects.into_iter().map(Element))
+}
+
+/// An object in the array of `calls` or `steps`.
+struct Element<'a>(BTreeMap<String, &'a RawValue>);
+
+impl Element<'_> {
+    fn json(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(|value| value.get())
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        let text: String = serde_json::from_str(self.json(name)?).ok()?;
+        (!text.contains(char::is_control)).then_some(text)
+    }
+
+    fn call_or_wait(&self) -> Option<Directive> {
+        if let Some(millis) = self.json("wait") {
+            let time = millis.parse::<u64>().ok()?.saturating_mul(MS);
+            return Some(Directive::Pass(Span::Time(time.min(MAX_SPAN))));
+        }
+        let caller = match self.json("caller") {
+            Some(_) => self.text("caller")?,
+            None => String::new(),
+        };
+        let [kind, key, handler] = ["type", "key", "handler"].map(|name| self.text(name));
+        Some(Directive::Call(ClientCall {
+            call: Call::new(&kind?, &key?, &handler?, self.json("arguments")?),
+            lineage: Lineage::new(&caller, ""),
+            is_submitted: false,
+        }))
+    }
+}
