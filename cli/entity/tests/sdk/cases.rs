@@ -470,6 +470,7 @@ fn the_limits_are_those_of_the_protocol() {
             "MAX_DEPTH" => limits::MAX_DEPTH.to_string(),
             "MAX_MAILBOX" => limits::MAX_MAILBOX.to_string(),
             "MAX_WINDOW" => limits::MAX_WINDOW.to_string(),
+            "MAX_PENDING" => limits::MAX_PENDING.to_string(),
             "MAX_DELAY" => limits::MAX_DELAY.to_string(),
             "MAX_PAGE" => limits::MAX_PAGE.to_string(),
             "MAX_INDEXES" => limits::MAX_INDEXES.to_string(),

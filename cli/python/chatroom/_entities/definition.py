@@ -164,9 +164,10 @@ def _result_codec(parameter: str, hints: dict[str, Any]) -> Codec | None:
     return ANY if codec is NONE else codec
 
 
-def _as_stored(codec: Codec, default: Callable[[], Any]) -> Any:
+def _as_stored(codec: Codec, factories: dict[str, Callable[[], Any]], name: str) -> Any:
     """Returns a default as later calls will read it, such as a plain dict for a `defaultdict`."""
-    return codec.decode(codec.encode(default(), None), None)
+    # A `Harness` replaces a factory that reads the clock.
+    return codec.decode(codec.encode(factories[name](), None), None)
 
 
 def _guard_record(record: Any) -> None:
@@ -204,7 +205,8 @@ class EntityType:
         # Where the class is written, and the run of that file which defined it.
         self._source = (os.path.realpath(file), cls.__qualname__) if file else object()
         self._import = getattr(module, "__spec__", None) or module
-        self._factories: dict[str, Callable[[], Any]] = {}
+        # What makes the default of each field.
+        self.factories: dict[str, Callable[[], Any]] = {}
         # The dataclasses within the state. `fields` finds them.
         self.records: list[type] = []
         constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
@@ -243,8 +245,8 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
-            self._factories[name] = default
-            fields.defaults[name] = partial(_as_stored, fields.codecs[name], default)
+            self.factories[name] = default
+            fields.defaults[name] = partial(_as_stored, fields.codecs[name], self.factories, name)
         for name, member in self._members.items():
             is_exempt = name in hints or name.isupper() or name.startswith("__")
             if not is_exempt and isinstance(member, (list, dict, set, maps.Map, dataclasses.Field)):
@@ -292,14 +294,14 @@ class EntityType:
     def index_defaults(self) -> dict[str, Any]:
         """The data under which each index lists a state that lacks its field. All workers must agree on it."""
         return {
-            name: codec.encode(self._factories[name](), None) if is_constant(self._factories[name]) else None
+            name: codec.encode(self.factories[name](), None) if is_constant(self.factories[name]) else None
             for name, codec in self.indexes.items()
         }
 
     @cached_property
     def has_generated_default(self) -> bool:
         """Whether two new entities may differ, so that even an unchanged one must be stored."""
-        if not all(is_constant(default) for default in self._factories.values()):
+        if not all(is_constant(default) for default in self.factories.values()):
             return True
         # A factory may count in a global variable.
         return self.dump(self.load("")) != self.dump(self.load(""))

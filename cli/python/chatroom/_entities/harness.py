@@ -3,30 +3,36 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 from .._errors import ForbiddenError, UncertainError
 from . import protocol, wire
 from .codec import INFERRED
 from .definition import E, EntityType, type_of
-from .finding import Found, parse_query
+from .finding import Found
 from .hook import Hook
 from .host import Code
 from .jobs import function_of
 from .memory.agenda import Agenda
-from .memory.entity import Address, Call, Listener
-from .memory.queues import AGAIN, Job, Queue
-from .memory.search import search
-from .memory.servers import Servers
+from .memory.entity import Address, Listener
+from .memory.queues import Job, Queue
 from .proxy import Invocation, Ref, type_name
-from .results import Refused, error_for
+from .requests import Options, call_message
+from .results import Refused
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
+
+    from typing_extensions import Self
+
+    from .. import aio
+    from .._blocking import Entities, Subscription
+
+# The default of an argument for which None has a meaning.
+_ABSENT: Any = object()
 
 
 @dataclass
@@ -100,10 +106,11 @@ class Attempt:
         self._end(protocol.FAILED, wire.reason(reason))
 
     def _end(self, code: str, text: str) -> None:
-        if self._queue.running.get(self._job) is not self._token:
-            raise ValueError(f"{self} has ended: expected an attempt that Harness.held still returns")
-        self._queue.end(self._job, code, text)
-        self._agenda.settle()
+        with self._agenda.turn():
+            if self._queue.running.get(self._job) is not self._token:
+                raise ValueError(f"{self} has ended: expected an attempt that Harness.held still returns")
+            self._queue.end(self._job, code, text)
+            self._agenda.settle()
 
 
 class Harness:
@@ -111,10 +118,25 @@ class Harness:
 
     A call returns once everything that it has set off has run. Values pass through JSON as in
     production, internal handlers can be called, and a handler's exception reaches the test.
-    The clock begins at `date`, or else now. `authorize` is the hook that the method of that name asks.
+    The clock begins at `date`, or else now, and handlers and tasks also read it through `time` and `datetime`.
+    `authorize` is the hook that the method of that name asks. `call_timeout` and `retention` are those of the servers.
+
+    Threads may share it. It takes the calls of `Entities`; `client` and `aio` also answer them exactly as servers do.
     """
 
-    def __init__(self, *entities: type[Any], date: datetime | None = None, authorize: Hook | None = None) -> None:
+    def __init__(
+        self,
+        *entities: type[Any],
+        date: datetime | None = None,
+        authorize: Hook | None = None,
+        call_timeout: float | timedelta = 30,
+        retention: float | timedelta = timedelta(hours=24),
+    ) -> None:
+        # Workers import this module too, and should start quickly.
+        from .memory.clients import AsyncClient, Client
+        from .memory.reception import Reception
+        from .memory.servers import Servers
+
         self.sent: list[Sent] = []
         """The messages to agents and to other types, in order."""
         self.dead_letters: list[DeadLetter] = []
@@ -124,65 +146,157 @@ class Harness:
             kind.check()
             kind.check_stands_for(self._types.get(kind.name, kind))
             self._types[kind.name] = kind
-        self._agenda = Agenda(time.time_ns() // 1_000_000 if date is None else wire.dump_date(date, "Harness: date"))
-        self._servers = Servers(Code(self._types, {}, authorize), self._agenda, self._send_out, self._bury)
+        self._agenda = Agenda(None if date is None else wire.dump_date(date, "Harness: date"))
+        limit = wire.milliseconds(call_timeout, "Harness: call_timeout", 0.001)
+        self._servers = Servers(Code(self._types, {}, authorize), self._agenda, self._send_out, self._bury, limit)
+        self._reception = Reception(self._servers, self._agenda, wire.milliseconds(retention, "Harness: retention"))
+        self.client: Entities = Client(self._reception)
+        """A `chatroom.Entities` whose servers are this harness. While it waits, the clock keeps pace with real time."""
+        self.aio: aio.Entities = AsyncClient(self._reception)
+        """The same for asyncio, in any event loop."""
+
+    def close(self) -> None:
+        """Does nothing, since a client can be used after `close`."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def timeout(self) -> float:
+        """That of `client`, which is also how long the `result` of a started call waits."""
+        return self.client.timeout
+
+    @timeout.setter
+    def timeout(self, seconds: float) -> None:
+        self.client.timeout = seconds
 
     @property
     def date(self) -> datetime:
         """The date on its clock, in UTC."""
         return wire.load_date(self._agenda.date)
 
-    def get(self, entity: type[E], key: str, *, caller: str = "") -> Ref[E]:
+    @overload
+    def get(
+        self,
+        entity: type[E],
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[E]: ...
+    @overload
+    def get(
+        self,
+        entity: str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[Any]: ...
+    def get(
+        self,
+        entity: type[E] | str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[E]:
         """Returns an entity to call, as `Entities.get` does. A call that gets no reply raises `UncertainError`."""
 
         def call(invocation: Invocation) -> Any:
-            reply = self._start(invocation, caller)
+            reply = self._admit(protocol.CALL, invocation, Options(idempotency_key, caller, traceparent))
             if not reply.done():
                 raise UncertainError(
                     f"{invocation.type}.{invocation.handler} is deferred or awaits a retry: "
                     "expected a reply, or a call through Harness.start"
                 )
-            return reply.result()
+            return invocation.load_value(reply.result())
 
-        self._address(entity, key)
+        self._check_class(entity)
         return Ref(entity, key, call)
 
-    def start(self, entity: type[Any], key: str, *, caller: str = "") -> Ref[Any]:
-        """Returns an entity whose methods return a `concurrent.futures.Future`, for replies that come later."""
-        self._address(entity, key)
-        return Ref(entity, key, lambda invocation: self._start(invocation, caller))
+    def start(
+        self,
+        entity: type[Any] | str,
+        key: str,
+        *,
+        idempotency_key: str | None = None,
+        caller: str | None = None,
+        traceparent: str | None = None,
+    ) -> Ref[Any]:
+        """Returns an entity whose methods return a `concurrent.futures.Future`, which also has the call's `id`."""
+        from .memory.clients import Pending
+
+        def submit(invocation: Invocation) -> Future[Any]:
+            options = Options(idempotency_key, caller, traceparent).with_key()
+            reply = self._admit("submit", invocation, options)
+            return Pending(invocation, str(options.idempotency_key), reply, self.client)
+
+        self._check_class(entity)
+        return Ref(entity, key, submit)
+
+    def result(
+        self,
+        entity: type[Any] | str,
+        key: str,
+        id: str,
+        *,
+        handler: str | None = None,
+        caller: str | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        """Returns the result of a started call, as `client.result` does."""
+        return self.client.result(entity, key, id, handler=handler, caller=caller, timeout=timeout)
 
     def state(self, entity: type[E], key: str) -> E | None:
         """Returns a copy of an entity's state with its maps, or None if nothing is stored."""
-        stored = self._servers.entities[self._address(entity, key)]
-        if not stored.state:
-            return None
-        state = json.loads(stored.state)
-        for name, items in stored.maps.items():
-            state[name] = {**{key: json.loads(value) for key, value in items.values.items()}, **state.get(name, {})}
+        with self._agenda.turn():
+            stored = self._servers.entities[self._address(entity, key)]
+            if not stored.state:
+                return None
+            state = json.loads(stored.state)
+            for name, items in stored.maps.items():
+                values = {key: json.loads(value) for key, value in items.values.items()}
+                state[name] = {**values, **state.get(name, {})}
         instance: E = type_of(entity).load(json.dumps(state))
         return instance
 
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
         """Stores the fields of a state unchecked, as code of the current or another `version` might have."""
         data = {**INFERRED.encode(state, None), "$version": version or type_of(entity).version}
-        stored = self._servers.entities[self._address(entity, key)]
-        stored.state = wire.dumps(data, "state")
-        stored.maps.clear()
+        with self._agenda.turn():
+            stored = self._servers.entities[self._address(entity, key)]
+            stored.state = wire.dumps(data, "state")
+            stored.maps.clear()
 
-    def events(self, entity: type[Any], key: str) -> list[Any]:
-        """Returns all that an entity and its tasks have published, as parsed JSON."""
-        return [json.loads(event) for event in self._servers.entities[self._address(entity, key)].events]
+    @overload
+    def events(self, entity: type[Any] | str, key: str) -> list[Any]: ...
+    @overload
+    def events(self, entity: type[Any] | str, key: str, after: int | str | None) -> Subscription: ...
+    def events(self, entity: type[Any] | str, key: str, after: int | str | None = _ABSENT) -> list[Any] | Subscription:
+        """Returns all that an entity and its tasks have published, as parsed JSON; with `after`, a subscription."""
+        self._check_class(entity)
+        if after is not _ABSENT:
+            return self.client.events(entity, key, after)
+        with self._agenda.turn():
+            stored = self._servers.entities[self._reception.kind(type_name(entity)).name, key]
+            return [json.loads(event) for event in stored.events]
 
-    def keys(self, entity: type[Any]) -> Iterator[str]:
+    def keys(self, entity: type[Any] | str) -> Iterator[str]:
         """Returns the keys that have a state, in order."""
-        name, _ = self._address(entity, "")
-        return iter(sorted(self._servers.states(name)))
+        self._check_class(entity)
+        return self.client.keys(entity)
 
-    def find(self, entity: type[Any], /, **conditions: object) -> Found:
+    def find(self, entity: type[Any] | str, /, **conditions: object) -> Found:
         """Returns the keys whose indexed fields meet all conditions, as `Entities.find` does."""
-        name, _ = self._address(entity, "")
-        return Found(parse_query(entity, conditions), lambda *page: search(self._servers.states(name), *page))
+        self._check_class(entity)
+        return self.client.find(entity, **conditions)
 
     def advance(self, seconds: float | timedelta) -> None:
         """Moves the clock forward, and runs the timers, retries and timeouts that become due, in order."""
@@ -190,7 +304,8 @@ class Harness:
             seconds = seconds.total_seconds()
         if not seconds >= 0:
             raise ValueError(f"advance({seconds}): expected a number of seconds, at least 0")
-        self._agenda.advance(round(seconds * 1000))
+        with self._agenda.turn():
+            self._agenda.advance(round(seconds * 1000))
 
     def hold(self, task: Callable[..., object]) -> None:
         """Keeps a task's function from running. Its attempts last until the test ends them, or they time out."""
@@ -199,14 +314,15 @@ class Harness:
     def held(self, task: Callable[..., object]) -> list[Attempt]:
         """Returns the attempts of a task that are being held, oldest first."""
         queue, signature = self._queue(task), function_of(task).signature
-        return [
-            Attempt(self._agenda, queue, job, signature.load_arguments(job.start.arguments)) for job in queue.running
-        ]
+        with self._agenda.turn():
+            jobs = queue.running
+            return [Attempt(self._agenda, queue, job, signature.load_arguments(job.start.arguments)) for job in jobs]
 
     def release(self, task: Callable[..., object]) -> None:
         """Reverses `hold`, and runs the function for each attempt that was being held."""
-        self._queue(task).release()
-        self._agenda.settle()
+        with self._agenda.turn():
+            self._queue(task).release()
+            self._agenda.settle()
 
     def authorize(
         self,
@@ -228,8 +344,9 @@ class Harness:
         request = {name: INFERRED.encode(dict(part or {}), None) for name, part in parts.items()}
         request.update(action=action, type=type_name(entity), key=key, handler=handler)
         task = self._servers.task(("", ""), protocol.AUTHORIZE, "", wire.dumps(request, "request"), "", "")
-        code, result = self._servers.query(task)
-        self._agenda.raise_error()
+        with self._agenda.turn():
+            code, result = self._servers.query(task)
+            self._agenda.raise_error()
         if code != protocol.OK:
             raise (Refused if code == protocol.REFUSED else ForbiddenError)(result)
         return str(json.loads(result))
@@ -240,39 +357,25 @@ class Harness:
             raise TypeError(f"{kind.name}: expected one of the classes that this Harness was created with")
         return kind.name, key
 
+    def _check_class(self, entity: type[Any] | str) -> None:
+        if not isinstance(entity, str):
+            self._address(entity, "")
+
     def _queue(self, task: Callable[..., object]) -> Queue:
         function = function_of(task)
         self._servers.check_serves(function)
         return self._servers.queues[function.name]
 
-    def _start(self, call: Invocation, caller: str) -> Future[Any]:
-        # Workers import this module too, and should start quickly.
-        from concurrent.futures import Future
-
-        self._agenda.raise_error()
-        reply: Future[Any] = Future()
-
-        def finish(code: str, result: str) -> None:
-            if code == protocol.OK:
-                reply.set_result(call.load_value(result))
-            else:
-                reply.set_exception(error_for(code, result))
-
-        caller = caller and wire.name(caller, "caller")
-        task = self._servers.task((call.type, call.key), protocol.ENTITY, call.handler, call.arguments, caller, "")
-        # A query overtakes the mailbox, unless it can't run now.
-        code, result = self._servers.query(task._replace(origin=protocol.QUERY))
-        if code == AGAIN:
-            self._servers.enqueue(Call(task, finish))
-        else:
-            finish(code, result)
-        self._agenda.settle()
-        return reply
+    def _admit(self, verb: str, call: Invocation, options: Options) -> Future[str]:
+        # Nothing has checked a call of a type that is given by name, and a worker does so only for clients.
+        origin = protocol.CLIENT if call.signature is None else protocol.ENTITY
+        return self._reception.admit(call_message(verb, call, options), origin)
 
     def _send_out(self, message: protocol.Send | protocol.Ask, listener: Listener) -> None:
         def answer(code: str, result: str) -> None:
-            listener(code, result)
-            self._agenda.settle()
+            with self._agenda.turn():
+                listener(code, result)
+                self._agenda.settle()
 
         if isinstance(message, protocol.Ask):
             sent = Sent(message.route, text=message.message)

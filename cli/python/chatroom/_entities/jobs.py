@@ -95,6 +95,11 @@ def defined() -> dict[str, TaskFunction]:
     return tasks
 
 
+def count_defined() -> int:
+    """Returns how many tasks have been defined so far, which is the `number` of the next one."""
+    return len(_DEFINED)
+
+
 def is_same(first: Callable[..., object], second: Callable[..., object]) -> bool:
     """Returns whether two functions are one, perhaps from a file that was imported under two names."""
     first, second = inspect.unwrap(first), inspect.unwrap(second)
@@ -118,6 +123,7 @@ class TaskFunction:
 
     def __init__(self, function: Callable[..., Any], policy: Policy) -> None:
         self.function, self.name, self.policy = function, function.__name__, policy
+        self.number = count_defined()
         if not re.fullmatch(f"[A-Za-z0-9_]{{1,{_MAX_NAME}}}", self.name):
             raise TypeError(f"the task {self.name}: expected a name of up to {_MAX_NAME} ASCII letters, digits or _")
 

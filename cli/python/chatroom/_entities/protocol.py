@@ -24,6 +24,8 @@ MAX_DEPTH = 64
 # How many calls a mailbox holds, and how many tasks a supervisor has at a time.
 MAX_MAILBOX = 1024
 MAX_WINDOW = 4096
+# How many timers an entity may have, and how many replies it may owe.
+MAX_PENDING = 1024
 # How many keys, items or events one request returns.
 MAX_PAGE = 1000
 # How many fields of a type have an index.

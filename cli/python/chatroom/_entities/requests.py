@@ -40,11 +40,11 @@ class Requester:
 
     def call(self, invocation: Invocation, options: Options) -> Steps[Any]:
         """Calls a handler, and returns its result."""
-        return invocation.load_value((yield from self._ask(_call(protocol.CALL, invocation, options))))
+        return invocation.load_value((yield from self._ask(call_message(protocol.CALL, invocation, options))))
 
     def submit(self, invocation: Invocation, options: Options) -> Steps[None]:
         """Returns once a call is in its mailbox."""
-        yield from self._ask(_call("submit", invocation, options))
+        yield from self._ask(call_message("submit", invocation, options))
 
     def result(self, invocation: Invocation, options: Options, timeout: float | None) -> Steps[Any]:
         """Returns the result of the call with an idempotency key."""
@@ -55,7 +55,7 @@ class Requester:
             fields = [invocation.type, invocation.key, key, "0" if timeout == 0 else "1", _caller(options)]
         message = Message("result", fields, Kind.READ, is_new=True, waits=timeout != 0)
         try:
-            reply = yield from request_steps(self._turns, self._driver, timeout or self._timeout, message)
+            reply = yield from self._ask(message, timeout)
         except UnavailableError as error:
             # That would promise that the call had no effect.
             raise UncertainError(str(error)) from None
@@ -74,8 +74,8 @@ class Requester:
         reply = yield from self._ask(message)
         return reply.split("\t")[::2] if reply else []
 
-    def _ask(self, message: Message) -> Steps[str]:
-        return request_steps(self._turns, self._driver, self._timeout, message)
+    def _ask(self, message: Message, timeout: float | None = None) -> Steps[str]:
+        return request_steps(self._turns, self._driver, timeout or self._timeout, message)
 
 
 def earlier_call(entity: type[Any] | str, key: str, handler: str | None) -> Invocation:
@@ -85,7 +85,8 @@ def earlier_call(entity: type[Any] | str, key: str, handler: str | None) -> Invo
         return Invocation(type_name(entity), wire.name(key, "key"), handler or "", "", signature)
 
 
-def _call(verb: str, invocation: Invocation, options: Options) -> Message:
+def call_message(verb: str, invocation: Invocation, options: Options) -> Message:
+    """Returns a `call` or `submit`, or raises `InvalidError`."""
     key = options.idempotency_key
     with checking():
         caller = _caller(options)

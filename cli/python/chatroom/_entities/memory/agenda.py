@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
+import contextlib
 import heapq
 import itertools
+import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+
+from ..._errors import UnavailableError
+from .clock import Clock, current
 
 # After this many calls at one instant, the entities are taken to call each other forever.
 _MAX_CALLS = 100_000
+# How many seconds a thread waits for its turn.
+_MAX_WAIT = 60
 
 Action = Callable[[], object]
 
 
-class Agenda:
+class Agenda(Clock):
     """Times are in milliseconds."""
 
-    def __init__(self, date: int) -> None:
-        self.now = 0
+    def __init__(self, date: int | None) -> None:
+        super().__init__(date)
+        self._lock = threading.RLock()
         # The exceptions that the test has yet to see. A thread that outlives its handler adds one at any time.
         self.errors: list[BaseException] = []
-        self._first_date = date
         # The runs of the application's code that can begin, each with its subject.
         self._ready: deque[tuple[object, Action]] = deque()
         # A heap with the time and number of each alarm. One that is cancelled has no action.
@@ -28,9 +35,18 @@ class Agenda:
         self._actions: dict[int, Action] = {}
         self._numbers = itertools.count()
 
-    @property
-    def date(self) -> int:
-        return self._first_date + self.now
+    @contextlib.contextmanager
+    def turn(self) -> Iterator[None]:
+        """Keeps other threads out, except those that work for the handler or task which runs now."""
+        if (run := current()) is not None and run.clock is self:
+            yield
+            return
+        if not self._lock.acquire(timeout=_MAX_WAIT):
+            raise UnavailableError(f"another thread has been in this Harness for {_MAX_WAIT} s: expected it to return")
+        try:
+            yield
+        finally:
+            self._lock.release()
 
     def run(self, subject: object, action: Action) -> None:
         """Adds a run to those of `settle`."""
@@ -54,7 +70,8 @@ class Agenda:
                 if action := self._actions.pop(heapq.heappop(self._alarms)[1], None):
                     action()
             calls = self.settle(calls)
-        self.now = end
+        # A task that has waited as a client may have moved it further.
+        self.now = max(self.now, end)
 
     def settle(self, calls: int = 0) -> int:
         """Goes on until no run is ready, and adds their number to `calls`."""

@@ -98,6 +98,31 @@ class Entity:
         after, limit = map(int, request[1:])
         return [str(len(self.events)), str(after + 1), *self.events[after : after + limit]]
 
+    def excess(self, call: Call, effects: Sequence[protocol.Effect]) -> str:
+        """Returns why a call's effects would leave too many timers or deferred replies, or else nothing."""
+        if len(self.names) + len(self.deferred) + len(effects) <= protocol.MAX_PENDING:
+            return ""
+        # A timer ends with its call, unless it is a schedule.
+        timers = {
+            name
+            for name, holder in self.names.items()
+            if isinstance(holder, Timer) and (holder.call is not call or isinstance(holder.effect, protocol.Every))
+        }
+        deferred = set(self.deferred)
+        for effect in effects:
+            if isinstance(effect, (protocol.Timer, protocol.At, protocol.Every)):
+                timers.add(effect.name)
+            elif isinstance(effect, (protocol.Cancel, protocol.Post, protocol.Start)):
+                timers.discard(effect.name)
+            elif isinstance(effect, protocol.Defer):
+                deferred.add(call.task.id)
+            elif isinstance(effect, protocol.Reply):
+                deferred.discard(effect.id)
+        for what, count in (("timers", len(timers)), ("deferred replies", len(deferred))):
+            if count > protocol.MAX_PENDING:
+                return f"the entity would have {count} {what}: expected at most {protocol.MAX_PENDING}"
+        return ""
+
     def release(self, name: str, holder: Timer | Errand) -> None:
         """Frees a name, unless it has a new holder."""
         if self.names.get(name) is holder:

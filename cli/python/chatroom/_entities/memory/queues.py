@@ -101,4 +101,7 @@ class Queue:
         if self.running.get(job) is token:
             job.errand.has_begun = True
             if not self.is_held:
-                self.end(job, *self._run(job))
+                outcome = self._run(job)
+                # An attempt that acts as a client can be overtaken by its own timeout or cancellation.
+                if self.running.get(job) is token:
+                    self.end(job, *outcome)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 from collections import defaultdict
@@ -10,17 +11,27 @@ from typing import NoReturn
 
 from .. import protocol, schedule
 from ..host import Code, Host
-from ..jobs import TaskFunction
-from ..loops import complete
+from ..jobs import TaskFunction, count_defined
 from ..protocol import Task
+from ..run import again, failure
 from ..task import start
+from ..wire import Mismatch
 from .agenda import Agenda
+from .clock import Overdue, Stopwatch, current
 from .entity import Address, Call, Entity, Errand, Listener, Timer
+from .loop import complete
+from .patches import PATCHES
 from .queues import AGAIN, Job, Queue
+
+# The numbers of the tasks that were defined while a handler or task ran, in any `Harness`.
+_LATE: set[int] = set()
 
 
 class Servers(Host):
-    """`send_out` gets each message to an agent or an unknown type, and `bury` each error that nobody receives."""
+    """`send_out` gets each message to an agent or an unknown type, and `bury` each error that nobody receives.
+
+    `call_timeout` is in milliseconds.
+    """
 
     is_test = True
 
@@ -30,6 +41,7 @@ class Servers(Host):
         agenda: Agenda,
         send_out: Callable[[protocol.Send | protocol.Ask, Listener], None],
         bury: Callable[[Task, str, str], None],
+        call_timeout: int,
     ) -> None:
         super().__init__(code)
         self.entities: defaultdict[Address, Entity] = defaultdict(Entity)
@@ -37,21 +49,28 @@ class Servers(Host):
         self.queues: defaultdict[str, Queue] = defaultdict(lambda: Queue(agenda, self._run_job))
         self._agenda, self._send_out, self._bury = agenda, send_out, bury
         self._numbers = itertools.count(1)
-        # The entity whose job runs now.
-        self._owner = Entity()
+        self._call_timeout = call_timeout
+        # The entity of each job, by the job's id.
+        self._owners: dict[str, Entity] = {}
+        # How many tasks were defined when the latest run began.
+        self._defined = 0
+        PATCHES.search(code.types.values())
 
     def report(self, task: Task, error: BaseException) -> None:
-        self._agenda.errors.append(error)
+        # What a run raises once it is given up is only a consequence.
+        if (run := current()) is None or not run.overdue:
+            self._agenda.errors.append(error)
 
     def read(self, task: Task, request: Sequence[str]) -> list[str]:
         return [protocol.OK, *self.entities[task.type, task.key].read(request)]
 
     def emit(self, task: Task, event: str) -> None:
-        self._owner.events.append(event)
+        self._owners[task.id].events.append(event)
 
     def check_serves(self, function: TaskFunction) -> None:
         # A test process has the tasks of many applications, so the first use of a name decides.
-        self.code.tasks.setdefault(function.name, function)
+        if function.number not in _LATE and (current() is None or function.number < self._defined):
+            self.code.tasks.setdefault(function.name, function)
         super().check_serves(function)
 
     def states(self, type_name: str) -> dict[str, str]:
@@ -82,8 +101,30 @@ class Servers(Host):
 
     def _answer(self, task: Task) -> str:
         state = entity.state if (entity := self.entities.get((task.type, task.key))) else ""
-        answer = start(self, task._replace(state=state, date=task.date or str(self._agenda.date)))
-        return answer if isinstance(answer, str) else complete(answer)
+        task = task._replace(state=state, date=task.date or str(self._agenda.date))
+        run = Stopwatch(self._agenda, int(task.timeout or self._call_timeout) / 1000)
+        defined = self._defined = count_defined()
+        with contextlib.suppress(Overdue):
+            answer = self._perform(task, run)
+        _LATE.update(range(defined, count_defined()))
+        if not run.overdue:
+            return answer
+        if task.origin == protocol.JOB:
+            return failure(task, protocol.TIMEOUT, f"no result within {task.timeout} ms")
+        error = TimeoutError(
+            f"{task.type}({task.key!r}).{task.handler} waits beyond the call timeout of {run.limit:g} s, after which "
+            "servers give it up and run it again: expected a timer or a task for that, or a longer `call_timeout`"
+        )
+        self.report(task, error.with_traceback(run.overdue.__traceback__))
+        return again(task, error)
+
+    def _perform(self, task: Task, run: Stopwatch) -> str:
+        with PATCHES.applied():
+            with run.timing():
+                answer = start(self, task)
+            if isinstance(answer, str):
+                return answer
+            return complete(answer, run)
 
     def _wake(self, address: Address) -> None:
         self._agenda.run(address, lambda: self._run_oldest(address))
@@ -96,6 +137,9 @@ class Servers(Host):
             self._agenda.after(call.pause, lambda: self._wake(address))
             call.pause = min(2 * call.pause, protocol.MAX_BACKOFF)
             return
+        if excess := entity.excess(call, effects):
+            self.report(call.task, Mismatch(excess, f"{call.task.type}.{call.task.handler}"))
+            effects = [protocol.Return(protocol.FAILED, excess)]
         self._commit(entity, call, effects)
         call.then()
         entity.mailbox.popleft()
@@ -213,10 +257,11 @@ class Servers(Host):
 
     def _run_job(self, job: Job) -> tuple[str, str]:
         cause, function = job.errand.cause, job.start.function
-        self._owner = self.entities[cause.type, cause.key]
+        self._owners[job.id] = self.entities[cause.type, cause.key]
         address = protocol.JOB_TYPE_PREFIX + function, function
         task = self.task(address, protocol.JOB, function, job.start.arguments, cause.caller, cause.trace)
-        return self.query(task._replace(id=job.id, attempt=str(job.attempt), owner=cause.key))
+        task = task._replace(id=job.id, attempt=str(job.attempt), timeout=job.start.timeout, owner=cause.key)
+        return self.query(task)
 
     def _set_timer(self, entity: Entity, timer: Timer) -> None:
         effect, earlier = timer.effect, entity.names.get(timer.effect.name)

@@ -1,0 +1,197 @@
+"""The time of a `Harness`, as the application's code reads it and sleeps in it."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+# In seconds. A sleep below the first may be waiting for something real, such as a thread. So it takes real time,
+# until the run has really waited for as long as the second.
+LONG_SLEEP = 1
+_PATIENCE = 10
+# After this many readings, each advances a fixed date by a tick in nanoseconds, so that a loop that waits for it ends.
+_EXACT_READINGS = 1000
+_TICK = 10_000
+_SECOND = 1_000_000_000
+_MILLISECOND = 1_000_000
+
+# A global variable for each of these would be replaced like any other.
+REAL: dict[str, Any] = dict(vars(time))
+
+
+class Overdue(BaseException):
+    """Ends a run whose time is up. It is no `Exception`, which a handler might catch and retry."""
+
+
+class Clock:
+    """Times are in milliseconds. Without a `date`, the real time passes as well for code that asks the system."""
+
+    def __init__(self, date: int | None) -> None:
+        self.now = 0
+        self.is_fixed = date is not None
+        # The seconds of all sleeps that have taken no real time.
+        self.skipped = 0.0
+        self._first_date = time.time_ns() // _MILLISECOND if date is None else date
+
+    @property
+    def date(self) -> int:
+        return self._first_date + self.now
+
+
+class _Thread(threading.local):
+    run: Stopwatch | None = None
+    # Whether it works for a handler whose event loop goes on meanwhile.
+    is_helper = False
+
+
+_THREAD = _Thread()
+
+
+def current() -> Stopwatch | None:
+    """Returns the stopwatch of the handler or task that this thread runs for a `Harness`."""
+    return _THREAD.run
+
+
+class Stopwatch:
+    """The time of one run, in seconds. Only waiting counts against `limit`, so that a debugger may stop the run."""
+
+    def __init__(self, clock: Clock, limit: float) -> None:
+        self.clock, self.limit = clock, limit
+        self.overdue: Overdue | None = None
+        self._given_up = threading.Event()
+        self._waited = self._skipped = 0.0
+        self._readings = 0
+
+    @property
+    def left(self) -> float:
+        return self.limit - self._waited - self._skipped
+
+    @property
+    def is_impatient(self) -> bool:
+        """Whether every further sleep is skipped."""
+        return self._waited >= _PATIENCE
+
+    @contextlib.contextmanager
+    def timing(self) -> Iterator[None]:
+        """Within this block, the current thread belongs to the run."""
+        outer = _THREAD.run, _THREAD.is_helper
+        _THREAD.run, _THREAD.is_helper = self, False
+        try:
+            yield
+        finally:
+            _THREAD.run, _THREAD.is_helper = outer
+
+    def adopt_helper(self) -> None:
+        """Makes the current thread a helper of the run, for the rest of its life."""
+        _THREAD.run, _THREAD.is_helper = self, True
+
+    def count(self, seconds: float) -> None:
+        """Notes a real wait."""
+        self._waited += seconds
+        self._check()
+
+    def skip(self, seconds: float) -> None:
+        """Lets time pass at once."""
+        seconds = max(0.0, min(seconds, self.limit))
+        self._skipped += seconds
+        self.clock.skipped += seconds
+        self._check()
+
+    def sleep(self, seconds: float) -> None:
+        if _THREAD.is_helper and seconds > 0:
+            # It may race with a timeout or with other helpers, so only the event loop counts this time.
+            if self._given_up.wait(seconds):
+                raise Overdue
+        elif seconds >= LONG_SLEEP or (self.is_impatient and seconds > 0):
+            self.skip(seconds)
+        else:
+            REAL["sleep"](seconds)
+            self.count(seconds)
+
+    def time_ns(self) -> int:
+        clock = self.clock
+        if not clock.is_fixed:
+            return int(REAL["time_ns"]()) + clock.now * _MILLISECOND + round(clock.skipped * _SECOND)
+        slept = round((self._waited + self._skipped) * _SECOND)
+        self._readings += 1
+        return clock.date * _MILLISECOND + slept + max(0, self._readings - _EXACT_READINGS) * _TICK
+
+    def time(self) -> float:
+        return self.time_ns() / _SECOND
+
+    def _check(self) -> None:
+        if self.left <= 0:
+            error = Overdue()
+            self.overdue = self.overdue or error
+            self._given_up.set()
+            raise error
+
+
+class _StandIn:
+    """Acts as the real function outside a run. A plain function would become a method where a class stores it."""
+
+    def __init__(self, real: Callable[..., object], simulated: Callable[..., object]) -> None:
+        self._real, self._simulated = real, simulated
+
+    def __call__(self, *args: Any, **kwargs: Any) -> object:
+        run = current()
+        return self._real(*args, **kwargs) if run is None else self._simulated(run, *args, **kwargs)
+
+
+def _now(run: Stopwatch, tz: datetime.tzinfo | None = None, cls: Any = datetime.datetime) -> Any:
+    return cls.fromtimestamp(run.time(), tz)
+
+
+def _utcnow(run: Stopwatch, cls: Any = datetime.datetime) -> Any:
+    return _now(run, datetime.timezone.utc, cls).replace(tzinfo=None)
+
+
+def _today(run: Stopwatch, cls: Any) -> Any:
+    return cls.fromtimestamp(run.time())
+
+
+def _from_now(name: str) -> Callable[..., object]:
+    return lambda run, seconds=None: REAL[name](run.time() if seconds is None else seconds)
+
+
+def _with_sleeps(name: str) -> Callable[[Stopwatch], object]:
+    if name.endswith("_ns"):
+        return lambda run: REAL[name]() + round(run.clock.skipped * _SECOND)
+    return lambda run: REAL[name]() + run.clock.skipped
+
+
+def _method(owner: type, name: str, simulated: Callable[..., object]) -> tuple[type, str, object, object]:
+    real = vars(owner)[name]
+
+    def method(cls: type, /, *args: Any, **kwargs: Any) -> object:
+        run = current()
+        if run is None:
+            return real.__get__(None, cls)(*args, **kwargs)
+        return simulated(run, *args, **kwargs, cls=cls)
+
+    return owner, name, real, classmethod(method)
+
+
+_SIMULATED: dict[Callable[..., object], Callable[..., object]] = {
+    time.time: Stopwatch.time,
+    time.time_ns: Stopwatch.time_ns,
+    time.sleep: Stopwatch.sleep,
+    time.strftime: lambda run, layout, moment=None: REAL["strftime"](layout, moment or REAL["localtime"](run.time())),
+    time.asctime: lambda run, moment=None: REAL["asctime"](moment or REAL["localtime"](run.time())),
+    datetime.datetime.now: _now,
+    datetime.datetime.utcnow: _utcnow,
+    **{REAL[name]: _from_now(name) for name in ("gmtime", "localtime", "ctime")},
+    **{REAL[name]: _with_sleeps(name) for name in ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")},
+}
+# What takes the place of each function.
+STAND_INS = {real: _StandIn(real, simulated) for real, simulated in _SIMULATED.items()}
+# The same for class methods: the class, the name, the real method, and its stand-in.
+METHODS = [
+    _method(datetime.datetime, "now", _now),
+    _method(datetime.datetime, "utcnow", _utcnow),
+    _method(datetime.date, "today", _today),
+]
