@@ -15,7 +15,7 @@ mod versions;
 
 pub(crate) use errands::{Attempt, Begun, LEASE};
 pub(crate) use timers::Timer;
-pub(crate) use versions::{Reading, Version};
+pub(crate) use versions::{Reading, Version, maps_after};
 
 use crate::calendar::{Calendar, START};
 use crate::directive::ClientCall;

@@ -40,7 +40,7 @@ mod waits;
 
 pub use servers::EntityServers;
 #[cfg(unix)]
-pub use user::{ApplicationTest, Counterexample, Coverage, Finding, Totals};
+pub use user::{ApplicationTest, Counterexample, Coverage, Finding, Growth, Limit, Totals};
 
 use chatroom_sim::observer::Violation;
 

@@ -1,11 +1,21 @@
 //! What a handler reads beside its state, and the data that the model expects for that.
 
+use crate::effect::Edit;
 use crate::message::fields;
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// The items of an entity's maps, by the map's name and their key.
 pub(crate) type Maps = BTreeMap<String, BTreeMap<String, String>>;
+
+pub(crate) fn edit_map(maps: &mut Maps, map: &str, edit: &Edit) {
+    let items = maps.entry(map.into()).or_default();
+    match edit {
+        Edit::Put { key, value } => drop(items.insert(key.clone(), value.clone())),
+        Edit::Remove { key } => drop(items.remove(key)),
+        Edit::Clear => items.clear(),
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Read {

@@ -2,6 +2,8 @@
 
 mod coverage;
 mod deploy;
+mod limits;
+mod overflow;
 mod patience;
 mod process;
 mod shrink;
@@ -10,6 +12,8 @@ mod worker;
 mod workload;
 
 pub use coverage::Coverage;
+pub use limits::Limit;
+pub use overflow::Growth;
 
 use crate::directive::Fault;
 use crate::endless::DROPPED_TIMER;
@@ -22,6 +26,7 @@ use crate::simulation::{Detail, Outcome, simulate};
 use chatroom_agents::{Composition, entity_type};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
+use limits::Limits;
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::{self, Path};
@@ -40,6 +45,8 @@ pub struct ApplicationTest {
     agents: Composition,
     rolls_back: bool,
     horizon: Duration,
+    limits: Vec<Limit>,
+    growth: Growth,
     totals: Totals,
     coverage: Option<Coverage>,
 }
@@ -92,6 +99,7 @@ impl Counterexample {
                 "note: timers that seemed endless were dropped, so that the run could end".into(),
             );
         }
+        story.extend(Limits::new(plan).iter().flat_map(Limits::notes));
         Some(Self {
             plan: plan.clone(),
             property: property.into(),
@@ -131,6 +139,8 @@ impl ApplicationTest {
             agents,
             rolls_back: false,
             horizon: DEFAULT_HORIZON,
+            limits: Vec::new(),
+            growth: Growth::default(),
             totals: Totals::default(),
             coverage: None,
         })
@@ -176,6 +186,11 @@ impl ApplicationTest {
         self.horizon = horizon;
     }
 
+    /// Lowers a limit in the runs of all seeds.
+    pub fn set_limit(&mut self, limit: Limit) {
+        self.limits.push(limit);
+    }
+
     /// Sets the simulated time after which a Python worker gives up a handler.
     ///
     /// # Errors
@@ -203,7 +218,10 @@ impl ApplicationTest {
     /// # Errors
     /// As there.
     pub fn find(&mut self, seed: u64) -> io::Result<Option<Finding>> {
-        let plan = self.generate(seed)?;
+        let mut plan = self.generate(seed)?;
+        for limit in &self.limits {
+            limit.add_to(&mut plan);
+        }
         self.examine(plan)
     }
 
@@ -236,6 +254,7 @@ impl ApplicationTest {
     fn examine(&mut self, plan: Plan) -> io::Result<Option<Finding>> {
         let (plan, outcome) = self.run_patiently(plan)?;
         self.count(&outcome);
+        self.growth.merge(Growth::of(plan.seed, &outcome.history));
         let Some(found) = Counterexample::of(&plan, &outcome) else {
             return Ok(None);
         };
@@ -254,6 +273,9 @@ impl ApplicationTest {
     /// # Errors
     /// The plan is not one for this application, or the worker can't be started.
     pub fn replay(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {
+        if let Some(index) = plan.notes.get(limits::INDEX) {
+            return self.replay_overflow(plan, index);
+        }
         match self.examine(plan.clone())? {
             Some(Finding { found, .. }) if !self.passes_in_the_long_run(&found.plan)? => {
                 Ok(Some(found))
@@ -300,6 +322,7 @@ impl ApplicationTest {
         let grid = Grid::new(plan, &self.agents, entity_type(), &self.worker.all_kinds())
             .map_err(invalid)?;
         self.worker.reset(plan.seed)?;
+        self.worker.limits = Limits::new(plan).map_err(invalid)?;
         let first = if is_control {
             Code::Old
         } else {

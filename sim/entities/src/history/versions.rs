@@ -2,9 +2,9 @@
 //! these *versions*.
 
 use super::History;
-use crate::effect::{Edit, Effect};
+use crate::effect::Effect;
 use crate::message::{Origin, Task};
-use crate::read::{Maps, Read};
+use crate::read::{Maps, Read, edit_map};
 use std::rc::Rc;
 
 #[derive(Clone, Default)]
@@ -49,12 +49,7 @@ pub(crate) fn maps_after(before: &Rc<Maps>, effects: &[Effect]) -> Rc<Maps> {
     let mut maps = Rc::clone(before);
     for effect in effects {
         if let Effect::Map { map, edit } = effect {
-            let items = Rc::make_mut(&mut maps).entry(map.clone()).or_default();
-            match edit {
-                Edit::Put { key, value } => drop(items.insert(key.clone(), value.clone())),
-                Edit::Remove { key } => drop(items.remove(key)),
-                Edit::Clear => items.clear(),
-            }
+            edit_map(Rc::make_mut(&mut maps), map, edit);
         }
     }
     maps

@@ -2,6 +2,7 @@
 //! versions, which run in worker processes.
 
 use super::Coverage;
+use super::limits::Limits;
 use super::process::{Greeting, Process, SETUP_TIMEOUT, Spawn, setup_error, unexpected};
 use super::workload::{Begun, MAX_STEPS, parse_calls};
 use crate::application::{Application, Steps};
@@ -66,6 +67,7 @@ pub(super) struct Worker {
     pub(super) serving: Code,
     declarations: Vec<String>,
     pub(super) run: Run,
+    pub(super) limits: Limits,
     /// How long a handler or an invariant may take, in real time.
     pub(super) timeout: Duration,
 }
@@ -84,6 +86,7 @@ impl Worker {
             serving: Code::New,
             declarations: Vec::new(),
             run: Run::default(),
+            limits: Limits::default(),
             timeout,
         })
     }
@@ -213,6 +216,7 @@ impl Worker {
             history.rollout.running
         };
         self.run.running = code;
+        self.limits.failure = None;
         self.run.have_run.insert(code);
         for session in &mut self.run.sessions {
             session.observe(code);
@@ -224,7 +228,9 @@ impl Worker {
             let reply = Reply::new("not-found", &format!("there is no type {}", entity.kind));
             return Ok((Vec::new(), Answer::Done(vec![Effect::Return(reply)])));
         }
-        let (events, answer) = self.converse(code, task, history)?;
+        // The servers stand still while the worker runs, so the model answers its reads.
+        let data = |read: &read::Read| history.answer(task, read);
+        let (events, answer) = self.converse(code, task, history.date(), &data)?;
         if matches!(answer.effects(), [Effect::Return(reply)] if reply.code == "failed") {
             let name = format!("{}.{handler}", entity.kind);
             if self.may_fail()
@@ -241,23 +247,23 @@ impl Worker {
         Ok((events, answer))
     }
 
-    /// Sends a task. Its reads are answered from the model, since the servers stand still while the
-    /// worker runs.
-    fn converse(
+    /// Sends a task, and answers its reads with `data`.
+    pub(super) fn converse(
         &mut self,
         code: Code,
         task: &Task,
-        history: &History,
+        date: u64,
+        data: &dyn Fn(&read::Read) -> String,
     ) -> Checked<(Vec<String>, Answer)> {
         let (timeout, process) = (self.timeout, self.process(code));
-        let mut request = format!("{}\n", task.line_at(history.date()));
+        let mut request = format!("{}\n", task.line_at(date));
         let mut events = Vec::new();
         loop {
             let line = process.exchange(&request, timeout, "running a handler")?;
             let [verb, number, rest] = fields(&line);
             let is_own = number.parse() == Ok(task.number);
             if let Some(read) = read::Read::parse(rest).filter(|_| is_own && verb == "read") {
-                request = format!("data\t{number}\tok\t{}\n", history.answer(task, &read));
+                request = format!("data\t{number}\tok\t{}\n", data(&read));
             } else if is_own && verb == "emit" && events.len() < MAX_EVENTS {
                 request.clear();
                 events.push(rest.into());
@@ -405,8 +411,9 @@ impl Application for Worker {
         handler.is_some_and(|handler| handler.query)
     }
 
-    fn run(&mut self, task: &Task, _: usize, history: &History) -> Checked<Answer> {
-        Ok(self.perform(task, history)?.1)
+    fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer> {
+        let answer = self.perform(task, history)?.1;
+        Ok(self.limits.apply(task, attempt, answer, history))
     }
 
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {
@@ -446,6 +453,9 @@ impl Application for Worker {
 
     // A worker may report an exception, with its place in the code, as the verdict of the next check.
     fn explain_exception(&mut self) -> Option<Violation> {
+        if let Some(Err(violation)) = self.limits.failure.take() {
+            return Some(violation);
+        }
         let violation = self
             .check_world(self.run.running, &History::default())
             .err()?;
@@ -476,7 +486,10 @@ impl Application for Worker {
 
     // The deploy may be the fix for it.
     fn may_fail(&self) -> bool {
-        self.is_before_deploy() || self.run.is_control
+        match &self.limits.failure {
+            Some(verdict) => verdict.is_ok(),
+            None => self.is_before_deploy() || self.run.is_control,
+        }
     }
 
     fn roll_out(&mut self, history: &History) -> Checked {

@@ -1,0 +1,251 @@
+//! Makes an index that would overflow on real servers overflow in a short run.
+//!
+//! No seed has the thousands of calls that fill a state, and a small limit for all would fail code
+//! that bounds its collections. So the seeds only note which collections grow. Each of those is
+//! [probed](probe), and only one that has no bound gets a run with a small limit.
+
+mod collection;
+mod probe;
+mod sandbox;
+
+use super::limits::{INDEX, Limit, STATE_LIMIT};
+use super::{ApplicationTest, Counterexample, Finding, PROTOCOL};
+use crate::MS;
+use crate::directive::{ClientCall, Directive};
+use crate::generate::sparse_faults;
+use crate::history::{Entry, History};
+use crate::message::Origin;
+use crate::rollout::Code;
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::Plan;
+use probe::{Lead, Overflow, Verdict};
+use std::collections::BTreeMap;
+use std::io;
+
+/// How many runs are kept for each collection.
+const SAMPLES: usize = 5;
+/// The numbers of rounds with which a small limit is tried. Mocks may keep some from adding an item.
+const ROUNDS: [u64; 3] = [2, 4, 12];
+
+/// A type, and a field of its state.
+type Field = (String, String);
+/// The clients' calls of some runs, by their seeds.
+type Samples = BTreeMap<u64, Vec<ClientCall>>;
+
+/// The collections to which sends have added the key of another entity, with the first runs in which
+/// they did.
+#[derive(Clone, Debug, Default)]
+pub struct Growth(BTreeMap<(Code, Field), Samples>);
+
+impl Growth {
+    /// Adds what a test has seen in other seeds. The result does not depend on the order.
+    pub fn merge(&mut self, other: Self) {
+        for (field, more) in other.0 {
+            let samples = self.0.entry(field).or_default();
+            samples.extend(more);
+            while samples.len() > SAMPLES {
+                samples.pop_last();
+            }
+        }
+    }
+
+    pub(super) fn of(seed: u64, history: &History) -> Self {
+        let mut growth = Self::default();
+        for (position, (_, entry)) in history.timeline.iter().enumerate() {
+            let Entry::Run { delivery, run } = entry else {
+                continue;
+            };
+            let delivery = &history.deliveries[*delivery];
+            let (task, index) = (&delivery.task, delivery.task.entity());
+            if task.origin != Origin::Entity || delivery.committed != Some(*run) {
+                continue;
+            }
+            let after = delivery.runs[*run].answer.state_after(&task.state);
+            if after.len() <= task.state.len() {
+                continue;
+            }
+            let [before, after] = [&*task.state, after].map(collection::parse);
+            let code = history.version_of(position).unwrap_or_default();
+            let others = history.entities.keys().filter(|other| *other != index);
+            let named = others.filter(|other| task.call.arguments.contains(&other.key));
+            for pointer in named.flat_map(|other| collection::gains(&before, &after, &other.key)) {
+                let field = (index.kind.clone(), collection::field(&pointer).into());
+                growth.0.entry((code, field)).or_insert_with(|| {
+                    let calls = history.requests.iter().map(|request| request.made.clone());
+                    Samples::from([(seed, calls.collect())])
+                });
+            }
+        }
+        growth
+    }
+
+    fn of_version(&self, code: Code) -> impl Iterator<Item = (&Field, &Samples)> {
+        let own = self.0.iter().filter(move |((of, _), _)| *of == code);
+        own.map(|((_, field), samples)| (field, samples))
+    }
+}
+
+/// An index that has no bound.
+struct Index {
+    seed: u64,
+    lead: Lead,
+    overflow: Overflow,
+}
+
+impl Index {
+    fn name(&self) -> String {
+        format!("{}.{}", self.lead.index.kind, self.lead.field())
+    }
+
+    fn advice(&self) -> String {
+        // The size of items varies, so two digits are all that is true.
+        let capacity = self.overflow.capacity;
+        let unit = 10_usize.pow(capacity.max(10).ilog10() - 1);
+        format!(
+            "{} gains an item for each {}, and about {} of them fill a real state: make it a Map",
+            self.name(),
+            self.lead.source.kind,
+            (capacity + unit / 2) / unit * unit
+        )
+    }
+
+    fn plan(&self, rounds: u64) -> Plan {
+        let mut plan = Plan {
+            hosts: 1,
+            events: Vec::new(),
+            ..sparse_faults(self.seed)
+        };
+        plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
+        plan.notes.insert(INDEX.into(), self.name());
+        STATE_LIMIT.set(&mut plan, self.overflow.small_limit as u64);
+        let calls = (0..rounds).flat_map(|round| self.lead.round(round));
+        for (turn, call) in (5..).zip(calls) {
+            Directive::Call(call).add_to(&mut plan, turn * 100 * MS, Host(0));
+        }
+        plan
+    }
+}
+
+impl ApplicationTest {
+    /// Returns what has grown in the runs since the last call, for
+    /// [`find_overflow`](Self::find_overflow).
+    pub fn take_growth(&mut self) -> Growth {
+        std::mem::take(&mut self.growth)
+    }
+
+    /// Looks for a collection in `growth` that outgrows a state, and returns a run in which that does
+    /// harm. Call it once all seeds have passed. It does nothing if the limit on states is set.
+    ///
+    /// # Errors
+    /// The worker can't be started.
+    pub fn find_overflow(&mut self, growth: &Growth) -> io::Result<Option<Counterexample>> {
+        if (self.limits.iter()).any(|limit| matches!(limit, Limit::State(_))) {
+            return Ok(None);
+        }
+        for (field, samples) in growth.of_version(Code::New) {
+            let Some(index) = self.find_index(Code::New, field, samples) else {
+                continue;
+            };
+            if self.is_old_index(field, growth) {
+                self.warn(format!("as in the old code, {}", index.advice()));
+            } else if let Some(mut found) = self.overfill(&index)? {
+                found.story.push(format!("note: {}", index.advice()));
+                found.story.push(
+                    "note: if there will never be that many, pass --limit state=256KiB".into(),
+                );
+                return Ok(Some(found));
+            } else {
+                self.warn(index.advice());
+            }
+        }
+        Ok(None)
+    }
+
+    /// Replays a plan that has an index. Its small limit holds only if the index still has no bound.
+    pub(super) fn replay_overflow(
+        &mut self,
+        plan: &Plan,
+        name: &str,
+    ) -> io::Result<Option<Counterexample>> {
+        let (kind, field) = name.split_once('.').unwrap_or((name, ""));
+        let mut calls = Vec::new();
+        for directive in Directive::all(plan) {
+            if let Directive::Call(call) = directive {
+                calls.push(call);
+            }
+        }
+        let samples = Samples::from([(plan.seed, calls)]);
+        let Some(index) = self.find_index(Code::New, &(kind.into(), field.into()), &samples) else {
+            return self.replay(&with_real_limit(plan));
+        };
+        let mut found = self.examine(plan.clone())?.map(|finding| finding.found);
+        if let Some(found) = &mut found {
+            found.story.push(format!("note: {}", index.advice()));
+        }
+        Ok(found)
+    }
+
+    fn find_index(&mut self, code: Code, field: &Field, samples: &Samples) -> Option<Index> {
+        for (&seed, calls) in samples {
+            for lead in probe::leads(&mut self.worker, code, seed, calls) {
+                let is_exempt = lead.is_history && code == Code::New;
+                if is_exempt || (&lead.index.kind, lead.field()) != (&field.0, &field.1) {
+                    continue;
+                }
+                match lead.probe(&mut self.worker, code, seed) {
+                    Verdict::Unclear => {}
+                    Verdict::Bounded => return None,
+                    Verdict::Overflows(overflow) => {
+                        return Some(Index {
+                            seed,
+                            lead,
+                            overflow,
+                        });
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns whether the old version has this index too, perhaps under a name that is now gone.
+    fn is_old_index(&mut self, field: &Field, growth: &Growth) -> bool {
+        let is_gone = |old: &Field| !growth.0.contains_key(&(Code::New, old.clone()));
+        let mut candidates = Vec::from_iter(growth.of_version(Code::Old));
+        candidates.retain(|(old, _)| *old == field || is_gone(old));
+        candidates.push((field, &growth.0[&(Code::New, field.clone())]));
+        self.worker.has_old()
+            && (candidates.into_iter())
+                .any(|(old, samples)| self.find_index(Code::Old, old, samples).is_some())
+    }
+
+    /// Runs the index with a small limit, and returns a violation that is due to that.
+    fn overfill(&mut self, index: &Index) -> io::Result<Option<Counterexample>> {
+        for plan in ROUNDS.map(|rounds| index.plan(rounds)) {
+            let outcome = self.run(&plan)?;
+            let Some(found) = Counterexample::of(&plan, &outcome) else {
+                continue;
+            };
+            if !self.worker.limits.has_overflowed {
+                break;
+            }
+            // An invariant may not expect fresh keys.
+            let control = self.run(&with_real_limit(&plan))?;
+            if Counterexample::of(&plan, &control).is_none_or(|own| own.property != found.property)
+            {
+                return self.shrink(Finding {
+                    found,
+                    handler_faults: outcome.handler_faults,
+                });
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn with_real_limit(plan: &Plan) -> Plan {
+    let mut plan = plan.clone();
+    plan.notes.remove(INDEX);
+    plan.notes.remove(STATE_LIMIT.name);
+    plan
+}

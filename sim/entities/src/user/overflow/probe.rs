@@ -1,0 +1,333 @@
+//! Finds out whether a collection is an *index* that grows until its entity's state is full.
+//!
+//! An index gains an item for each new entity of some type, its *source*, through a send. The probe
+//! repeats the calls that have added one, each round with a fresh key, until the items would fill a
+//! state. So it meets any bound that the code has, whether in the index or before it.
+//!
+//! To keep the rounds cheap, it moves each item out of the state and onto a pile. At each size that a
+//! programmer might choose as a bound, the handler runs once more on the whole pile, and must still
+//! add to it.
+
+use super::collection::{self, extend, filter, gains, len, len_at, mentions, parse};
+use super::sandbox::{Cause, Sandbox, Step};
+use crate::directive::ClientCall;
+use crate::message::Address;
+use crate::rollout::Code;
+use crate::user::worker::Worker;
+use crate::{HOUR, SECOND};
+use chatroom_entity_protocol::limits::MAX_PAYLOAD;
+use serde_json::Value;
+
+/// Long enough for code that drops old items to do so.
+const AGES: u64 = 400 * 24 * HOUR;
+/// Items that a timer removes within this time don't pile up.
+const MOMENT: u64 = 600 * SECOND;
+/// Up to this size every size is tried.
+const SMALL: usize = 128;
+/// The size of a pile that counts as full. Near the limit, the next item would fail the handler.
+const FULL: usize = MAX_PAYLOAD / 100 * 97;
+/// How many rounds in a row may add nothing, as after a mock's failure, beyond one for each item.
+const IDLE_ROUNDS: usize = 3;
+const MAX_IDLE_ROUNDS: usize = 20;
+/// The bytes of state that the handlers of one probe may get.
+const MAX_WORK: usize = 200 << 20;
+/// The keys and ordinary strings of generated calls, which are equal by chance.
+const NAMES: [&str; 3] = ["ann", "bob", "cat"];
+/// The length of their longest edge value, with which even a few hundred items would fill a state.
+const EDGE_LENGTH: usize = 300;
+
+/// Calls that have added an item to a collection.
+#[derive(Clone)]
+pub(super) struct Lead {
+    pub(super) index: Address,
+    pointer: String,
+    pub(super) source: Address,
+    calls: Vec<ClientCall>,
+    /// The longest delay that a round waits for.
+    patience: u64,
+    /// Whether it looks like the history of its entity, such as an account's ledger.
+    pub(super) is_history: bool,
+}
+
+pub(super) enum Verdict {
+    /// The calls don't repeat their growth. Others may.
+    Unclear,
+    Bounded,
+    Overflows(Overflow),
+}
+
+pub(super) struct Overflow {
+    /// About how many items fill a state.
+    pub(super) capacity: usize,
+    /// A size of state that has room for one item, and not for two.
+    pub(super) small_limit: usize,
+}
+
+/// Runs `calls` once, and returns the ways in which to repeat what they add to collections.
+pub(super) fn leads(worker: &mut Worker, code: Code, seed: u64, calls: &[ClientCall]) -> Vec<Lead> {
+    let sandbox = Sandbox::new(worker, code, seed);
+    let steps = sandbox.and_then(|mut sandbox| sandbox.play(calls, AGES));
+    let steps = steps.unwrap_or_default();
+    let mut leads: Vec<Lead> = Vec::new();
+    for step in steps
+        .iter()
+        .filter(|step| step.message.cause == Cause::Send)
+    {
+        let (message, before, after) = (&step.message, parse(&step.before), parse(&step.after));
+        let index = &message.call.target.entity;
+        if strings(&parse(&message.call.arguments)).any(|text| text.len() == EDGE_LENGTH) {
+            continue;
+        }
+        for source in message.chain.iter().filter(|source| *source != index) {
+            for pointer in gains(&before, &after, &source.key) {
+                let is_known = |lead: &Lead| {
+                    (&lead.index.kind, &lead.pointer, &lead.source.kind)
+                        == (&index.kind, &pointer, &source.kind)
+                };
+                if leads.iter().any(is_known) {
+                    continue;
+                }
+                let mut lead = Lead {
+                    index: index.clone(),
+                    pointer,
+                    source: source.clone(),
+                    calls: calls[..=message.root].into(),
+                    patience: message.delay.max(MOMENT),
+                    is_history: false,
+                };
+                if !lead.tidies_itself(&steps) {
+                    lead.is_history = lead.looks_like_history(&after, &steps);
+                    leads.extend(lead.variants());
+                }
+            }
+        }
+    }
+    leads
+}
+
+impl Lead {
+    pub(super) fn field(&self) -> &str {
+        collection::field(&self.pointer)
+    }
+
+    fn steps_of_type<'a>(&self, steps: &'a [Step]) -> impl Iterator<Item = &'a Step> {
+        (steps.iter()).filter(|step| step.message.call.target.entity.kind == self.index.kind)
+    }
+
+    /// Returns whether the entity's own timers remove items.
+    fn tidies_itself(&self, steps: &[Step]) -> bool {
+        self.steps_of_type(steps).any(|step| {
+            let message = &step.message;
+            let is_own = message.chain.last() == Some(&message.call.target.entity);
+            (is_own || message.cause == Cause::Callback)
+                && message.delay > 0
+                && len_at(&step.after, &self.pointer) < len_at(&step.before, &self.pointer)
+        })
+    }
+
+    /// Returns whether the items are records that are only appended, in an entity that clients choose.
+    fn looks_like_history(&self, state: &Value, steps: &[Step]) -> bool {
+        let key = &self.source.key;
+        let items = state.pointer(&self.pointer).unwrap_or_default();
+        let is_named = |name: &str, value: &Value| name.contains(key) || value == key;
+        let is_edited = self.steps_of_type(steps).any(|step| {
+            let size = |state| len_at(state, &self.pointer);
+            let items = |state| parse(state).pointer(&self.pointer).cloned();
+            size(&step.before) > 0
+                && size(&step.after) <= size(&step.before)
+                && items(&step.after) != items(&step.before)
+        });
+        let is_chosen = self.calls.iter().any(|made| {
+            let arguments = parse(&made.call.arguments);
+            let own = [&*made.call.target.entity.key, &made.lineage.caller];
+            (strings(&arguments).chain(own)).any(|text| {
+                text == self.index.key || (text.len() > 2 && self.index.key.contains(text))
+            })
+        });
+        len(&filter(items, is_named)) == 0 && !is_edited && is_chosen
+    }
+
+    /// Returns the lead with only its last call, with the source's calls before that, and with all.
+    fn variants(self) -> Vec<Self> {
+        let last = self.calls.len() - 1;
+        let select = |keep: &dyn Fn(&Address) -> bool| {
+            let earlier = self.calls[..last].iter();
+            let kept = earlier.filter(|made| keep(&made.call.target.entity));
+            Self {
+                calls: kept.chain(&self.calls[last..]).cloned().collect(),
+                ..self.clone()
+            }
+        };
+        let mut variants = vec![
+            select(&|_| false),
+            select(&|entity| *entity == self.source),
+            select(&|entity| *entity == self.source || entity.kind != self.source.kind),
+        ];
+        variants.dedup_by_key(|variant| variant.calls.len());
+        variants
+    }
+
+    /// Returns the calls of a round, in which the source has a fresh key.
+    pub(super) fn round(&self, round: u64) -> Vec<ClientCall> {
+        let key = &self.source.key;
+        let fresh = renumber(key, 10_000 + round as usize);
+        let quoted = [key, &fresh].map(|key| Value::from(&**key).to_string());
+        let mut calls = self.calls.clone();
+        for ClientCall { call, .. } in &mut calls {
+            let is_source = call.target.entity == self.source;
+            if is_source {
+                call.target.entity.key.clone_from(&fresh);
+            }
+            // One of the usual names may also be there for something else, such as the owner.
+            let is_only = !is_source && call.arguments.matches(&quoted[0]).count() == 1;
+            if is_only || !NAMES.contains(&&**key) {
+                call.arguments = call.arguments.replace(&quoted[0], &quoted[1]);
+            }
+        }
+        calls
+    }
+
+    pub(super) fn probe(&self, worker: &mut Worker, code: Code, seed: u64) -> Verdict {
+        let mut pile = Value::Null;
+        let sandbox = Sandbox::new(worker, code, seed);
+        match sandbox.and_then(|mut sandbox| self.fill(&mut sandbox, &mut pile)) {
+            Some(overflow) => Verdict::Overflows(overflow),
+            None if len(&pile) > MAX_IDLE_ROUNDS => Verdict::Bounded,
+            None => Verdict::Unclear,
+        }
+    }
+
+    fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Option<Overflow> {
+        let (mut bytes, mut small_limit) = (0, None);
+        loop {
+            let Addition {
+                step,
+                key,
+                item,
+                is_steady,
+            } = self.next_addition(sandbox, len(pile))?;
+            let text = item.to_string();
+            let small_limit = *small_limit.get_or_insert(step.after.len() + text.len() / 2);
+            // Once a round leaves nothing changed, each further one would add the same but for the key.
+            let is_last = is_steady && len(pile) >= SMALL;
+            let mut next = item;
+            loop {
+                let count = len(pile);
+                let is_full = step.after.len() + bytes + text.len() >= FULL;
+                if count > 0 && (is_full || may_be_bound(count) || may_be_bound(count + 1)) {
+                    let mut state = parse(&step.before);
+                    *state.pointer_mut(&self.pointer)? = pile.clone();
+                    let answer = sandbox.run(&step.message, &state.to_string(), 2 * AGES)?;
+                    if len_at(answer.state_after(""), &self.pointer) <= count {
+                        return None;
+                    }
+                }
+                if is_full {
+                    let capacity = count * MAX_PAYLOAD / (step.after.len() + bytes);
+                    return Some(Overflow {
+                        capacity,
+                        small_limit,
+                    });
+                }
+                extend(pile, next);
+                if len(pile) == count {
+                    return None;
+                }
+                bytes += text.len() - 1;
+                if !is_last {
+                    break;
+                }
+                let stem = key.get(..key.len().saturating_sub(5))?;
+                next = parse(&text.replace(&key, &format!("{stem}{}", 50_000 + count)));
+            }
+        }
+    }
+
+    /// Plays rounds until one adds an item for a new source, and takes all items out of the state.
+    fn next_addition(&self, sandbox: &mut Sandbox<'_>, count: usize) -> Option<Addition> {
+        for _ in 0..(IDLE_ROUNDS + count).min(MAX_IDLE_ROUNDS) {
+            if sandbox.work > MAX_WORK {
+                break;
+            }
+            let index = sandbox.entities.get(&self.index);
+            let start = index.map(|index| index.state.clone());
+            let steps = sandbox.play(&self.round(sandbox.round), self.patience)?;
+            let Some(index) = sandbox.entities.get_mut(&self.index) else {
+                continue;
+            };
+            let mut state = parse(&index.state);
+            let Some(collection) = state.pointer_mut(&self.pointer) else {
+                continue;
+            };
+            let items = std::mem::replace(collection, filter(collection, |_, _| false));
+            index.state = state.to_string();
+            let is_new = |entity: &Address| sandbox.entities[entity].born == sandbox.round;
+            let is_steady = start == Some(state.to_string())
+                && steps.iter().all(|step| {
+                    let entity = &step.message.call.target.entity;
+                    let is_same = step.before == step.after || *entity == self.index;
+                    is_new(entity) || (is_same && !step.changes_maps)
+                });
+            for step in steps {
+                let message = &step.message;
+                if message.cause != Cause::Send || message.call.target.entity != self.index {
+                    continue;
+                }
+                let mut sources = message.chain.iter();
+                let source =
+                    sources.find(|entity| entity.kind == self.source.kind && is_new(entity));
+                let Some(key) = source.map(|source| source.key.clone()) else {
+                    continue;
+                };
+                let item = mentions(&items, &key);
+                let size = |state| len_at(state, &self.pointer);
+                if len(&item) > 0 && size(&step.after) > size(&step.before) {
+                    return Some(Addition {
+                        step,
+                        key,
+                        item,
+                        is_steady,
+                    });
+                }
+            }
+        }
+        None
+    }
+}
+
+/// What a round has added.
+struct Addition {
+    step: Step,
+    /// The key of the new source, and a collection with what the index has kept of it.
+    key: String,
+    item: Value,
+    /// Whether the round has changed nothing else in the entities that were there before.
+    is_steady: bool,
+}
+
+fn may_be_bound(count: usize) -> bool {
+    let step = if count <= 1_000 { 50 } else { 500 };
+    count <= SMALL || count.is_multiple_of(step) || count.is_power_of_two()
+}
+
+/// Returns a key of the same form, which ends in a number of five digits. A long one, such as a
+/// UUID, keeps its length.
+fn renumber(key: &str, number: usize) -> String {
+    let stem = key
+        .get(..key.len().saturating_sub(5))
+        .filter(|stem| stem.len() > 10);
+    format!("{}{number}", stem.unwrap_or(key))
+}
+
+fn strings(json: &Value) -> Box<dyn Iterator<Item = &str> + '_> {
+    let items = json.as_array().into_iter().flatten();
+    let members = json
+        .as_object()
+        .into_iter()
+        .flat_map(|members| members.values());
+    Box::new(
+        json.as_str()
+            .into_iter()
+            .chain(items.chain(members).flat_map(strings)),
+    )
+}
