@@ -1,5 +1,8 @@
 //! An application that uses each feature of the Rust SDK, for test_rust.py. Given the address of
-//! a server, it is its own client instead, and checks what comes of each.
+//! a server, it is its own client instead, and checks what comes of each. Under the name of
+//! a version in purse.rs it is that application, which saves building another program.
+
+mod purse;
 
 use chatroom_entity::client::{self, Code, Comparison, Config, Entities, Ref};
 use chatroom_entity::testing::{Random, Workload};
@@ -135,6 +138,8 @@ fn workload(workload: &mut Workload, random: &mut Random) {
 }
 
 fn main() -> Result<(), client::Error> {
+    let program = std::env::args().next().unwrap_or_default();
+    purse::serve(program.rsplit('/').next().unwrap_or_default());
     let Some(address) = std::env::args().nth(1) else {
         App::new()
             .entity::<Film>()

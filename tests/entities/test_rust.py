@@ -2,6 +2,8 @@
 
 import http.server
 import json
+import os
+import shutil
 import subprocess
 import tempfile
 import threading
@@ -153,6 +155,28 @@ class Studio(unittest.TestCase):
     def test_the_simulator_finds_no_violation(self):
         result = run(PROGRAM, "test", STUDIO, "--seeds", "3")
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+
+
+class Deploys(unittest.TestCase):
+    """purse.rs has the versions. The old one counts euros."""
+
+    def rehearse(self, new, status, *options):
+        with tempfile.TemporaryDirectory() as folder:
+            new, old = (shutil.copy(STUDIO, os.path.join(folder, name)) for name in (new, "euros"))
+            result = run(PROGRAM, "test", new, "--old", old, "--seeds", "12", *options)
+        # Long lines are wrapped.
+        output = " ".join((result.stdout + result.stderr).split())
+        self.assertEqual(result.returncode, status, output)
+        return output
+
+    def test_a_field_whose_meaning_changes_is_found(self):
+        self.assertIn("violates money is conserved", self.rehearse("cents", 1))
+
+    def test_an_upgrade_mends_it_and_an_invariant_on_a_mock_is_set_aside(self):
+        self.assertIn('"each deposit has a receipt" is set aside', self.rehearse("upgraded-cents", 0))
+
+    def test_the_old_version_cannot_come_back_after_an_upgrade(self):
+        self.assertIn("it has version 2", self.rehearse("upgraded-cents", 1, "--rollback"))
 
 
 if __name__ == "__main__":
