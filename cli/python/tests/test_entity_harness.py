@@ -189,6 +189,16 @@ class Sleeps(Case):
         for handler in (for_ever, lambda _: asyncio.to_thread(time.sleep, DAY)):
             self.assertRaises(TimeoutError, self.handle, handler)
 
+    def test_only_a_handler_must_not_block_the_event_loop(self):
+        async def block(*pauses):
+            for pause in pauses:
+                sleep(pause)  # noqa: ASYNC251 (this is the mistake under test)
+                await asyncio.sleep(0)
+            return "done"
+
+        self.assertRaisesRegex(TimeoutError, "blocks the event loop", self.handle, lambda _: block(4))
+        self.assertEqual([self.handle(lambda _: block(2, 2)), self.work(lambda _: block(4))], ["done"] * 2)
+
     def test_a_task_has_its_own_timeout(self):
         self.assertEqual(self.work(lambda _: sleep(3600)), "timeout")
         self.assertEqual(self.work(lambda _: asyncio.sleep(DAY)), "timeout")

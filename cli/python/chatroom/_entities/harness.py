@@ -129,7 +129,7 @@ class Harness:
         *entities: type[Any],
         date: datetime | None = None,
         authorize: Hook | None = None,
-        call_timeout: float | timedelta = 30,
+        call_timeout: float | timedelta = protocol.CALL_TIMEOUT,
         retention: float | timedelta = timedelta(hours=24),
     ) -> None:
         # Workers import this module too, and should start quickly.

@@ -36,6 +36,9 @@ MIN_BACKOFF = 100
 MAX_BACKOFF = 10_000
 # The longest pause between two attempts of a job.
 MAX_JOB_BACKOFF = 600_000
+# In seconds: the default of `--call-timeout`, and how long a worker may be blocked before its supervisor kills it.
+CALL_TIMEOUT = 30
+BLOCKED_TIMEOUT = 3
 
 # The codes of a result. Those of a server are in `_errors.py`, except for `PENDING`, which no caller sees.
 OK = "ok"

@@ -10,10 +10,6 @@ from collections.abc import Callable, Iterator
 
 from .._entities import protocol
 
-# The default of `--call-timeout`, in milliseconds.
-_CALL_TIMEOUT = 30_000
-# For how many seconds a handler may block the event loop before a supervisor kills its worker.
-_MAX_BLOCKED = 3
 # A worker is killed only when its other calls have ended, so a late handler may go on. The seed chooses for how many
 # sleeps, including the one that has made it late. A job is meant to notice its timeout, and gets more.
 _SPARE_SLEEPS = (0, 10)
@@ -29,7 +25,7 @@ class Deadline:
 
     def __init__(self) -> None:
         # In milliseconds.
-        self.call_timeout = _CALL_TIMEOUT
+        self.call_timeout = protocol.CALL_TIMEOUT * 1000
         self._thread = threading.get_ident()
         self._begin(math.inf, 0)
 
@@ -81,9 +77,9 @@ class Deadline:
         self._slept += seconds
         if self._blocked is not None:
             self._blocked += seconds
-            if self._blocked > _MAX_BLOCKED:
+            if self._blocked > protocol.BLOCKED_TIMEOUT:
                 self.lapse = self.lapse or (
-                    f"it blocks the event loop for over {_MAX_BLOCKED} s, so servers kill its worker: "
+                    f"it blocks the event loop for over {protocol.BLOCKED_TIMEOUT} s, so servers kill its worker: "
                     "expected `await`, `asyncio.to_thread` or a plain `def`"
                 )
         if self._slept >= self._limit:

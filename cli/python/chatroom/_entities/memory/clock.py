@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from ..protocol import BLOCKED_TIMEOUT
+
 # In seconds. A sleep below the first may be waiting for something real, such as a thread. So it takes real time,
 # until the run has really waited for as long as the second.
 LONG_SLEEP = 1
@@ -59,12 +61,14 @@ def current() -> Stopwatch | None:
 class Stopwatch:
     """The time of one run, in seconds. Only waiting counts against `limit`, so that a debugger may stop the run."""
 
-    def __init__(self, clock: Clock, limit: float) -> None:
-        self.clock, self.limit = clock, limit
+    def __init__(self, clock: Clock, limit: float, *, is_job: bool) -> None:
+        self.clock, self.limit, self._is_job = clock, limit, is_job
         self.overdue: Overdue | None = None
         self._given_up = threading.Event()
         self._waited = self._skipped = 0.0
         self._readings = 0
+        # For how long it has kept an event loop from turning, if it has one that other keys would share.
+        self._blocked: float | None = None
 
     @property
     def left(self) -> float:
@@ -89,6 +93,10 @@ class Stopwatch:
         """Makes the current thread a helper of the run, for the rest of its life."""
         _THREAD.run, _THREAD.is_helper = self, True
 
+    def turn_loop(self) -> None:
+        """Notes that the event loop has control."""
+        self._blocked = None if self._is_job else 0.0
+
     def count(self, seconds: float) -> None:
         """Notes a real wait."""
         self._waited += seconds
@@ -106,7 +114,15 @@ class Stopwatch:
             # It may race with a timeout or with other helpers, so only the event loop counts this time.
             if self._given_up.wait(seconds):
                 raise Overdue
-        elif seconds >= LONG_SLEEP or (self.is_impatient and seconds > 0):
+            return
+        if self._blocked is not None:
+            self._blocked += seconds
+            if self._blocked > BLOCKED_TIMEOUT:
+                self._give_up(
+                    f"blocks the event loop for over {BLOCKED_TIMEOUT} s, after which servers kill its worker: "
+                    "expected `await`, `asyncio.to_thread` or a plain `def`"
+                )
+        if seconds >= LONG_SLEEP or (self.is_impatient and seconds > 0):
             self.skip(seconds)
         else:
             REAL["sleep"](seconds)
@@ -125,10 +141,16 @@ class Stopwatch:
 
     def _check(self) -> None:
         if self.left <= 0:
-            error = Overdue()
-            self.overdue = self.overdue or error
-            self._given_up.set()
-            raise error
+            self._give_up(
+                f"waits beyond the call timeout of {self.limit:g} s, after which servers give it up and run it again: "
+                "expected a timer or a task for that, or a longer `call_timeout`"
+            )
+
+    def _give_up(self, reason: str) -> None:
+        error = Overdue(reason)
+        self.overdue = self.overdue or error
+        self._given_up.set()
+        raise error
 
 
 class _StandIn:

@@ -22,7 +22,8 @@ class _Selector(selectors.DefaultSelector):
         self.jobs: set[asyncio.Future[Any]] = set()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        run = current()
+        if run := current():
+            run.turn_loop()
         if run is None or run.overdue or timeout == 0:
             return super().select(timeout)
         if timeout is not None and self._may_skip(run):

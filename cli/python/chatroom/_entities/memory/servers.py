@@ -102,19 +102,17 @@ class Servers(Host):
     def _answer(self, task: Task) -> str:
         state = entity.state if (entity := self.entities.get((task.type, task.key))) else ""
         task = task._replace(state=state, date=task.date or str(self._agenda.date))
-        run = Stopwatch(self._agenda, int(task.timeout or self._call_timeout) / 1000)
+        is_job = task.origin == protocol.JOB
+        run = Stopwatch(self._agenda, int(task.timeout or self._call_timeout) / 1000, is_job=is_job)
         defined = self._defined = count_defined()
         with contextlib.suppress(Overdue):
             answer = self._perform(task, run)
         _LATE.update(range(defined, count_defined()))
         if not run.overdue:
             return answer
-        if task.origin == protocol.JOB:
+        if is_job:
             return failure(task, protocol.TIMEOUT, f"no result within {task.timeout} ms")
-        error = TimeoutError(
-            f"{task.type}({task.key!r}).{task.handler} waits beyond the call timeout of {run.limit:g} s, after which "
-            "servers give it up and run it again: expected a timer or a task for that, or a longer `call_timeout`"
-        )
+        error = TimeoutError(f"{task.type}({task.key!r}).{task.handler} {run.overdue}")
         self.report(task, error.with_traceback(run.overdue.__traceback__))
         return again(task, error)
 
