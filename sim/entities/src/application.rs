@@ -56,6 +56,11 @@ pub(crate) trait Application {
         Ok(())
     }
 
+    /// Returns whether a run's backup is at hand, and lacks this entity.
+    fn is_new(&self, _entity: &Address) -> bool {
+        false
+    }
+
     /// Learns that the simulation follows a directive now.
     fn observe(&mut self, _directive: &Directive) {}
 

@@ -5,7 +5,7 @@ use chatroom_entity_protocol::dates;
 use chatroom_sim::names::Host;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The date at which each run begins: 2030-01-01 in UTC.
+/// The date at which a run begins, unless it is from a backup: 2030-01-01 in UTC.
 pub(crate) const START: u64 = 1_893_456_000 * SECOND;
 /// The most by which a supervisor's clock may be wrong.
 pub(crate) const MAX_SKEW: u64 = 3 * SECOND;
@@ -42,6 +42,8 @@ impl Schedule {
 /// The supervisors' clocks.
 #[derive(Default)]
 pub(crate) struct Calendar {
+    /// The date at which the run has begun.
+    pub(crate) start: u64,
     /// Whether a handler has used a date. Until then, the servers are told none.
     pub(crate) is_needed: bool,
     /// By how much each is ahead.
@@ -57,7 +59,7 @@ impl Calendar {
             return None;
         }
         let skew = self.skews.get(&host).copied().unwrap_or(0);
-        let date = (START + clock).saturating_add_signed(skew);
+        let date = (self.start + clock).saturating_add_signed(skew);
         self.told.insert(date);
         Some(date)
     }
@@ -69,6 +71,6 @@ impl Calendar {
     /// Returns the simulation's clock when `date` has come for all supervisors.
     pub(crate) fn clock_at(&self, date: u64) -> u64 {
         let slowest = self.skews.values().copied().fold(0, i64::min);
-        (date + slowest.unsigned_abs()).saturating_sub(START)
+        (date + slowest.unsigned_abs()).saturating_sub(self.start)
     }
 }

@@ -96,6 +96,8 @@ pub(crate) enum Directive {
     Call(ClientCall),
     /// A client fetches all pages of a `find`.
     Find(Find),
+    /// The run begins with what this line says of an entity.
+    Past(String),
     /// A client begins a session.
     Session(Session),
     /// From now on this handler or function has that fault.
@@ -135,6 +137,7 @@ impl Directive {
                 format!("{}\t{}{}", made.verb(), call.encode(), lineage.encode())
             }
             Self::Find(find) => format!("find\t{}", find.encode(None)),
+            Self::Past(line) => format!("past\t{line}"),
             Self::Session(Session { name, seed, steps }) => {
                 format!("session\t{name}\t{seed}\t{steps}")
             }
@@ -191,6 +194,7 @@ impl Directive {
                 is_submitted: verb == "submit",
             }),
             ["find", ..] => Self::Find(Find::parse(text.strip_prefix("find\t")?)?),
+            ["past", ..] => Self::Past(text.strip_prefix("past\t")?.into()),
             ["session", name, seed, steps, "", ..] => Self::Session(Session {
                 name: name.into(),
                 seed: seed.parse().ok()?,
@@ -260,6 +264,7 @@ impl Directive {
             Self::Call(made) => made.call.target.entity.kind == FEED,
             Self::Add | Self::Remove | Self::Backup | Self::Restore | Self::Subscribe(_) => true,
             Self::Find(_)
+            | Self::Past(_)
             | Self::Session(_)
             | Self::Fault(..)
             | Self::Skew(_)
@@ -284,7 +289,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, submit, find, session, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, session, past, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

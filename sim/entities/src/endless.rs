@@ -3,7 +3,6 @@
 //! A *round* is a call that puts something off. An entity is *tired* once it has had too many since
 //! the last call from any client.
 
-use crate::calendar::START;
 use crate::directive::MAX_SPAN;
 use crate::effect::{Answer, Due, Effect};
 use crate::grid::ROUNDS;
@@ -30,7 +29,7 @@ pub(crate) struct Rounds {
 }
 
 /// Returns by how long an effect puts something off.
-fn delay(effect: &Effect, clock: u64) -> Option<u64> {
+fn delay(effect: &Effect, today: u64) -> Option<u64> {
     if let Effect::Errand(errand) = effect {
         return (errand.delay > 0).then_some(errand.delay);
     }
@@ -42,7 +41,7 @@ fn delay(effect: &Effect, clock: u64) -> Option<u64> {
         Due::At(date) => *date,
         Due::Every(schedule) => schedule.next(schedule.from).ok()?,
     };
-    Some(date.saturating_sub(START + clock))
+    Some(date.saturating_sub(today))
 }
 
 impl Rounds {
@@ -71,9 +70,9 @@ impl Rounds {
         task: &Task,
         is_first_run: bool,
         effects: &mut Vec<Effect>,
-        clock: u64,
+        today: u64,
     ) -> bool {
-        if !effects.iter().any(|effect| delay(effect, clock).is_some()) {
+        if !effects.iter().any(|effect| delay(effect, today).is_some()) {
             return false;
         }
         *self.by_entity.entry(task.entity().clone()).or_default() += usize::from(is_first_run);
@@ -84,7 +83,7 @@ impl Rounds {
             |delay| delay > MAX_SPAN || is_tired && (self.is_ending || delay <= SHORT_WAIT);
         let mut has_dropped = false;
         effects.retain_mut(|effect| {
-            if !delay(effect, clock).is_some_and(is_endless) {
+            if !delay(effect, today).is_some_and(is_endless) {
                 return true;
             }
             has_dropped = true;

@@ -17,12 +17,13 @@ pub(crate) use errands::{Attempt, Begun, LEASE};
 pub(crate) use timers::Timer;
 pub(crate) use versions::{Reading, Version, maps_after};
 
-use crate::calendar::{Calendar, START};
+use crate::calendar::Calendar;
 use crate::directive::ClientCall;
 use crate::effect::{Answer, Due, Effect};
 use crate::endless::Rounds;
 use crate::feed::FEED;
 use crate::message::{Address, Call, Origin, Reply, Task, excerpt, timer_tag};
+use crate::past::Past;
 use crate::rollout::{Code, Rollout};
 use crate::search::Search;
 use crate::{Checked, violated};
@@ -51,6 +52,7 @@ pub(crate) struct History {
     pub(crate) readings: Vec<Reading>,
     pub(crate) searches: Vec<Search>,
     pub(crate) calendar: Calendar,
+    pub(crate) past: Past,
     pub(crate) rounds: Rounds,
     pub(crate) rollout: Rollout,
     /// The version of each run on the timeline, by its index, if there are two.
@@ -204,7 +206,7 @@ impl History {
 
     /// Returns the true date.
     pub(crate) fn date(&self) -> u64 {
-        START + self.clock()
+        self.calendar.start + self.clock()
     }
 
     pub(crate) fn record(&mut self, entry: Entry) {
@@ -276,9 +278,11 @@ impl History {
 
     /// Returns whether nothing seems on its way: whoever waits for a reply, waits for a deferred one.
     pub(crate) fn is_quiet(&self) -> bool {
-        let deferred = self.entities.values().map(|entity| entity.deferred.len());
+        let deferred = self.entities.values().flat_map(|entity| &entity.deferred);
+        // The callback of a post is not among those in flight.
+        let deferred = deferred.filter(|call| self.deliveries[**call].task.errand.is_none());
         let awaited = self.unanswered().count() + usize::try_from(self.in_flight).unwrap_or(0);
-        awaited <= deferred.sum()
+        awaited <= deferred.count()
     }
 
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = usize> {

@@ -24,6 +24,7 @@ mod history;
 mod message;
 mod network;
 mod operator;
+mod past;
 mod read;
 mod rollout;
 mod runner;

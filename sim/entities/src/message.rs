@@ -231,8 +231,13 @@ pub(crate) struct Task {
 }
 
 impl Task {
+    /// The positions of fields in the message.
+    pub(crate) const ID: usize = 4;
+    pub(crate) const TIME: usize = 5;
     const ARGUMENTS: usize = 9;
+    pub(crate) const CODE: usize = 11;
     const DATE: usize = 15;
+    pub(crate) const ATTEMPT: usize = 18;
 
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let ["task", number, kind, key, id, time, _, origin, rest] = fields(line) else {
@@ -270,10 +275,18 @@ impl Task {
 
     /// Returns the message for a worker, which has `date` unless the server has set one.
     pub(crate) fn line_at(&self, date: u64) -> String {
-        let date = (self.date.unwrap_or(date) / MS).to_string();
+        self.line_with(Self::DATE, &(self.date.unwrap_or(date) / MS).to_string())
+    }
+
+    /// Changes a field for the worker alone.
+    pub(crate) fn show(&mut self, position: usize, value: &str) {
+        self.line = self.line_with(position, value);
+    }
+
+    fn line_with(&self, position: usize, value: &str) -> String {
         let mut line = Vec::from_iter(self.line.split('\t'));
-        line.resize(line.len().max(Self::DATE + 1), "");
-        line[Self::DATE] = &date;
+        line.resize(line.len().max(position + 1), "");
+        line[position] = value;
         line.join("\t")
     }
 

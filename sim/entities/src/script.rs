@@ -2,6 +2,7 @@
 //! plan: the rest of it is put off while time passes, and timers fire in their order.
 
 use crate::directive::{Directive, Span};
+use crate::past;
 use chatroom_sim::plan::{Change, Plan, ScheduledChange};
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -26,7 +27,8 @@ pub(crate) struct Script<'a> {
 
 impl<'a> Script<'a> {
     pub(crate) fn new(plan: &'a Plan) -> Self {
-        let mut future = Vec::from_iter(&plan.events);
+        let events = plan.events.iter();
+        let mut future = Vec::from_iter(events.filter(|event| past::line(event).is_none()));
         future.sort_by_key(|event| event.at);
         let heal = plan.phases.heal.as_micros();
         Self {
@@ -43,7 +45,8 @@ impl<'a> Script<'a> {
         let pauses = |event: &&ScheduledChange| {
             matches!(Directive::of(&event.change), Some((_, Directive::Pass(_))))
         };
-        let Some(count) = self.future.iter().position(pauses) else {
+        let known = self.delay.map(|_| 0);
+        let Some(count) = known.or_else(|| self.future.iter().position(pauses)) else {
             return Cow::Borrowed(plan);
         };
         let events = self.future.iter().take(count);
@@ -51,6 +54,11 @@ impl<'a> Script<'a> {
             events: events.map(|event| (*event).clone()).collect(),
             ..plan.clone()
         })
+    }
+
+    /// Lets the plan begin at another time than 0, which must not have come.
+    pub(crate) const fn begin_at(&mut self, time: u64) {
+        self.delay = Some(time);
     }
 
     /// Returns the next change that is due.

@@ -1,6 +1,7 @@
 //! One run: executes a plan's calls and faults, and continues until the entities are *at rest*,
 //! which is when no call, reply, timer or job is pending.
 
+mod past;
 mod sessions;
 mod time;
 
@@ -13,6 +14,7 @@ use crate::history::{Entry, Feed, History};
 use crate::message::{Address, Call, Target};
 use crate::network::{CLIENTS, Network};
 use crate::operator::Operator;
+use crate::past::{Past, Stage};
 use crate::rollout::{Code, Rollout};
 use crate::script::Script;
 use crate::supervisors::Supervisors;
@@ -70,7 +72,18 @@ pub(crate) fn simulate(
     history.rollout = Rollout::new(plan);
     history.rounds = Rounds::new(plan)?;
     let horizon = u64::from(HORIZON.get(plan)?) * SECOND;
-    let script = Script::new(plan);
+    history.past = Past::of(plan)?;
+    history.calendar.start = history.past.date();
+    let mut script = Script::new(plan);
+    let mut supervisors = Supervisors::new(plan, grid)?;
+    if history.past.is_from_backup() {
+        supervisors.stage = Some(Stage::new(&mut history));
+        script.begin_at(supervisors.opens_at(0));
+    }
+    let staged = supervisors
+        .stage
+        .as_ref()
+        .map_or(Ok(()), |stage| stage.check(grid));
     let known = script.before_pauses(plan);
     let mut simulation = Simulation {
         plan,
@@ -86,7 +99,7 @@ pub(crate) fn simulate(
         application,
         clients: Clients::new(plan)?,
         sessions: Sessions::default(),
-        supervisors: Supervisors::new(plan, grid)?,
+        supervisors,
         history,
     };
     let recorder = (detail == Detail::Trace).then(Recorder::default);
@@ -99,7 +112,7 @@ pub(crate) fn simulate(
     if detail != Detail::Hash {
         engine = engine.without_hash();
     }
-    let result = simulation.run(&mut engine);
+    let result = staged.and_then(|()| simulation.run(&mut engine));
     let outcome = engine.finish();
     let mut violation = outcome.violation.or(result.err());
     if let Some(violation) = &mut violation
@@ -163,7 +176,7 @@ impl Simulation<'_> {
                 let acts = self.improvise(&mut engine.observer().1, is_at_rest)?;
                 if is_at_rest && !acts && self.has_read_dead_letters() {
                     self.end_overlap(u64::MAX)?;
-                    return self.application.check_at_rest(&self.history);
+                    return self.check_at_rest();
                 }
             }
             let changes = std::mem::take(&mut engine.observer().1.changes);
@@ -196,7 +209,7 @@ impl Simulation<'_> {
             (self.script).begin_pause(Span::Time(horizon), self.history.now);
             return false;
         }
-        if self.pending().is_none() {
+        if self.pending().is_none() || self.waits_for_outsiders() {
             return true;
         }
         let is_cut = self.is_cut_at_horizon() && self.is_idle() && self.history.is_quiet();
@@ -330,6 +343,7 @@ impl Simulation<'_> {
                 self.clients.send_due(network, &mut self.history);
             }
             Directive::Find(find) => self.clients.find(&mut self.history, host, find),
+            Directive::Past(_) => {}
             Directive::Session(session) => self.begin_session(network, session)?,
             Directive::Fault(fault, target) => {
                 self.supervisors.faults.in_force.insert((fault, target));
@@ -365,6 +379,7 @@ impl Simulation<'_> {
 
     fn tick(&mut self, network: &mut Network) -> Checked {
         let now = self.history.now;
+        self.stage_past(network)?;
         let heal_at = self.script.heal_at();
         let is_ours = self.script.pause.is_some() || self.script.was_paused();
         if is_ours && (self.healed_at + 1..=now).contains(&heal_at) {
@@ -438,7 +453,8 @@ impl Simulation<'_> {
             rounds,
             ..
         } = &self.history;
-        let allowed = MAX_CALLS + requests.len() * MAX_CALLS / 5 + rounds.total * MAX_CALLS / 100;
+        let causes = requests.len() + self.history.past.work();
+        let allowed = MAX_CALLS + causes * MAX_CALLS / 5 + rounds.total * MAX_CALLS / 100;
         if let Some(last) = deliveries.get(allowed) {
             return violated(
                 "comes-to-rest",

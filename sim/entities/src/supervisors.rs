@@ -11,6 +11,7 @@ use crate::grid::Grid;
 use crate::history::{Entry, History, Reading, Run};
 use crate::message::{Origin, Task, fields};
 use crate::network::{JOBS, Network, SUPERVISOR};
+use crate::past::{STAGEHAND, Stage};
 use crate::read::Read;
 use crate::runner::Runner;
 use crate::{Checked, MS, SECOND, violated};
@@ -50,6 +51,8 @@ pub(crate) struct Supervisors<'a> {
     choice: Choice,
     pub(crate) faults: Faults,
     pub(crate) runner: Runner,
+    /// Only a run from a backup has one.
+    pub(crate) stage: Option<Stage>,
     supervisors: Vec<Supervisor>,
     queue: Vec<Queued>,
     /// When each slow delivery runs.
@@ -63,6 +66,7 @@ impl<'a> Supervisors<'a> {
             choice: Choice::seed(plan.seed).on("supervisors"),
             faults: Faults::new(plan)?,
             runner: Runner::new(plan),
+            stage: None,
             supervisors: vec![Supervisor::default(); plan.hosts.into()],
             queue: Vec::new(),
             slow: BTreeMap::new(),
@@ -130,7 +134,19 @@ impl<'a> Supervisors<'a> {
         if client.number == JOBS {
             return (self.runner).receive(message, history, application, &mut self.faults);
         }
-        if let Some(task) = Task::parse(message) {
+        if client == STAGEHAND {
+            return Ok(());
+        }
+        if let Some(mut task) = Task::parse(message) {
+            if let Some(stage) = &mut self.stage {
+                if let Some(answer) = stage.intercept(&task, history, application)? {
+                    if network.connection(client).is_some() {
+                        network.send(client, answer);
+                    }
+                    return Ok(());
+                }
+                stage.adapt(&mut task, &history.past);
+            }
             return self.take(task, client, network, history, application);
         }
         match fields(message) {
@@ -180,7 +196,8 @@ impl<'a> Supervisors<'a> {
             application.settle(history, task.entity(), &task.state)?;
             Some(self.admit(&task, history)?)
         };
-        let usual = history.now + self.choice.on(&task.call.encode()).below(10 * MS);
+        let usual = self.opens_at(history.now).max(history.now)
+            + self.choice.on(&task.call.encode()).below(10 * MS);
         let slow = delivery.and_then(|delivery| self.slow.get(&delivery));
         self.queue.push(Queued {
             reads: application.reads(&task),
@@ -195,12 +212,18 @@ impl<'a> Supervisors<'a> {
         Ok(())
     }
 
+    /// Returns when the past is in place, so that handlers may run.
+    pub(crate) fn opens_at(&self, now: u64) -> u64 {
+        self.stage.as_ref().map_or(0, |stage| stage.opens_at(now))
+    }
+
     /// Records the first task of a call, and decides whether it is slow.
     fn admit(&mut self, task: &Task, history: &mut History) -> Checked<usize> {
         let delivery = history.deliver(task)?;
         history.rounds.observe(&task.origin);
         self.faults.draw_for_handler(&task.call.target);
-        if self.faults.is_slow(&task.call.target, history.now) {
+        let is_open = history.now >= self.opens_at(history.now);
+        if is_open && self.faults.is_slow(&task.call.target, history.now) {
             self.slow.insert(delivery, history.now + SLOW_RUN);
             history.record(Entry::Fault(format!("{} is slow", task.call)));
         }
@@ -317,7 +340,11 @@ impl<'a> Supervisors<'a> {
         let delivery = &mut history.deliveries[index];
         let verdict = match &mut answer {
             Answer::Done(effects) => {
-                if history.rounds.limit(task, attempt == 0, effects, at) {
+                if let Some(stage) = &self.stage {
+                    stage.translate(task.entity(), effects, &mut history.past, application);
+                }
+                let today = history.calendar.start + at;
+                if history.rounds.limit(task, attempt == 0, effects, today) {
                     history.counts.hit(DROPPED_TIMER);
                 }
                 history.calendar.is_needed |= effects.iter().any(

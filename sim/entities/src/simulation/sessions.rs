@@ -10,6 +10,7 @@ use crate::directive::{Directive, MAX_SPAN, Session, Span};
 use crate::history::History;
 use crate::message::Reply;
 use crate::network::Network;
+use crate::past::Aim;
 use crate::waits::SHORT_WAIT;
 use chatroom_sim::names::Host;
 
@@ -37,6 +38,7 @@ pub(super) struct Sessions {
     /// Each with the steps that it has taken.
     begun: Vec<(Session, u64)>,
     steps: Vec<Step>,
+    aim: Aim,
 }
 
 impl Step {
@@ -119,13 +121,16 @@ impl Simulation<'_> {
     }
 
     fn take_steps(&mut self, network: &mut Network, session: usize, steps: Steps) -> Checked {
-        for (number, directive) in steps {
+        for (number, mut directive) in steps {
             let (line, taken) = &mut self.sessions.begun[session];
             if *taken == line.steps {
                 self.application.stop_session(line);
                 break;
             }
             *taken += 1;
+            if let Directive::Call(made) = &mut directive {
+                (self.sessions.aim).redirect(&self.history.past, self.plan.seed, made);
+            }
             let (requests, searches) = (self.history.requests.len(), self.history.searches.len());
             let awaits = if let Directive::Pass(Span::Time(time)) = directive {
                 match self.history.clock() + time {

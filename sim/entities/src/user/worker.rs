@@ -8,7 +8,7 @@ use super::workload::{Begun, MAX_STEPS, parse_calls};
 use crate::application::{Application, Steps};
 use crate::directive::{ClientCall, Directive, Session};
 use crate::effect::{Answer, Effect};
-use crate::history::{Attempt, Entity, History, Request, Version};
+use crate::history::{Attempt, History, Request, Version};
 use crate::message::{Address, Origin, Reply, Target, Task, fields};
 use crate::read;
 use crate::rollout::Code;
@@ -351,39 +351,42 @@ impl Worker {
         Ok(())
     }
 
-    // The application's JSON is passed on as text, since parsing it would round large numbers.
+    /// Returns the members `entities` and `events` of a world. The application's JSON is passed on
+    /// as text, since parsing it would round large numbers.
+    fn world<'a>(
+        &self,
+        code: Code,
+        entities: impl Iterator<Item = (&'a Address, Version, &'a [String])>,
+    ) -> Vec<(&'static str, String)> {
+        let entities = Vec::from_iter(entities);
+        let mut states = Vec::new();
+        let mut events = Vec::new();
+        for kind in &self.greeting(code).kinds {
+            let own = entities.iter().filter(|(entity, ..)| entity.kind == *kind);
+            let stored = (own
+                .clone()
+                .filter(|(_, version, _)| !version.state.is_empty()))
+            .map(|(entity, version, _)| (&*entity.key, self.whole_state(code, kind, version)));
+            states.push((&**kind, object(stored)));
+            let published = (own.filter(|(.., events)| !events.is_empty()))
+                .map(|(entity, _, events)| (&*entity.key, array(events)));
+            events.push((&**kind, object(published)));
+        }
+        vec![("entities", object(states)), ("events", object(events))]
+    }
+
     fn check_world(&mut self, code: Code, history: &History) -> Checked {
-        let by_type_and_key = |value: &dyn Fn(&str, &Entity) -> Option<String>| {
-            object(self.greeting(code).kinds.iter().map(|kind| {
-                let entities = history
-                    .entities
-                    .iter()
-                    .filter(|(address, _)| address.kind == *kind);
-                (
-                    &**kind,
-                    object(entities.filter_map(|(address, entity)| {
-                        Some((&*address.key, value(kind, entity)?))
-                    })),
-                )
-            }))
-        };
+        let end = (history.entities.iter())
+            .map(|(address, entity)| (address, entity.versions.latest().clone(), &*entity.events));
+        let mut world = self.world(code, end);
         let calls = Vec::from_iter(history.requests.iter().filter_map(answered_call));
-        let mut world = vec![
-            (
-                "entities",
-                by_type_and_key(&|kind, entity| {
-                    (!entity.state.is_empty())
-                        .then(|| self.whole_state(code, kind, entity.versions.latest()))
-                }),
-            ),
-            (
-                "events",
-                by_type_and_key(&|_, entity| {
-                    (!entity.events.is_empty()).then(|| array(&entity.events))
-                }),
-            ),
-            ("calls", array(&calls)),
-        ];
+        world.push(("calls", array(&calls)));
+        if !history.past.entities.is_empty() {
+            let start = (history.past.entities.iter())
+                .map(|(address, saved)| (address, saved.version(), &*saved.events));
+            world.push(("start", object(self.world(code, start))));
+            world.push(("sample", "true".into()));
+        }
         let is_apart = matches!(self.old, Some((_, Home::Own(..))));
         if is_apart && self.run.have_run.iter().any(|other| *other != code) {
             world.push(("own_mocks", "true".into()));

@@ -22,7 +22,8 @@ pub(super) const UNKNOWN_WORKLOAD: &str = "workload";
 pub(super) struct Begun {
     /// The version whose workload it runs.
     code: Code,
-    /// Whether the other version has run a handler since, whose results it can't judge.
+    /// Whether it can't judge its results, since the other version has run a handler meanwhile, or
+    /// the entities have a past.
     is_mixed: bool,
 }
 
@@ -41,7 +42,7 @@ impl Worker {
         for code in [self.serving, Code::New, Code::Old] {
             let answer = self.ask_session(code, &message)?;
             if answer != "unknown" {
-                let is_mixed = false;
+                let is_mixed = !history.past.entities.is_empty();
                 self.run.sessions.push(Begun { code, is_mixed });
                 return self.read_steps(self.run.sessions.len() - 1, &answer);
             }

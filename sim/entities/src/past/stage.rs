@@ -1,0 +1,470 @@
+//! Re-enacts the past on the simulated servers, so that the model needs no second way to start.
+//!
+//! The *stage* stands between the servers and the supervisors. It makes calls of its own, and
+//! answers them with the effects that recreate an entity: first all states, and then all work. A
+//! mailbox is refilled by delayed effects, one for each *slot* of time, since its calls have
+//! different senders and must keep their order. The application's tasks wait until the stage
+//! *opens*, and are then given the ids, results and log time that the backup had.
+
+use super::lines::Waiter;
+use super::{Item, Past};
+use crate::application::Application;
+use crate::directive::ClientCall;
+use crate::effect::{Answer, Due, Effect, Errand, ErrandKind};
+use crate::grid::Grid;
+use crate::history::{Entry, History, Run};
+use crate::message::{Address, Call, Lineage, Origin, Reply, Target, Task, errand_tag, timer_tag};
+use crate::network::Network;
+use crate::{Checked, MS, SECOND, violated};
+use chatroom_sim::names::{Client, Host};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The connection on which the stage makes its calls.
+pub(crate) const STAGEHAND: Client = Client {
+    host: Host(0),
+    number: 6,
+};
+/// The handler of the stage's calls. A story shows it for a call whose own handler is forgotten.
+const HANDLER: &str = "…";
+/// Longer than a send takes to reach its mailbox, while there are no faults.
+const SLOT: u64 = 60 * MS;
+const RESEND: u64 = 100 * MS;
+/// By when the states are in place, unless a plan has invalid ones.
+const DEADLINE: u64 = 60 * SECOND;
+/// How many effects one call has, so that large ones stay below the limit for all of them.
+const MAX_EFFECTS: usize = 3;
+/// An answer with more sends than this loses those that would be withheld, which saves their time.
+const MANY_SENDS: usize = 100;
+
+/// From when on the delay of an effect counts.
+#[derive(Clone, Copy)]
+enum Cue {
+    Now,
+    Slot(u64),
+    Opening,
+}
+
+/// What the backup has in place of what the servers make of an effect.
+#[derive(Clone)]
+enum Original {
+    Same,
+    /// The id of a deferred call.
+    Id(String),
+    Result(Reply),
+    Date(u64),
+    Job {
+        id: String,
+        failures: u64,
+    },
+}
+
+/// A call of the stage.
+struct Act {
+    entity: Address,
+    caller: String,
+    effects: Vec<(Cue, Effect, Original)>,
+    is_done: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Stage {
+    /// The first ones, one for each entity, set the states.
+    acts: Vec<Act>,
+    /// The calls that clients had put into mailboxes, by their slot.
+    calls: Vec<(u64, ClientCall)>,
+    slots: u64,
+    /// When the first slot begins, once the states are in place.
+    first_slot_at: Option<u64>,
+    /// By the tag of an errand, or by the entity and tag of a timer, or by the id of a job.
+    errands: BTreeMap<u64, Original>,
+    dates: BTreeMap<(Address, u64), u64>,
+    jobs: BTreeMap<String, Original>,
+    /// The id that each deferred call has here, by its entity and its id in the backup.
+    ids: BTreeMap<(Address, String), String>,
+    /// The call that each fired timer has become.
+    fired: BTreeMap<String, u64>,
+    needs_dates: bool,
+}
+
+impl Stage {
+    /// Plans the acts, and gives the model what it alone keeps: the maps and events.
+    pub(crate) fn new(history: &mut History) -> Self {
+        let mut past = std::mem::take(&mut history.past);
+        let mut stage = Self::default();
+        for (address, saved) in &past.entities {
+            history.record(Entry::Step("backup", saved.summary(address, past.date())));
+            let entity = history.entity(address);
+            entity.events.clone_from(&saved.events);
+            entity.versions.0[0].maps = Rc::clone(&saved.maps);
+            let state = (!saved.state.is_empty()).then(|| Effect::State(saved.state.clone()));
+            stage.acts.push(Act {
+                entity: address.clone(),
+                caller: String::new(),
+                effects: Vec::from_iter(state.map(|state| (Cue::Now, state, Original::Same))),
+                is_done: false,
+            });
+        }
+        let mut missed = Vec::new();
+        for (address, saved) in &past.entities {
+            let mut slot = 0;
+            for (caller, item) in &saved.work {
+                missed.extend(stage.plan(&past, address, caller, item, &mut slot));
+            }
+            stage.slots = stage.slots.max(slot);
+        }
+        past.missed.extend(missed);
+        history.past = past;
+        stage
+    }
+
+    /// Plans a piece of work, in `slot` if it is a call. Returns its other party, if that is missing.
+    fn plan(
+        &mut self,
+        past: &Past,
+        entity: &Address,
+        caller: &str,
+        item: &Item,
+        slot: &mut u64,
+    ) -> Option<Address> {
+        let is_present = |waiter: &&Waiter| past.entities.contains_key(waiter.entity());
+        let own_call = Call::new(&entity.kind, &entity.key, HANDLER, "{}");
+        let mut missed = None;
+        let in_mailbox = Cue::Slot(*slot);
+        let (sender, cue, effect, original) = match item {
+            Item::Planned(effect) => (entity, Cue::Opening, effect.clone(), Original::Same),
+            Item::Job {
+                errand,
+                id,
+                failures,
+            } => {
+                let mut errand = errand.clone();
+                if let ErrandKind::Job(policy) = &mut errand.kind {
+                    policy.attempts = policy.attempts.saturating_sub(*failures).max(1);
+                }
+                let original = Original::Job {
+                    id: id.clone(),
+                    failures: *failures,
+                };
+                (entity, Cue::Opening, Effect::Errand(errand), original)
+            }
+            Item::Client(call) => {
+                let mut made = ClientCall::from(call.clone());
+                made.lineage = Lineage::new(caller, "");
+                self.calls.push((*slot, made));
+                *slot += 1;
+                return None;
+            }
+            Item::Sent(call, waiter) => {
+                let present = waiter.as_ref().filter(is_present);
+                if present.is_none() {
+                    missed = waiter.as_ref().map(|waiter| waiter.entity().clone());
+                }
+                let sender = present.map_or(entity, Waiter::entity);
+                (sender, in_mailbox, post(call, present), Original::Same)
+            }
+            Item::Fired { call, name, date } => {
+                let timer = Effect::Timer {
+                    name: name.clone(),
+                    due: Due::After(0),
+                    handler: call.target.handler.clone(),
+                    arguments: call.arguments.clone(),
+                };
+                let original = date.map_or(Original::Same, Original::Date);
+                (entity, in_mailbox, timer, original)
+            }
+            // A timeout puts the callback into the mailbox without another call before it.
+            Item::Answered { call, name, result } => {
+                let waiter = Waiter {
+                    callback: call.clone(),
+                    name: name.clone(),
+                    timeout: Some(MS),
+                };
+                let effect = post(&own_call, Some(&waiter));
+                (entity, in_mailbox, effect, Original::Result(result.clone()))
+            }
+            Item::Owed(id, waiter) => {
+                let waiter = waiter.as_ref().filter(is_present)?;
+                let effect = post(&own_call, Some(waiter));
+                (waiter.entity(), Cue::Now, effect, Original::Id(id.clone()))
+            }
+            Item::Awaits(other) => {
+                return (!past.entities.contains_key(other)).then(|| other.clone());
+            }
+        };
+        *slot += u64::from(matches!(cue, Cue::Slot(_)));
+        self.needs_dates |=
+            matches!(&effect, Effect::Timer { due, .. } if !matches!(due, Due::After(_)));
+        // Effects inherit the caller of their call.
+        let fits = |act: &&mut Act| {
+            act.entity == *sender && act.caller == caller && act.effects.len() < MAX_EFFECTS
+        };
+        match self.acts[past.entities.len()..].last_mut().filter(fits) {
+            Some(act) => act.effects.push((cue, effect, original)),
+            None => self.acts.push(Act {
+                entity: sender.clone(),
+                caller: caller.into(),
+                effects: vec![(cue, effect, original)],
+                is_done: false,
+            }),
+        }
+        missed
+    }
+
+    /// Checks that the servers have every type that the past needs.
+    pub(crate) fn check(&self, grid: &Grid) -> Checked {
+        for Act {
+            entity, effects, ..
+        } in &self.acts
+        {
+            let kind = &entity.kind;
+            if !grid.kinds.contains(kind) {
+                let text = format!("the backup has {entity}, but the code has no type {kind}");
+                return violated("servable", text);
+            }
+            for (_, effect, _) in effects {
+                if let Effect::Errand(Errand { call, .. }) = effect
+                    && !grid.kinds.contains(&call.target.entity.kind)
+                    && !grid.has_route(kind, &call.target.entity.kind)
+                {
+                    let text =
+                        format!("{entity} waits for {call}, but the code has no such type or task");
+                    return violated("servable", text);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when the application's first handler may run, or a time that is certainly before.
+    pub(crate) fn opens_at(&self, now: u64) -> u64 {
+        match self.first_slot_at {
+            _ if self.acts.is_empty() => 0,
+            Some(first) => first + (self.slots + 1) * SLOT,
+            None => now + SECOND,
+        }
+    }
+
+    /// Makes or repeats the stage's calls. Returns the clients' calls whose slot has come.
+    pub(crate) fn advance(
+        &mut self,
+        network: &mut Network,
+        history: &mut History,
+    ) -> Checked<Vec<ClientCall>> {
+        let now = history.now;
+        let states = history.past.entities.len();
+        let is_next =
+            self.first_slot_at.is_none() && self.acts[..states].iter().all(|act| act.is_done);
+        if self.first_slot_at.is_none() && now > DEADLINE {
+            return violated(
+                "protocol",
+                "the servers do not take the entities of the plan".into(),
+            );
+        }
+        if is_next {
+            let work = (self.acts.len() - states) as u64;
+            self.first_slot_at = Some(now + (work + 2) * SLOT);
+        }
+        if (is_next || now.is_multiple_of(RESEND)) && network.admits(STAGEHAND.host) {
+            let count = self.first_slot_at.map_or(states, |_| self.acts.len());
+            let acts = self.acts[..count].iter().enumerate();
+            for (index, Act { entity, caller, .. }) in acts.filter(|(_, act)| !act.is_done) {
+                let target = Target::new(&entity.kind, &entity.key, HANDLER).encode();
+                let call = format!("{target}\t{{\"act\":{index}}}\tact{index}\t0\t0\t{caller}");
+                network.send(STAGEHAND, format!("submit\t{index}\t{call}"));
+            }
+        }
+        // A date that has passed must not fire before its entity is whole.
+        history.calendar.is_needed |= self.needs_dates && now >= self.opens_at(now);
+        let first = self.first_slot_at;
+        let is_due =
+            |(slot, _): &mut (u64, _)| first.is_some_and(|first| first + *slot * SLOT <= now);
+        let due = self.calls.extract_if(.., is_due);
+        Ok(due.map(|(_, made)| made).collect())
+    }
+
+    /// Returns the message that answers a task which is not for the application: one of the stage's
+    /// calls, or one that is withheld.
+    pub(crate) fn intercept(
+        &mut self,
+        task: &Task,
+        history: &mut History,
+        application: &mut dyn Application,
+    ) -> Checked<Option<String>> {
+        let is_new = |entity: &Address| application.is_new(entity);
+        let is_withheld = history.past.misses(task.entity(), is_new);
+        if !is_withheld && task.call.target.handler != HANDLER {
+            return Ok(None);
+        }
+        if task.origin == Origin::Query {
+            let refusal = Reply::new("refused", "the entity is not in the sample");
+            return Ok(Some(
+                Answer::Done(vec![Effect::Return(refusal)]).encode(task),
+            ));
+        }
+        if let Some(delivery) = history.find(task)? {
+            return Ok(Some(
+                history.deliveries[delivery].runs[0].answer.encode(task),
+            ));
+        }
+        application.settle(history, task.entity(), &task.state)?;
+        let delivery = history.deliver(task)?;
+        let effects = if is_withheld {
+            vec![Effect::Defer]
+        } else if let Some(Original::Id(id)) = task.errand.and_then(|tag| self.errands.get(&tag)) {
+            (self.ids).insert((task.entity().clone(), id.clone()), task.id.clone());
+            vec![Effect::Defer]
+        } else {
+            let mut effects = self.perform(task, history.now).unwrap_or_default();
+            effects.push(Effect::Return(Reply::new("ok", "null")));
+            effects
+        };
+        let answer = Answer::Done(effects);
+        let message = answer.encode(task);
+        let at = history.clock();
+        history.deliveries[delivery].runs.push(Run {
+            at,
+            state: task.state.clone(),
+            answer,
+            is_discarded: false,
+        });
+        Ok(Some(message))
+    }
+
+    /// Returns the effects of the act that `task` is, if it is one.
+    fn perform(&mut self, task: &Task, now: u64) -> Option<Vec<Effect>> {
+        let index = task.call.arguments.strip_prefix("{\"act\":")?;
+        let opening = self.opens_at(now).saturating_sub(now);
+        let act = self
+            .acts
+            .get_mut(index.strip_suffix('}')?.parse::<usize>().ok()?)?;
+        act.is_done = true;
+        let mut effects = Vec::new();
+        let mut jobs = 0;
+        for (cue, mut effect, original) in std::mem::take(&mut act.effects) {
+            let wait = match cue {
+                Cue::Now => 0,
+                Cue::Slot(slot) => (self.first_slot_at? + slot * SLOT).saturating_sub(now),
+                Cue::Opening => opening,
+            };
+            if let Effect::Timer { name, due, .. } = &mut effect {
+                if let Due::After(delay) = due {
+                    *delay += wait;
+                }
+                if let Original::Date(date) = original {
+                    (self.dates).insert((act.entity.clone(), timer_tag(name)), date);
+                }
+            } else if let Effect::Errand(Errand { delay, kind, .. }) = &mut effect {
+                *delay += wait;
+                match kind {
+                    ErrandKind::Job(_) => {
+                        jobs += 1;
+                        self.jobs.insert(format!("{}.{jobs}", task.id), original);
+                    }
+                    ErrandKind::Post { timeout } => {
+                        if let Some(timeout) = timeout
+                            && !matches!(original, Original::Result(_))
+                        {
+                            *timeout += opening.saturating_sub(wait);
+                        }
+                        (self.errands).insert(errand_tag(&task.id, effects.len()), original);
+                    }
+                }
+            }
+            effects.push(effect);
+        }
+        Some(effects)
+    }
+
+    /// Makes a task for the application what it would have been on the backup's servers.
+    pub(crate) fn adapt(&mut self, task: &mut Task, past: &Past) {
+        // A new entity shares the log time of the others of its type.
+        let mut entities = past.entities.iter();
+        let peer = entities.find(|(entity, _)| entity.kind == task.entity().kind);
+        let saved = (past.entities.get(task.entity())).or(peer.map(|(_, saved)| saved));
+        let time = task.time + saved.map_or(0, |saved| saved.log_time);
+        task.show(Task::TIME, &(time / MS).to_string());
+        match &task.origin {
+            Origin::Callback(reply) if reply.code != "cancelled" => {
+                let original = task.errand.and_then(|tag| self.errands.get(&tag));
+                if let Some(Original::Result(result)) = original {
+                    task.show(Task::CODE, &result.code);
+                    task.show(Task::CODE + 1, &result.value);
+                    task.origin = Origin::Callback(result.clone());
+                }
+            }
+            Origin::Timer { tag } => {
+                if let Some(date) = self.dates.remove(&(task.entity().clone(), *tag)) {
+                    self.fired.insert(task.id.clone(), date);
+                }
+                task.date = task.date.or(self.fired.get(&task.id).copied());
+            }
+            Origin::Job(offer) => {
+                if let Some(Original::Job { id, failures }) = self.jobs.get(&task.id) {
+                    task.show(Task::ATTEMPT, &(offer.number + failures).to_string());
+                    task.show(Task::ID, id);
+                }
+            }
+            Origin::Client | Origin::Entity | Origin::Query | Origin::Callback(_) => {}
+        }
+    }
+
+    /// Makes the effects of a handler of `entity` fit these servers.
+    pub(crate) fn translate(
+        &self,
+        entity: &Address,
+        effects: &mut Vec<Effect>,
+        past: &mut Past,
+        application: &dyn Application,
+    ) {
+        let is_large = effects.len() > MANY_SENDS;
+        effects.retain_mut(|effect| {
+            if let Effect::Reply { id, .. } = effect {
+                match self.ids.get(&(entity.clone(), id.clone())) {
+                    Some(own) => id.clone_from(own),
+                    None => past.missed.extend(past.waiter(entity, id)),
+                }
+            } else if let (Effect::Send { call, .. }, true) = (effect, is_large) {
+                return !past.misses(&call.target.entity, |entity| application.is_new(entity));
+            }
+            true
+        });
+    }
+}
+
+impl Past {
+    /// Returns the entity that waited for the deferred call `id` of `entity`.
+    fn waiter(&self, entity: &Address, id: &str) -> Option<Address> {
+        self.entities
+            .get(entity)?
+            .work
+            .iter()
+            .find_map(|(_, item)| {
+                let Item::Owed(owed, Some(waiter)) = item else {
+                    return None;
+                };
+                (owed == id).then(|| waiter.entity().clone())
+            })
+    }
+}
+
+impl Waiter {
+    const fn entity(&self) -> &Address {
+        &self.callback.target.entity
+    }
+}
+
+/// Returns the effect that sends `call` for a waiter, or for nobody.
+fn post(call: &Call, waiter: Option<&Waiter>) -> Effect {
+    let text = |field: fn(&Waiter) -> &String| waiter.map(field).cloned().unwrap_or_default();
+    Effect::Errand(Errand {
+        name: text(|waiter| &waiter.name),
+        delay: 0,
+        kind: ErrandKind::Post {
+            timeout: waiter.and_then(|waiter| waiter.timeout),
+        },
+        call: call.clone(),
+        callback: text(|waiter| &waiter.callback.target.handler),
+        context: text(|waiter| &waiter.callback.arguments),
+    })
+}
