@@ -65,8 +65,9 @@ def replies_are_true(world: testing.World) -> None:
 @testing.at_rest
 def events_add_up(world: testing.World) -> None:
     for name, account in world.states(Account).items():
-        changes = [event["change"] for event in world.events(Account, name)]
-        assert sum(changes) == account.balance
+        before = world.start.states(Account).get(name, Account())
+        events = world.events(Account, name)[len(world.start.events(Account, name)) :]
+        assert before.balance + sum(event["change"] for event in events) == account.balance
 
 
 @testing.at_rest
@@ -75,7 +76,9 @@ def approved_once(world: testing.World) -> None:
     for key, transfer in world.states(Transfer).items():
         decisions = [approved for subject, approved in decided if subject == key]
         assert len(decisions) <= 1
-        assert transfer.status != "done" or decisions == [True]
+        # The mock does not know what the real service had decided before a backup.
+        is_old = key in world.start.states(Transfer) and not decisions
+        assert transfer.status != "done" or decisions == [True] or is_old
 
 
 def test_bank() -> None:
