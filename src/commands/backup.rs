@@ -5,8 +5,11 @@
 
 mod agents;
 mod draft;
+mod entities;
 mod file;
 mod progress;
+
+pub(super) use entities::open_entities;
 
 use super::client_options::{ClientOptions, failure};
 use chatroom_cli::failure::Failure;

@@ -1,16 +1,21 @@
 //! The check of a user's application, for `chatroom test`.
 
+mod backup;
 mod coverage;
 mod deploy;
 mod limits;
 mod overflow;
 mod patience;
 mod process;
+mod samples;
+mod shapes;
 mod shrink;
 mod story;
+mod survey;
 mod worker;
 mod workload;
 
+pub use backup::Backup;
 pub use coverage::Coverage;
 pub use limits::Limit;
 pub use overflow::Growth;
@@ -31,6 +36,7 @@ use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::{self, Path};
 use std::process::Child;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 use worker::Worker;
@@ -45,6 +51,7 @@ pub struct ApplicationTest {
     agents: Composition,
     rolls_back: bool,
     horizon: Duration,
+    backup: Option<Arc<Backup>>,
     limits: Vec<Limit>,
     growth: Growth,
     totals: Totals,
@@ -139,6 +146,7 @@ impl ApplicationTest {
             agents,
             rolls_back: false,
             horizon: DEFAULT_HORIZON,
+            backup: None,
             limits: Vec::new(),
             growth: Growth::default(),
             totals: Totals::default(),

@@ -55,7 +55,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::denied(format!("cannot read {}: {error}", path.display()), HINT)
 }
 
-fn invalid(path: &Path, why: &str) -> Failure {
+pub(super) fn invalid(path: &Path, why: &str) -> Failure {
     Failure::denied(format!("{} {why}", path.display()), HINT)
 }
 

@@ -6,6 +6,7 @@ use crate::{Checked, violated};
 use chatroom_manifest::Manifest;
 use chatroom_sim::observer::Violation;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::process::Child;
 use std::time::Duration;
@@ -110,7 +111,38 @@ impl Process {
         timeout: Duration,
         activity: &str,
     ) -> Checked<String> {
-        self.try_exchange(request, timeout).or_else(|error| {
+        let answer = self.try_exchange(request, timeout);
+        self.explain(answer, activity)
+    }
+
+    /// Writes many lines without waiting, and returns the answer to each, up to the first failure.
+    pub(super) fn pipeline(
+        &mut self,
+        requests: &str,
+        timeout: Duration,
+        activity: &str,
+    ) -> io::Result<Vec<Checked<String>>> {
+        let mut writer = self.socket.get_ref().try_clone()?;
+        writer.set_read_timeout(Some(timeout))?;
+        writer.set_write_timeout(None)?;
+        let mut answers = Vec::new();
+        std::thread::scope(|scope| {
+            // A worker stops reading while its answers are not read. If it has gone, reading tells.
+            scope.spawn(move || writer.write_all(requests.as_bytes()));
+            for _ in requests.lines() {
+                let answer = self.read_line();
+                answers.push(self.explain(answer, activity));
+                if self.has_failed {
+                    let _ = self.socket.get_ref().shutdown(Shutdown::Both);
+                    break;
+                }
+            }
+        });
+        Ok(answers)
+    }
+
+    fn explain(&mut self, answer: io::Result<String>, activity: &str) -> Checked<String> {
+        answer.or_else(|error| {
             self.has_failed = true;
             if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
                 violated(HANG, format!("the worker hangs while {activity}"))
@@ -130,6 +162,10 @@ impl Process {
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
         socket.write_all(request.as_bytes())?;
+        self.read_line()
+    }
+
+    fn read_line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         let length = self.socket.by_ref().take(MAX_LINE).read_line(&mut line)?;
         match line.pop() {
@@ -144,7 +180,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         // A worker may still be printing why it failed, or flushing its output.
         const GRACE_MILLIS: u32 = 300;
-        let _ = self.socket.get_ref().shutdown(std::net::Shutdown::Both);
+        let _ = self.socket.get_ref().shutdown(Shutdown::Both);
         for _ in 0..GRACE_MILLIS {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return;

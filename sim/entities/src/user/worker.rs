@@ -280,7 +280,7 @@ impl Worker {
     }
 
     /// Returns a state with each of its maps as an object.
-    fn whole_state(&self, code: Code, kind: &str, version: &Version) -> String {
+    pub(super) fn whole_state(&self, code: Code, kind: &str, version: &Version) -> String {
         let maps = self.maps(code, kind);
         let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(&version.state);
         let (Ok(members), false) = (members, maps.is_empty()) else {
@@ -302,7 +302,7 @@ impl Worker {
         object(fields)
     }
 
-    fn maps(&self, code: Code, kind: &str) -> &[String] {
+    pub(super) fn maps(&self, code: Code, kind: &str) -> &[String] {
         let declared = self.greeting(code).manifest.types.get(kind);
         declared.map_or(&[], |declared| &declared.maps)
     }

@@ -1,0 +1,232 @@
+//! Chooses the entities of a backup with which each seed begins.
+//!
+//! The *representatives* are entities that together have every [feature](super::shapes), rarest
+//! first, and then as many combinations of features as the usual number of seeds can run. Each seed
+//! takes the next few, and a few arbitrary ones for what no feature shows.
+
+use super::shapes::Shape;
+use crate::message::Address;
+use chatroom_sim::random::Choice;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// How many features, and how many of their combinations, are counted for each type.
+const MAX_CLASSES: usize = 4_000;
+/// How many arbitrary entities are kept of each type.
+const LOTS: u64 = 64;
+/// The number of seeds over which the representatives are spread, and how many one may take.
+const SEEDS: usize = 100;
+const MIN_PER_SEED: usize = 2;
+const MAX_PER_SEED: usize = 5;
+const ARBITRARY_PER_SEED: u64 = 2;
+
+struct Member {
+    address: Address,
+    features: Vec<u64>,
+}
+
+/// The entities that have something in common.
+struct Class {
+    count: u64,
+    first: Arc<Member>,
+}
+
+#[derive(Default)]
+struct Classes(BTreeMap<u64, Class>);
+
+impl Classes {
+    fn add(&mut self, id: u64, count: u64, member: impl FnOnce() -> Arc<Member>) {
+        if let Some(class) = self.0.get_mut(&id) {
+            class.count += count;
+        } else if self.0.len() < MAX_CLASSES {
+            let first = member();
+            self.0.insert(id, Class { count, first });
+        }
+    }
+
+    fn merge(&mut self, later: Self) {
+        for (id, class) in later.0 {
+            self.add(id, class.count, || class.first);
+        }
+    }
+}
+
+#[derive(Default)]
+struct TypeCensus {
+    features: Classes,
+    combinations: Classes,
+    lots: Classes,
+}
+
+/// Counts the entities that have each feature, by type.
+#[derive(Default)]
+pub(super) struct Census(BTreeMap<String, TypeCensus>);
+
+impl Census {
+    pub(super) fn add(&mut self, kind: &str, key: &str, shape: &Shape) {
+        let features = shape.features();
+        let member = LazyCell::new(|| {
+            let (kind, key) = (kind.into(), key.into());
+            Arc::new(Member {
+                address: Address { kind, key },
+                features: features.clone(),
+            })
+        });
+        let member = || Arc::clone(&member);
+        let census = self.0.entry(kind.into()).or_default();
+        for feature in &features {
+            census.features.add(*feature, 1, member);
+        }
+        census.combinations.add(shape.combination(), 1, member);
+        let lot = Choice::seed(0).on(key).below(LOTS);
+        census.lots.add(lot, 1, member);
+    }
+
+    pub(super) fn merge(&mut self, later: Self) {
+        for (kind, later) in later.0 {
+            let census = self.0.entry(kind).or_default();
+            census.features.merge(later.features);
+            census.combinations.merge(later.combinations);
+            census.lots.merge(later.lots);
+        }
+    }
+
+    fn rarest_first(&self, classes: impl Fn(&TypeCensus) -> &Classes) -> Vec<(u64, &Member)> {
+        let mut all = Vec::from_iter(self.0.values().flat_map(|census| &classes(census).0));
+        all.sort_by_key(|(id, class)| (class.count, **id));
+        Vec::from_iter(all.into_iter().map(|(id, class)| (*id, &*class.first)))
+    }
+}
+
+pub(super) struct Samples {
+    representatives: Vec<Address>,
+    /// How many of them are needed for the features.
+    needed: usize,
+    /// The arbitrary entities of each type.
+    lots: Vec<Vec<Address>>,
+}
+
+impl Samples {
+    pub(super) fn choose(census: Census) -> Self {
+        let mut representatives = Vec::new();
+        let mut covered = BTreeSet::<u64>::new();
+        for (feature, member) in census.rarest_first(|census| &census.features) {
+            if !covered.contains(&feature) {
+                covered.extend(&member.features);
+                representatives.push(member.address.clone());
+            }
+        }
+        let needed = representatives.len();
+        for (_, member) in census.rarest_first(|census| &census.combinations) {
+            let has_room = representatives.len() < SEEDS * MAX_PER_SEED;
+            if has_room && !representatives.contains(&member.address) {
+                representatives.push(member.address.clone());
+            }
+        }
+        let lots = census.0.values().map(|census| {
+            let lots = census.lots.0.values();
+            lots.map(|lot| lot.first.address.clone()).collect()
+        });
+        Self {
+            representatives,
+            needed,
+            lots: lots.collect(),
+        }
+    }
+
+    pub(super) fn representatives(&self) -> &[Address] {
+        &self.representatives
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.representatives.len()
+    }
+
+    fn per_seed(&self) -> usize {
+        self.len().div_ceil(SEEDS).clamp(MIN_PER_SEED, MAX_PER_SEED)
+    }
+
+    /// Returns the indexes of a seed's representatives. After the first round through all of them,
+    /// each round has another order, so that others meet.
+    fn turn(&self, seed: u64) -> impl Iterator<Item = usize> {
+        let count = self.len() as u64;
+        let per_seed = count.min(self.per_seed() as u64);
+        (0..per_seed).map(move |slot| {
+            let position = seed.wrapping_mul(per_seed).wrapping_add(slot);
+            let mut order = Vec::from_iter(0..self.len());
+            if position >= count {
+                Choice::seed(position / count).shuffle(&mut order);
+            }
+            order[(position % count) as usize]
+        })
+    }
+
+    pub(super) fn of(&self, seed: u64) -> Vec<&Address> {
+        let arbitrary = (0..ARBITRARY_PER_SEED).filter_map(|slot| {
+            let choice = Choice::seed(seed).on("sample").at(slot);
+            choice.on("key").pick(choice.pick(&self.lots)?)
+        });
+        let representatives = self.turn(seed).map(|index| &self.representatives[index]);
+        let mut sample = Vec::new();
+        for address in representatives.chain(arbitrary) {
+            if !sample.contains(&address) {
+                sample.push(address);
+            }
+        }
+        sample
+    }
+
+    /// Returns a warning if these seeds leave out a feature.
+    pub(super) fn shortfall(&self, seeds: Range<u64>) -> Option<String> {
+        let round = self.len().div_ceil(self.per_seed());
+        // Twice as many seeds include a whole round.
+        let reached = seeds.take(2 * round).flat_map(|seed| self.turn(seed));
+        let reached = BTreeSet::from_iter(reached.filter(|index| *index < self.needed)).len();
+        (reached < self.needed).then(|| {
+            let (needed, enough) = (self.needed, self.needed.div_ceil(self.per_seed()));
+            format!(
+                "the seeds began with {reached} of the {needed} entities that stand for the shapes of the backup's data: use --seeds {enough} for all"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Entity `n` has the feature `n / 10`, and entity 777 has one of its own.
+    fn census(keys: Range<u64>) -> Census {
+        let mut census = Census::default();
+        for key in keys {
+            let mut shape = Shape::default();
+            shape.add(Choice::seed(key / 10));
+            shape.add(Choice::seed(0).on("rare").at((key == 777).into()));
+            census.add("T", &key.to_string(), &shape);
+        }
+        census
+    }
+
+    #[test]
+    fn seeds_reach_each_feature_and_begin_with_the_rarest() {
+        let mut whole = census(0..500);
+        whole.merge(census(500..3_000));
+        let samples = Samples::choose(whole);
+        assert_eq!(samples.of(0)[0].key, "777");
+        let sampled = (0..100).flat_map(|seed| samples.of(seed));
+        let features = sampled.map(|address| address.key.parse::<u64>().unwrap() / 10);
+        assert_eq!(BTreeSet::from_iter(features).len(), 300);
+        assert_eq!(samples.shortfall(0..75), None);
+        assert_eq!(samples.shortfall(u64::MAX / 8..u64::MAX), None);
+        let warning = samples.shortfall(0..74).unwrap();
+        assert!(warning.contains("296 of the 300") && warning.contains("--seeds 75"));
+    }
+
+    #[test]
+    fn nothing_is_sampled_if_every_entity_has_failed() {
+        let samples = Samples::choose(Census::default());
+        assert!(samples.of(3).is_empty() && samples.shortfall(0..1).is_none());
+    }
+}

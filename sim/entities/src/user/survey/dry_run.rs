@@ -1,0 +1,401 @@
+//! Runs each piece of an entity's pending work once against its stored state, and drops the effects.
+
+use super::findings::{Concern, Failure};
+use super::{Surveyor, verdict, version_of};
+use crate::MS;
+use crate::effect::{Answer, Edit, Effect};
+use crate::history::Version;
+use crate::message::{Reply, Task, tagged};
+use crate::read::Read;
+use crate::rollout::Code;
+use crate::user::shapes::Shape;
+use crate::user::worker::SERVABLE;
+use chatroom_agents::backup::saved::{Due, SavedEntity, Waiter, Work};
+use chatroom_entity_protocol::job::{Attempt, JOB_TYPE_PREFIX};
+use chatroom_entity_protocol::{
+    self as protocol, Assignment, Invocation, Lineage, Origin, Outcome, TaskId, Ticket,
+};
+use chatroom_sim::random::Choice;
+use std::cell::LazyCell;
+use std::io;
+use std::mem::discriminant;
+use std::rc::Rc;
+
+/// How often a run is tried that a failing mock may have spoilt.
+const TRIES: usize = 3;
+const TASK: u64 = 1;
+/// A `check` of no type, which tells only whether a handler has raised an exception.
+const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
+/// Stands for a result that can't be foreseen, to show whether its callback exists.
+const UNFORESEEN: Outcome<'_> = Outcome::Error(protocol::Code::Failed, "the result is not known");
+
+/// A handler or a job's function to run.
+#[derive(Clone, Copy)]
+pub(super) struct Trial<'a> {
+    pub(super) kind: &'a str,
+    pub(super) key: &'a str,
+    pub(super) id: &'a str,
+    pub(super) origin: Origin<'a>,
+    pub(super) invocation: Invocation<'a>,
+    pub(super) lineage: Lineage<'a>,
+    /// The milliseconds after the backup at which it would run.
+    pub(super) delay: u64,
+}
+
+pub(super) enum Ending {
+    Done(Answer),
+    Postponed(String),
+    Failed(Failure),
+}
+
+impl Ending {
+    pub(super) fn effects(&self) -> &[Effect] {
+        match self {
+            Self::Done(answer) => answer.effects(),
+            Self::Postponed(_) | Self::Failed(_) => &[],
+        }
+    }
+
+    fn reply(&self) -> Option<&Reply> {
+        self.effects().iter().find_map(|effect| {
+            let Effect::Return(reply) = effect else {
+                return None;
+            };
+            Some(reply)
+        })
+    }
+
+    /// Returns the state that it has written.
+    pub(super) fn state(&self) -> Option<&str> {
+        let Self::Done(answer) = self else {
+            return None;
+        };
+        Some(answer.state_after("")).filter(|state| !state.is_empty())
+    }
+
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Failed(own), Self::Failed(other)) => own.property == other.property,
+            _ => discriminant(self) == discriminant(other),
+        }
+    }
+}
+
+/// Returns what an effect does, without its data.
+fn gist(at: Choice, effect: &Effect) -> Choice {
+    match effect {
+        Effect::Return(reply) => at.on("return").on(&reply.code),
+        Effect::Reply { reply, .. } => at.on("reply").on(&reply.code),
+        Effect::Send { call, .. } => at.on("send").on(&call.target.handler),
+        Effect::Errand(errand) => at.on("errand").on(&errand.call.target.handler),
+        Effect::Timer { handler, .. } => at.on("timer").on(handler),
+        Effect::Ask { route, .. } => at.on("ask").on(route),
+        Effect::Map { map, .. } => at.on("map").on(map),
+        Effect::Defer => at.on("defer"),
+        Effect::Delete => at.on("delete"),
+        Effect::Cancel(_) => at.on("cancel"),
+        Effect::Event(_) => at.on("event"),
+        Effect::State(_) | Effect::Trace(_) => at,
+    }
+}
+
+/// Returns the version that an answer leaves, if it changes anything.
+fn version_after(entity: Option<SavedEntity<'_>>, answer: &Answer) -> Option<Version> {
+    let changes = |effect: &Effect| matches!(effect, Effect::State(_) | Effect::Map { .. });
+    if !answer.effects().iter().any(changes) {
+        return None;
+    }
+    let mut version = entity.map(version_of).unwrap_or_default();
+    version.state = answer.state_after(&version.state).into();
+    for effect in answer.effects() {
+        if let Effect::Map { map, edit } = effect {
+            let items = Rc::make_mut(&mut version.maps)
+                .entry(map.clone())
+                .or_default();
+            match edit {
+                Edit::Put { key, value } => drop(items.insert(key.clone(), value.clone())),
+                Edit::Remove { key } => drop(items.remove(key)),
+                Edit::Clear => items.clear(),
+            }
+        }
+    }
+    Some(version).filter(|version| !version.state.is_empty())
+}
+
+impl Surveyor<'_> {
+    /// Tries the work of `owner`, and adds what that does to its shape.
+    pub(super) fn try_work(
+        &mut self,
+        owner: SavedEntity<'_>,
+        work: &Work<'_>,
+        shape: &mut Shape,
+    ) -> io::Result<()> {
+        let own = |origin, invocation, lineage, delay| Trial {
+            kind: owner.kind,
+            key: owner.key,
+            id: "0-0-0-0",
+            origin,
+            invocation,
+            lineage,
+            delay,
+        };
+        let callback = |invocation, lineage, delay| {
+            own(Origin::Callback(UNFORESEEN), invocation, lineage, delay)
+        };
+        let of_waiter = |waiter| {
+            let Waiter::Entity {
+                kind,
+                key,
+                callback: waiting,
+                ..
+            } = waiter
+            else {
+                return None;
+            };
+            Some(Trial {
+                kind,
+                key,
+                ..callback(waiting.invocation, waiting.lineage, 0)
+            })
+        };
+        // Each run, if it can be foreseen, with the callback that gets its result.
+        let mut pairs = Vec::new();
+        for call in &work.calls {
+            let trial = Trial {
+                id: call.id,
+                ..own(call.origin, call.invocation, call.lineage, 0)
+            };
+            pairs.push((Some(trial), of_waiter(call.waiter)));
+        }
+        for timer in &work.timers {
+            let delay = match timer.due {
+                Due::After(delay) => delay,
+                Due::At(date) | Due::Every(_, Some(date)) => {
+                    date.saturating_sub(self.backup.date())
+                }
+                Due::Every(_, None) | _ => 0,
+            };
+            pairs.push((
+                Some(own(Origin::Timer, timer.invocation, timer.lineage, delay)),
+                None,
+            ));
+        }
+        for send in &work.sends {
+            let trial = Trial {
+                kind: send.route,
+                key: send.key,
+                ..own(Origin::Entity, send.invocation, send.lineage, send.delay)
+            };
+            let is_to_type = self
+                .backup
+                .entities()
+                .types()
+                .any(|kind| kind == send.route);
+            let then = send
+                .callback
+                .map(|it| callback(it, send.lineage, send.delay));
+            pairs.push((is_to_type.then_some(trial), then));
+        }
+        for job in &work.jobs {
+            let attempt = Attempt {
+                ticket: Ticket {
+                    epoch: 0,
+                    number: TASK,
+                },
+                number: job.failures + 1,
+                timeout: job.policy.timeout,
+                owner: owner.key,
+            };
+            let trial = Trial {
+                id: job.id,
+                ..own(Origin::Job(attempt), job.invocation, job.lineage, job.delay)
+            };
+            pairs.push((
+                Some(trial),
+                job.callback.map(|it| callback(it, job.lineage, job.delay)),
+            ));
+        }
+        let asked = work.asks.iter().filter_map(|ask| ask.callback);
+        pairs.extend(asked.map(|it| (None, Some(callback(it.invocation, it.lineage, 0)))));
+        pairs.extend(
+            work.deferred
+                .iter()
+                .map(|deferred| (None, of_waiter(deferred.waiter))),
+        );
+        for (first, then) in pairs {
+            if self.findings.is_conclusive() {
+                break;
+            }
+            let ending = first
+                .map(|trial| self.judge(owner, trial, shape))
+                .transpose()?;
+            let reply = ending.as_ref().and_then(Ending::reply);
+            let result = reply.map(|Reply { code, value }| format!("{code}\t{value}"));
+            if let Some(mut trial) = then {
+                let result = result.as_deref().and_then(|text| Outcome::parse(text).ok());
+                trial.origin = Origin::Callback(result.unwrap_or(UNFORESEEN));
+                self.judge(owner, trial, shape)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a trial in both versions, and records against `owner` what goes wrong in the new one.
+    fn judge(
+        &mut self,
+        owner: SavedEntity<'_>,
+        trial: Trial<'_>,
+        shape: &mut Shape,
+    ) -> io::Result<Ending> {
+        let handler = trial.invocation.handler;
+        let entity = self.backup.entities().get(trial.kind, trial.key);
+        let new = self.dry_run(Code::New, trial, entity)?;
+        let at = Choice::seed(0).on(owner.kind).on("has run").on(handler);
+        for effect in new.effects() {
+            shape.add(gist(at, effect));
+        }
+        if let Some(state) = new.state() {
+            self.backup
+                .outline()
+                .add_state(at, trial.kind, state, shape);
+        }
+        let mut is_old = false;
+        if self.worker.has_old() {
+            let old = self.dry_run(Code::Old, trial, entity)?;
+            is_old = old.is_like(&new);
+            // Where the versions differ is where a deploy can do harm.
+            for effect in new
+                .effects()
+                .iter()
+                .filter(|it| !old.effects().contains(it))
+            {
+                shape.add(gist(at.on("only new"), effect));
+            }
+            for effect in old
+                .effects()
+                .iter()
+                .filter(|it| !new.effects().contains(it))
+            {
+                shape.add(gist(at.on("only old"), effect));
+            }
+        }
+        let failure = match &new {
+            Ending::Done(_) => return Ok(new),
+            Ending::Postponed(reason) if is_old => {
+                self.findings
+                    .excuse(owner, Concern::OldPostpones(handler.into()), reason);
+                return Ok(new);
+            }
+            Ending::Postponed(reason) => Failure::new(SERVABLE, reason),
+            // The callback may never get such a result.
+            Ending::Failed(_) if trial.origin == Origin::Callback(UNFORESEEN) => return Ok(new),
+            Ending::Failed(failure) => failure.clone(),
+        };
+        shape.add(at.on("has failed").on(&failure.property));
+        match (is_old, trial.delay > self.horizon) {
+            (true, _) => {}
+            (false, true) => {
+                self.findings
+                    .note(owner, Concern::FailsLater(handler.into()), &failure.reason)
+            }
+            (false, false) => self.findings.suspect(owner, Some(handler), None, failure),
+        }
+        Ok(new)
+    }
+
+    /// Has a version run a trial against a stored entity, and check the state that this leaves.
+    pub(super) fn dry_run(
+        &mut self,
+        code: Code,
+        trial: Trial<'_>,
+        entity: Option<SavedEntity<'_>>,
+    ) -> io::Result<Ending> {
+        let mut ending = self.try_once(code, trial, entity);
+        for _ in 1..TRIES {
+            let is_job = matches!(trial.origin, Origin::Job(_));
+            let is_setback = |reply: &Reply| is_job && !reply.is_ok() && reply.code != "refused";
+            if !matches!(ending, Ending::Postponed(_)) && !ending.reply().is_some_and(is_setback) {
+                break;
+            }
+            ending = self.try_once(code, trial, entity);
+        }
+        if let Ending::Failed(failure) = &ending {
+            self.findings.lost_workers += usize::from(failure.ends_worker);
+            // Until then, a worker repeats its verdict on an exception.
+            self.worker.reset(0)?;
+        }
+        Ok(ending)
+    }
+
+    fn try_once(
+        &mut self,
+        code: Code,
+        trial: Trial<'_>,
+        entity: Option<SavedEntity<'_>>,
+    ) -> Ending {
+        let log_time =
+            entity.map_or_else(|| self.backup.entities().log_time(), SavedEntity::log_time);
+        // The simulation's parser expects a timer's arguments as the simulation stores them.
+        let arguments = match trial.origin == Origin::Timer {
+            true => tagged(0, trial.invocation.arguments),
+            false => trial.invocation.arguments.into(),
+        };
+        let mut task = protocol::Task {
+            entity_type: trial.kind,
+            key: trial.key,
+            id: trial.id,
+            time: log_time.saturating_add(trial.delay),
+            crashes: 0,
+            origin: trial.origin,
+            invocation: Invocation {
+                arguments: &arguments,
+                ..trial.invocation
+            },
+            state: entity.map_or("", |entity| entity.state),
+            lineage: trial.lineage,
+            date: None,
+        };
+        let job_type;
+        if let Origin::Job(_) = trial.origin {
+            job_type = [JOB_TYPE_PREFIX, trial.invocation.handler].concat();
+            (task.entity_type, task.key, task.state) = (&job_type, trial.invocation.handler, "");
+        }
+        let line = Assignment {
+            id: TaskId(TASK),
+            task,
+        }
+        .to_string();
+        let task = Task::parse(&line).expect("servers send such tasks");
+        let date = (self.backup.date().saturating_add(trial.delay)).saturating_mul(MS);
+        let stored = LazyCell::new(|| {
+            let events = entity
+                .into_iter()
+                .flat_map(SavedEntity::events)
+                .map(String::from);
+            (
+                entity.map(version_of).unwrap_or_default().maps,
+                Vec::from_iter(events),
+            )
+        });
+        let read = |read: &Read| read.data(&stored.0, &stored.1);
+        let answer = match self.worker.converse(code, &task, date, &read) {
+            Ok((_, Answer::Again(reason))) => return Ending::Postponed(reason),
+            Ok((_, answer)) => answer,
+            Err(violation) => return Ending::Failed(violation.into()),
+        };
+        let request = match (version_after(entity, &answer), answer.effects()) {
+            (Some(version), _) => self.check_request(code, trial.kind, trial.key, &version),
+            (None, [Effect::Return(reply)]) if reply.code == "failed" => CHECK_NOTHING.into(),
+            (None, _) => return Ending::Done(answer),
+        };
+        let timeout = self.timeout_for(&request);
+        match self
+            .worker
+            .process(code)
+            .exchange(&request, timeout, "checking invariants")
+        {
+            Ok(checked) => verdict(&checked).map_or(Ending::Done(answer), Ending::Failed),
+            Err(violation) => Ending::Failed(violation.into()),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Tries the workload's calls on each representative. A seed makes only a few calls to each of its
+//! entities, and may miss the one handler that can't cope with a rare state.
+
+use super::Surveyor;
+use super::dry_run::{Ending, Trial};
+use super::findings::{Concern, Findings};
+use crate::directive::{ClientCall, Directive};
+use crate::rollout::Code;
+use crate::user::samples::Samples;
+use chatroom_agents::backup::saved::SavedEntity;
+use chatroom_entity_protocol::{Invocation, Lineage, Origin};
+use chatroom_manifest::VERSION_FIELD;
+use serde_json::{Map, Value};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+/// From how many seeds, each of how many calls, the calls are taken.
+const SEEDS: u64 = 8;
+const CALLS: u64 = 30;
+/// How many calls with different arguments each handler gets.
+const VARIANTS: usize = 3;
+const MAX_TRIALS: usize = 8_000;
+
+/// The calls to one type, and the fields that each version writes into a new entity.
+#[derive(Default)]
+struct Calls {
+    calls: Vec<ClientCall>,
+    new_fields: BTreeSet<String>,
+    old_fields: BTreeSet<String>,
+}
+
+fn trial(ClientCall { call, lineage, .. }: &ClientCall) -> Trial<'_> {
+    Trial {
+        kind: &call.target.entity.kind,
+        key: &call.target.entity.key,
+        id: "0-0-0-0",
+        origin: Origin::Client,
+        invocation: Invocation {
+            handler: &call.target.handler,
+            arguments: &call.arguments,
+        },
+        lineage: Lineage {
+            caller: &lineage.caller,
+            trace: "",
+        },
+        delay: 0,
+    }
+}
+
+fn members(state: Option<&str>) -> Map<String, Value> {
+    serde_json::from_str(state.unwrap_or_default()).unwrap_or_default()
+}
+
+fn has_data(value: &Value) -> bool {
+    !["null", "false", "0", "0.0", "\"\"", "[]", "{}"].contains(&&*value.to_string())
+}
+
+impl Surveyor<'_> {
+    pub(in crate::user) fn try_workload(
+        &mut self,
+        samples: &Samples,
+        findings: &mut Findings,
+    ) -> io::Result<()> {
+        std::mem::swap(&mut self.findings, findings);
+        let by_type = self.gather_calls()?;
+        let entities = samples.representatives().iter();
+        let entities = entities.filter_map(|address| self.backup.get(address));
+        let trials = entities.flat_map(|entity| {
+            let own = by_type.get(entity.kind).into_iter();
+            own.flat_map(move |own| own.calls.iter().map(move |call| (entity, own, call)))
+        });
+        for (entity, own, call) in trials.take(MAX_TRIALS) {
+            if self.findings.is_conclusive() {
+                break;
+            }
+            let mut call = call.clone();
+            call.call.target.entity.key = entity.key.into();
+            let ending = self.dry_run(Code::New, trial(&call), Some(entity))?;
+            self.compare_fields(entity, own, &ending);
+            if let Ending::Failed(failure) = &ending
+                && !(self.worker.has_old()
+                    && self
+                        .dry_run(Code::Old, trial(&call), Some(entity))?
+                        .is_like(&ending))
+            {
+                let handler = call.call.target.handler.clone();
+                self.findings
+                    .suspect(entity, Some(&handler), Some(call), failure.clone());
+            }
+        }
+        std::mem::swap(&mut self.findings, findings);
+        Ok(())
+    }
+
+    /// Returns some calls of each handler, except those that fail even at a new entity. Ordinary
+    /// runs find these.
+    fn gather_calls(&mut self) -> io::Result<BTreeMap<String, Calls>> {
+        let mut variants = BTreeMap::<_, Vec<ClientCall>>::new();
+        for seed in 0..SEEDS {
+            for directive in self.worker.workload(Code::New, seed, CALLS)? {
+                let Directive::Call(made) = directive else {
+                    continue;
+                };
+                let target = &made.call.target;
+                let handler = (target.entity.kind.clone(), target.handler.clone());
+                let known = variants.entry(handler).or_default();
+                let is_new = known
+                    .iter()
+                    .all(|known| known.call.arguments != made.call.arguments);
+                if is_new && known.len() < VARIANTS {
+                    known.push(made);
+                }
+            }
+        }
+        self.worker.reset(0)?;
+        let mut by_type = BTreeMap::<String, Calls>::new();
+        for made in variants.into_values().flatten() {
+            if self.findings.is_conclusive() {
+                break;
+            }
+            let own = by_type
+                .entry(made.call.target.entity.kind.clone())
+                .or_default();
+            if self.worker.has_old() {
+                let old = self.dry_run(Code::Old, trial(&made), None)?;
+                own.old_fields.extend(members(old.state()).keys().cloned());
+            }
+            let new = self.dry_run(Code::New, trial(&made), None)?;
+            own.new_fields.extend(members(new.state()).keys().cloned());
+            if !matches!(new, Ending::Failed(_)) {
+                own.calls.push(made);
+            }
+        }
+        Ok(by_type)
+    }
+
+    /// Warns if a field may have been renamed. A worker keeps a field that it does not know, so the
+    /// sign is a field that a call leaves in a stored state, and does not write into a new one.
+    fn compare_fields(&mut self, entity: SavedEntity<'_>, own: &Calls, ending: &Ending) {
+        let is_added = |field: &&String| {
+            *field != VERSION_FIELD
+                && !own.old_fields.contains(*field)
+                && !self.backup.outline().has_field(entity.kind, field)
+        };
+        let Some(added) = own.new_fields.iter().find(is_added) else {
+            return;
+        };
+        let (before, after) = (members(Some(entity.state)), members(ending.state()));
+        if before.get(VERSION_FIELD) != after.get(VERSION_FIELD) {
+            return;
+        }
+        for (field, value) in &before {
+            let was_known = own.old_fields.is_empty() || own.old_fields.contains(field);
+            let is_kept = after.get(field) == Some(value) && has_data(value);
+            if was_known && is_kept && !own.new_fields.contains(field) {
+                let concern = Concern::Renamed(field.clone(), added.clone());
+                self.findings.note(entity, concern, "");
+            }
+        }
+    }
+}
