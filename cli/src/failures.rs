@@ -3,7 +3,7 @@
 //! A *plan* lists the requests and faults of one simulated run, and so reproduces it.
 
 use crate::failure::Failure;
-use crate::output::print_line;
+use crate::output::{print_line, shell_path};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::shrink::Budget;
@@ -25,6 +25,20 @@ pub struct Failures {
 /// command's name, as in `chatroom sim`.
 pub(crate) fn replay(program: &str, subject: &dyn AnySubject) -> String {
     format!("{program} replay{}", subject.options())
+}
+
+/// Prints a failure, and the command that replays its plan, if that is in a file.
+pub(crate) fn print_failure(mut failed: FailedRun) -> Result<(), Failure> {
+    // The simulator knows no shell, so it would leave the path unquoted.
+    let Some(path) = failed.path.take() else {
+        return print_line(failed);
+    };
+    print_line(format_args!(
+        "{failed}\nplan: {}\nreplay: {} {}",
+        path.display(),
+        failed.replay,
+        shell_path(&path)
+    ))
 }
 
 /// The error for a file that cannot be written.
@@ -58,7 +72,7 @@ pub fn report_failure(
             failed
                 .save(folder)
                 .map_err(|error| write_error(folder, &error))?;
-            print_line(&failed)?;
+            print_failure(failed)?;
             let options = subject.options();
             print_line(format_args!(
                 "full plan: {program} run{options} --seed {seed} --profile {profile} --output FILE"

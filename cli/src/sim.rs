@@ -6,11 +6,11 @@
 //! with further commands can use them individually.
 
 use crate::failure::Failure;
-use crate::failures::replay;
 pub use crate::failures::{Failures, report_failure, write_error};
+use crate::failures::{print_failure, replay};
 use crate::input;
 pub use crate::input::duration;
-use crate::output::{print, print_error, print_line};
+use crate::output::{print, print_error, print_line, shell_path};
 use crate::output_format::OutputFormat;
 pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
@@ -239,7 +239,7 @@ impl Replay {
         let failed = FailedRun::of_plan(subject, plan, budget, &replay(program, subject));
         if let Some(mut failed) = failed.map_err(invalid_plan)? {
             failed.path = Some(self.plan.clone());
-            print_line(&failed)?;
+            print_failure(failed)?;
         }
         Ok(ExitCode::FAILURE)
     }
@@ -286,7 +286,7 @@ impl Shrink {
         print_line(format_args!(
             "replay: {} {}",
             replay(program, subject),
-            into.display()
+            shell_path(into)
         ))?;
         Ok(ExitCode::SUCCESS)
     }

@@ -142,7 +142,7 @@ impl Up {
         let ready = |address: &str, client_ports: &[u16]| {
             let mut text = format!("{about} at\n\n    {address}\n\n");
             let joins = has_rooms && !client_ports.is_empty();
-            if let (true, Some(program)) = (joins, env::args().next()) {
+            if let (true, Some(program)) = (joins, env::args_os().next().map(output::shell_word)) {
                 let ports: String = client_ports
                     .iter()
                     .take(2)

@@ -14,13 +14,13 @@
 
 mod leases;
 
-use crate::pool::shell_quoted;
 use crate::workers::{START_TIMEOUT, Source, WorkerId, Workers, unexpected};
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use chatroom_entity_protocol::{
     Assignment, Code, Effect, FromWorker, Hello, MANIFEST, Origin, Outcome, Task, TaskId, ToWorker,
 };
 use chatroom_manifest::Manifest;
+use chatroom_serve::output::shell_word;
 use leases::{End, Leases, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -92,7 +92,7 @@ impl Attempt {
         if let Ok(task) = Task::parse(&self.fields)
             && let Origin::Job(attempt) = task.origin
         {
-            let (function, owner) = (&self.function, shell_quoted(attempt.owner));
+            let (function, owner) = (&self.function, shell_word(attempt.owner));
             warn!(
                 "task {function} of {owner}: attempt {}: {what}",
                 attempt.number

@@ -34,6 +34,7 @@ use chatroom_entity_protocol::{
     Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
 };
 use chatroom_manifest::{Manifest, next_date};
+use chatroom_serve::output::shell_word;
 pub(crate) use claims::Claim;
 use claims::Claims;
 use reads::Reads;
@@ -458,7 +459,7 @@ impl Pool {
 
     fn blame(&mut self, io: &mut impl Io, task: Task, what: &str) {
         let [kind, key, handler] = task.names();
-        let (key, options) = (shell_quoted(key), &self.repair_options);
+        let (key, options) = (shell_word(key), &self.repair_options);
         if task.crashes < MAX_CRASHES - 1 {
             warn!("{}, the worker {what}", task.place());
         } else {
@@ -659,16 +660,6 @@ fn failed(why: &str) -> String {
 fn parse_hello(message: &str) -> Result<Vec<String>, String> {
     let types = BTreeSet::from_iter(Hello::parse(message)?.types);
     Ok(types.into_iter().map(str::to_owned).collect())
-}
-
-/// Quotes a word for a command that an operator may paste into a shell.
-pub(crate) fn shell_quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-./:@".contains(&byte);
-    if word.bytes().all(is_plain) && !word.starts_with('-') {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]

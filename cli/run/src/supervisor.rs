@@ -7,7 +7,7 @@ use crate::inbox::Inbox;
 use crate::init;
 use crate::jobs::{self, Jobs};
 use crate::options::Options;
-use crate::pool::{Pool, TICK, shell_quoted};
+use crate::pool::{Pool, TICK};
 use crate::program::Program;
 use crate::relay::{Relay, Schedulers};
 use crate::servers::Servers;
@@ -19,7 +19,7 @@ use chatroom_http::{Application, Gateway, Reply};
 use chatroom_manifest::{Manifest, Type};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::logging::{self, Verbosity};
-use chatroom_serve::output::print_line;
+use chatroom_serve::output::{print_line, shell_path, shell_word};
 use chatroom_serve::process::LIMITS;
 use chatroom_tls::{Credentials, Files, Identity};
 use std::hash::{BuildHasher, RandomState};
@@ -113,11 +113,11 @@ pub fn run(
         )
     };
     let (children, _reaper) = Children::new().map_err(system_failure)?;
-    let grid = shell_quoted(&site.grid.to_string_lossy());
+    let grid = shell_path(&site.grid);
     let pool = Pool::new(
         options.call_timeout,
         options.concurrency.into(),
-        format!("--server {}", site.servers[0]),
+        format!("--server {}", shell_word(site.servers[0].to_string())),
     );
     let jobs = Jobs::new(format!(
         "{:016x}",

@@ -1,7 +1,8 @@
 //! A task: a call of an entity on one state, which a worker has to run.
 
-use crate::pool::{Claim, shell_quoted};
+use crate::pool::Claim;
 use chatroom_entity_protocol::{self as protocol, OriginKind};
+use chatroom_serve::output::shell_word;
 use std::rc::Rc;
 
 /// How a run has exceeded its deadline.
@@ -56,6 +57,6 @@ impl Task {
             return "in the gateway's hook".into();
         }
         let [kind, key, handler] = self.names();
-        format!("{kind} {}: in {handler}", shell_quoted(key))
+        format!("{kind} {}: in {handler}", shell_word(key))
     }
 }

@@ -30,6 +30,7 @@ mod replay;
 mod serve;
 #[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
 pub mod settings;
+mod shell;
 mod stderr;
 pub mod switch;
 

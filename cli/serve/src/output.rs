@@ -1,5 +1,6 @@
 //! Output of commands: results on standard output, diagnostics on standard error.
 
+pub use crate::shell::{shell_path, shell_word};
 pub use crate::stderr::print_error;
 
 use crate::failure::Failure;

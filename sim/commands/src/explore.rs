@@ -2,7 +2,7 @@
 
 use super::{ServerOptions, program};
 use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_line;
+use chatroom_cli::output::{print_line, shell_path};
 use chatroom_cli::sim::{Failures, duration, write_error};
 use chatroom_sim::explore::{
     AnyModel, Bounds, Found, Limit, MAX_EVENTS, MAX_SERVERS, Path, Reduction, Report, Start, Walked,
@@ -147,8 +147,9 @@ impl Explore {
             .and_then(|()| fs::write(&plan, text.to_string()))
             .map_err(|e| write_error(&plan, &e))?;
         print_walk(&model.walk(&bounds, &path.steps))?;
-        let (plan, options) = (plan.display(), self.options.subject()?.options());
-        print_line(format_args!("plan: {plan}"))?;
+        print_line(format_args!("plan: {}", plan.display()))?;
+        let plan = shell_path(&plan);
+        let options = self.options.subject()?.options();
         let program = program();
         print_line(format_args!("replay: {program} replay{options} {plan}"))?;
         print_line(format_args!(

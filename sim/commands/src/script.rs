@@ -2,7 +2,7 @@
 
 use chatroom_cli::failure::Failure;
 use chatroom_cli::input;
-use chatroom_cli::output::{print, print_error, print_line};
+use chatroom_cli::output::{print, print_error, print_line, shell_path};
 use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{range, write_error};
 use chatroom_sim::plan::MAX_TEXT;
@@ -140,13 +140,14 @@ impl Script {
             if self.format.is_none() {
                 print(&printed.output)?;
             }
-            print_error(format!("replay: chatroom sim replay {}\n", output.display()).as_bytes());
+            print_error(format!("replay: chatroom sim replay {}\n", shell_path(output)).as_bytes());
         }
         if let Some(format) = self.format {
             let seed = self.seeds.start;
             let again = format!(
-                "chatroom sim script --print --seeds {seed}..{} {shown}",
-                seed + 1
+                "chatroom sim script --print --seeds {seed}..{} {}",
+                seed + 1,
+                shell_path(path)
             );
             let page = Page {
                 title: &format!("A run of {shown}"),
@@ -209,7 +210,7 @@ impl Script {
                 print_line(format_args!(
                     "  chatroom sim script --print --seeds {seed}..{} {}",
                     seed + 1,
-                    path.display()
+                    shell_path(path)
                 ))?;
             }
         }

@@ -683,9 +683,3 @@ fn a_hello_needs_the_version_and_plain_names() {
         assert!(parse_hello(wrong).is_err(), "{wrong}");
     }
 }
-
-#[test]
-fn keys_are_quoted_for_the_shell() {
-    assert_eq!(shell_quoted("ann-1"), "ann-1");
-    assert_eq!(shell_quoted("it's $HOME"), r"'it'\''s $HOME'");
-}
