@@ -1,23 +1,41 @@
 //! `chatroom test`: runs an application's entities in the simulator.
 
+mod export;
+mod git;
+mod hint;
+mod interrupt;
+mod old;
+mod progress;
+mod scratch;
+mod search;
+mod turns;
+mod workers;
+
 use chatroom_agents::Composition;
 use chatroom_cli::input::{duration, read, utf8};
 use chatroom_cli::sim::range;
-use chatroom_run::{Mode, Program};
+use chatroom_run::Program;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
-use chatroom_sim_entities::{ApplicationTest, Counterexample, Coverage};
-use clap::Args;
+use chatroom_sim_entities::Counterexample;
+use clap::{Args, value_parser};
+use interrupt::Interrupt;
+use old::Old;
+use progress::Progress;
+use search::{Search, Verdict};
+use std::io::IsTerminal;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs, io};
+use workers::Workers;
 
-/// The variable for [`report_warnings`]. It is private, so its name lacks the prefix `CHATROOM_`.
+/// The variable for [`pass_on_warnings`]. It is private, so its name lacks the prefix `CHATROOM_`.
 const WARNINGS_FILE: &str = "_ENTITY_TEST_WARNINGS";
+const HANG_AFTER: &str = "10s";
 
 /// Test an application's entities under simulated crashes, partitions and repeated calls.
 #[derive(Debug, Args)]
@@ -27,6 +45,10 @@ EXAMPLE
 
         chatroom test bank.py --seeds 1000
         chatroom test bank.py --replay sim-failures/bank-seed-7.plan
+
+    Rehearse the deploy of your changes over the last commit, on the data of a backup:
+
+        chatroom test bank.py --old HEAD --from bank.backup
 
 EXIT STATUS
     0  no violation
@@ -46,6 +68,16 @@ pub(crate) struct Test {
     /// Run only the calls and faults that a failed test has saved in this file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
     replay: Option<PathBuf>,
+    /// Simulate the deploy of APP over this version: its main file or executable, a folder that has
+    /// it, or a git revision of a Python application. REVISION:PATH names a file that has moved.
+    #[arg(long, value_name = "FILE|REVISION")]
+    old: Option<PathBuf>,
+    /// After the deploy, also go back to the old version.
+    #[arg(long, requires = "old")]
+    rollback: bool,
+    /// How far a run from a backup looks ahead. The default is 30d.
+    #[arg(long, value_parser = timeout, value_name = "TIME")]
+    horizon: Option<Duration>,
     /// A further Python file with invariants, workloads or mocks. May be repeated.
     #[arg(long, value_name = "FILE")]
     tests: Vec<PathBuf>,
@@ -56,8 +88,16 @@ pub(crate) struct Test {
     #[arg(long, value_name = "FOLDER", default_value = "sim-failures")]
     failures: PathBuf,
     /// After how much real time a handler counts as hanging, such as 30s or 2m.
-    #[arg(long, value_parser = timeout, value_name = "TIME", default_value = "10s")]
+    #[arg(long, value_parser = timeout, value_name = "TIME", default_value = HANG_AFTER)]
     hang_after: Duration,
+    /// How long a Python handler may sleep before it is stopped and tried again, as with `chatroom
+    /// run`. The default is 30s.
+    #[arg(long, value_parser = timeout, value_name = "TIME")]
+    call_timeout: Option<Duration>,
+    /// How many seeds run at once, each in a worker of its own. The default is the number of
+    /// processors. The report does not depend on it.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
+    jobs: Option<u16>,
 }
 
 /// Parses a duration above zero. A bare number counts seconds.
@@ -89,62 +129,105 @@ impl Test {
 
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
         let seeds = self.seeds()?;
-        let name = self.application.display();
-        let unusable = |error: io::Error| {
-            Failure::usage(
-                format!("cannot test {name}: {error}"),
-                "docs/entities/ENTITIES.md in Chatroom's source describes applications and their tests",
-            )
-        };
         let agents = match &self.grid {
             Some(path) => GridFile::read(path)?.agents(&agents::types())?,
             None => Composition::default(),
         };
-        if !self.tests.is_empty() && self.application.extension() != Some("py".as_ref()) {
-            return Err(Failure::usage(
-                format!("--tests with {name}: expected a Python application"),
-                "an executable contains its own invariants, workloads and mocks",
-            ));
-        }
-        let program = Program::new(&self.application).map_err(unusable)?;
-        let timeout = self.hang_after;
-        let mut test = ApplicationTest::new(move || program.spawn(Mode::Test), agents, timeout)
-            .map_err(unusable)?;
-        for file in &self.tests {
-            test.load_tests(file).map_err(unusable)?;
-        }
-        let scope = if let Some(path) = &self.replay {
-            if let Some(found) = test.replay(&read_plan(path)?).map_err(unusable)? {
-                print_line(found)?;
-                return Ok(ExitCode::FAILURE);
-            }
-            path.display().to_string()
-        } else {
-            for seed in seeds.clone() {
-                if let Some(found) = test.run_seed(seed).map_err(unusable)? {
-                    print_line(&found)?;
-                    self.save(&found)?;
-                    return Ok(ExitCode::FAILURE);
-                }
-            }
-            counted(seeds.end - seeds.start, "seed")
+        self.check_python_options()?;
+        let program = Program::new(&self.application).map_err(|error| self.unusable(error))?;
+        let plan = self.replay.as_deref().map(read_plan).transpose()?;
+        let interrupt = Interrupt::catch().map_err(|error| self.unusable(error))?;
+        let old = self
+            .old
+            .as_ref()
+            .map(|old| Old::find(old, &self.application));
+        let old = old.transpose()?;
+        let export = old.as_ref().and_then(Old::export);
+        let workers = Workers::new(export.cloned());
+        let progress = Progress::new();
+        let search = Search {
+            options: self,
+            agents,
+            program,
+            old: old.as_ref(),
+            workers: &workers,
+            progress: &progress,
         };
-        let totals = test.totals();
-        print_line(format_args!(
-            "no violation in {scope}: {} calls ({} got an error), {} handler runs ({} repeated), {}",
-            totals.calls,
-            totals.errors,
-            totals.runs,
-            totals.repeats,
-            test.coverage()
-                .map_or("invariants not reported by this worker".into(), evaluated)
-        ))?;
-        report_warnings(&test.coverage().map(warnings).unwrap_or_default())?;
-        Ok(ExitCode::SUCCESS)
+        let verdict = interrupt.watch(
+            || match &plan {
+                Some(plan) => search.replay(plan),
+                None => search.run(&seeds),
+            },
+            || {
+                // `simulate` would make it a part of the report.
+                if !is_under_simulate() {
+                    progress.tick(columns(&io::stderr()));
+                }
+            },
+            || progress.make_way(|| workers.stop()),
+            || export.iter().for_each(|export| export.remove()),
+        );
+        progress.make_way(|| {});
+        let hide = |text: String| export.map_or(text.clone(), |export| export.hide(&text));
+        let columns = columns(&io::stdout());
+        match verdict.map_err(|error| self.unusable(hide(error.to_string())))? {
+            Verdict::Violated(found) => {
+                print_line(hide(format!("{found:columns$}")))?;
+                if plan.is_none() {
+                    let hint = hint::replay(self, old.as_ref(), &self.save(&found)?);
+                    print_line(format_args!("replay: {hint}"))?;
+                }
+                Ok(ExitCode::FAILURE)
+            }
+            Verdict::Passed(summary) => {
+                let scope = match (&self.replay, seeds.end - seeds.start) {
+                    (Some(path), _) => path.display().to_string(),
+                    (None, 1) => "1 seed".into(),
+                    (None, count) => format!("{count} seeds"),
+                };
+                print_line(hide(summary.report(
+                    &scope,
+                    is_python(&self.application),
+                    columns,
+                )))?;
+                pass_on_warnings(&hide(summary.warnings().join("\n")))?;
+                Ok(ExitCode::SUCCESS)
+            }
+        }
     }
 
-    /// Saves the plan of a failure, and prints the command that replays it.
-    fn save(&self, found: &Counterexample) -> Result<(), Failure> {
+    fn check_python_options(&self) -> Result<(), Failure> {
+        let (option, hint) = if is_python(&self.application) {
+            return Ok(());
+        } else if !self.tests.is_empty() {
+            (
+                "--tests",
+                "an executable contains its own invariants, workloads and mocks",
+            )
+        } else if self.call_timeout.is_some() {
+            (
+                "--call-timeout",
+                "an executable's handlers take real time, which --hang-after limits",
+            )
+        } else {
+            return Ok(());
+        };
+        let name = self.application.display();
+        Err(Failure::usage(
+            format!("{option} with {name}: expected a Python application"),
+            hint,
+        ))
+    }
+
+    fn unusable(&self, error: impl std::fmt::Display) -> Failure {
+        Failure::usage(
+            format!("cannot test {}: {error}", self.application.display()),
+            "docs/entities/ENTITIES.md in Chatroom's source describes applications and their tests",
+        )
+    }
+
+    /// Saves the plan of a failure, and returns where.
+    fn save(&self, found: &Counterexample) -> Result<PathBuf, Failure> {
         let stem = self.application.file_stem().unwrap_or_default().display();
         let path = self
             .failures
@@ -157,62 +240,40 @@ impl Test {
                     "name another folder with --failures",
                 )
             })?;
-        let grid = self
-            .grid
-            .as_ref()
-            .map(|grid| format!(" --grid {}", grid.display()));
-        let tests = self
-            .tests
-            .iter()
-            .map(|file| format!(" --tests {}", file.display()));
-        print_line(format_args!(
-            "replay: chatroom test {}{}{} --replay {}",
-            self.application.display(),
-            tests.collect::<String>(),
-            grid.unwrap_or_default(),
-            path.display()
-        ))
+        Ok(path)
     }
 }
 
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+fn is_python(application: &Path) -> bool {
+    application.extension() == Some("py".as_ref())
 }
 
-fn evaluated(coverage: &Coverage) -> String {
-    let counts = coverage.invariants.iter().map(|(_, count)| *count);
-    let invariants = counts.clone().filter(|count| *count > 0).count();
-    format!(
-        "{} evaluated ({})",
-        counted(invariants as u64, "invariant"),
-        counted(counts.fold(0, u64::saturating_add), "time")
-    )
+fn is_under_simulate() -> bool {
+    env::var_os(WARNINGS_FILE).is_some()
 }
 
-fn warnings(coverage: &Coverage) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if coverage.invariants.is_empty() {
-        warnings.push("found no invariant, so only the built-in properties were checked".into());
-    }
-    for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
-        warnings.push(format!(
-            "the invariant {name} was never evaluated: no entity of its type stored a state"
-        ));
-    }
-    warnings.extend_from_slice(&coverage.warnings);
-    warnings
+/// Returns how wide the lines on a stream may be.
+fn columns(stream: &impl IsTerminal) -> usize {
+    const DEFAULT: u16 = 100;
+    /// A narrower line could tell nothing.
+    const MIN: u16 = 40;
+    let chosen = env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
+    let terminal = stream.is_terminal().then(crossterm::terminal::window_size);
+    let columns = chosen.or_else(|| Some(terminal?.ok()?.columns));
+    columns
+        .filter(|columns| *columns > 0)
+        .unwrap_or(DEFAULT)
+        .max(MIN)
+        .into()
 }
 
-/// Prints the warnings. Python's `simulate` names a file in which it gets them too, one on each
-/// line, so that it need not search the report.
-fn report_warnings(warnings: &[String]) -> Result<(), Failure> {
-    for warning in warnings {
-        print_line(format_args!("warning: {warning}"))?;
-    }
+/// Python's `simulate` names a file in which it gets the warnings, one on each line, so that it need
+/// not search the report.
+fn pass_on_warnings(warnings: &str) -> Result<(), Failure> {
     let Some(path) = env::var_os(WARNINGS_FILE) else {
         return Ok(());
     };
-    fs::write(&path, warnings.join("\n")).map_err(|error| {
+    fs::write(&path, warnings).map_err(|error| {
         let hint = format!("remove the variable {WARNINGS_FILE}");
         Failure::denied(format!("cannot write {}: {error}", path.display()), hint)
     })

@@ -67,8 +67,22 @@ impl Program {
     /// # Errors
     /// The process can't be started.
     pub fn spawn(&self, mode: Mode) -> io::Result<(Child, UnixStream)> {
+        self.spawn_with(mode, |_| {})
+    }
+
+    /// Like [`spawn`](Self::spawn), but `adjust` may first redirect the worker's output, or add to
+    /// its environment.
+    ///
+    /// # Errors
+    /// The process can't be started.
+    pub fn spawn_with(
+        &self,
+        mode: Mode,
+        adjust: impl FnOnce(&mut Command),
+    ) -> io::Result<(Child, UnixStream)> {
         let (ours, theirs) = UnixStream::pair()?;
         let mut command = self.command(mode, None)?;
+        adjust(&mut command);
         Ok((command.stdin(OwnedFd::from(theirs)).spawn()?, ours))
     }
 

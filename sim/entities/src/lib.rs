@@ -41,7 +41,9 @@ mod waits;
 
 pub use servers::EntityServers;
 #[cfg(unix)]
-pub use user::{ApplicationTest, Backup, Counterexample, Coverage, Finding, Growth, Limit, Totals};
+pub use user::{
+    ApplicationTest, Backup, Counterexample, Coverage, Finding, Growth, Limit, Summary, Totals,
+};
 
 use chatroom_sim::observer::Violation;
 

@@ -1,6 +1,7 @@
 //! The check of a user's application, for `chatroom test`.
 
 mod backup;
+mod columns;
 mod coverage;
 mod deploy;
 mod limits;
@@ -11,6 +12,7 @@ mod samples;
 mod shapes;
 mod shrink;
 mod story;
+mod summary;
 mod survey;
 mod worker;
 mod workload;
@@ -19,12 +21,12 @@ pub use backup::Backup;
 pub use coverage::Coverage;
 pub use limits::Limit;
 pub use overflow::Growth;
+pub use summary::Summary;
 
 use crate::directive::Fault;
 use crate::endless::DROPPED_TIMER;
 use crate::generate::{add_pauses, add_workload, sparse_faults};
 use crate::grid::Grid;
-use crate::history::Entry;
 use crate::message::Target;
 use crate::rollout::{Code, Rollout};
 use crate::simulation::{Detail, Outcome, simulate};
@@ -39,6 +41,7 @@ use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
+use story::Story;
 use worker::Worker;
 
 /// The note that marks a plan as one for a user's application.
@@ -54,8 +57,7 @@ pub struct ApplicationTest {
     backup: Option<Arc<Backup>>,
     limits: Vec<Limit>,
     growth: Growth,
-    totals: Totals,
-    coverage: Option<Coverage>,
+    summary: Summary,
 }
 
 /// What the runs of a test have covered, not counting those for shrinking.
@@ -73,7 +75,7 @@ pub struct Totals {
 }
 
 /// A run that violates a property. It is displayed as the violation, followed by the handler runs
-/// and faults that led to it.
+/// and faults that led to it, in lines of 100 columns or of the format's width, as in `{:80}`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Counterexample {
@@ -82,7 +84,7 @@ pub struct Counterexample {
     /// The name of the application's invariant, or of a built-in property.
     pub property: String,
     reason: String,
-    story: Vec<String>,
+    story: Story,
 }
 
 /// A violation that has yet to be [shrunk](ApplicationTest::shrink).
@@ -100,13 +102,15 @@ impl Counterexample {
             Some(named) if violation.property == worker::INVARIANT => named,
             _ => (violation.property, &*violation.text),
         };
-        let mut story = story::tell(&outcome.history);
+        let mut story = Story::new(&outcome.history, reason);
         if outcome.history.counts.get(DROPPED_TIMER) > 0 {
             story.push(
                 "note: timers that seemed endless were dropped, so that the run could end".into(),
             );
         }
-        story.extend(Limits::new(plan).iter().flat_map(Limits::notes));
+        for note in Limits::new(plan).iter().flat_map(Limits::notes) {
+            story.push(note);
+        }
         Some(Self {
             plan: plan.clone(),
             property: property.into(),
@@ -118,14 +122,10 @@ impl Counterexample {
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "seed {} violates {}: {}",
-            self.plan.seed, self.property, self.reason
-        )?;
-        self.story
-            .iter()
-            .try_for_each(|line| write!(f, "\n  {line}"))
+        let width = f.width().unwrap_or(columns::DEFAULT_WIDTH);
+        let label = format!("seed {} violates {}: ", self.plan.seed, self.property);
+        f.write_str(&columns::wrap(&label, &self.reason, width))?;
+        self.story.write(f, width)
     }
 }
 
@@ -149,8 +149,7 @@ impl ApplicationTest {
             backup: None,
             limits: Vec::new(),
             growth: Growth::default(),
-            totals: Totals::default(),
-            coverage: None,
+            summary: Summary::default(),
         })
     }
 
@@ -295,13 +294,13 @@ impl ApplicationTest {
     /// Returns what the runs so far have covered.
     #[must_use]
     pub const fn totals(&self) -> Totals {
-        self.totals
+        self.summary.totals
     }
 
     /// Returns which invariants the passing runs have evaluated, if the worker reports that.
     #[must_use]
     pub const fn coverage(&self) -> Option<&Coverage> {
-        self.coverage.as_ref()
+        self.summary.coverage.as_ref()
     }
 
     /// Returns sentences about what the runs so far could not judge.
@@ -369,24 +368,7 @@ impl ApplicationTest {
     }
 
     fn count(&mut self, Outcome { history, .. }: &Outcome) {
-        if let Some(run) = self.worker.coverage.take() {
-            self.coverage.get_or_insert_default().add(run);
-        }
-        for request in &history.requests {
-            self.totals.calls += 1;
-            self.totals.errors +=
-                usize::from(request.reply.as_ref().is_some_and(|reply| !reply.is_ok()));
-        }
-        for (_, entry) in &history.timeline {
-            let is_repeat = match entry {
-                Entry::Run { run, .. } => *run > 0,
-                Entry::Attempt(index) => history.attempts[*index].offer.number > 1,
-                Entry::Query(..) => false,
-                Entry::Cancelled(_) | Entry::Fault(_) | Entry::Step(..) => continue,
-            };
-            self.totals.runs += 1;
-            self.totals.repeats += usize::from(is_repeat);
-        }
+        self.summary.count(history, self.worker.coverage.take());
     }
 }
 

@@ -1,6 +1,7 @@
-//! Which invariants a test has evaluated, so that a pass without any does not look like a proof.
+//! Which declarations a test has used, so that a pass without any does not look like a proof.
 
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// What a worker reports of the application's declarations.
 #[derive(Clone, Debug, Default)]
@@ -10,24 +11,50 @@ pub struct Coverage {
     pub invariants: Vec<(String, u64)>,
     /// Sentences about declarations that the test does not use.
     pub warnings: Vec<String>,
+    /// All handlers and tasks, if the worker names them.
+    pub(super) handlers: Option<Vec<String>>,
+    /// How often each mock that may fail was called, and how often it failed.
+    pub(super) mocks: BTreeMap<String, (u64, u64)>,
 }
 
 impl Coverage {
     /// Reads the field after `holds`, which a worker may leave out.
     pub(super) fn parse(report: &str) -> Option<Self> {
         let mut report: Value = serde_json::from_str(report).ok()?;
-        let mut field = |name| report.get_mut(name).map(Value::take);
-        Some(Self {
-            invariants: serde_json::from_value(field("invariants")?).ok()?,
-            warnings: serde_json::from_value(field("warnings")?).ok()?,
-        })
+        let mut field = |name| report.get_mut(name).map(Value::take).unwrap_or_default();
+        let mut coverage = Self {
+            invariants: serde_json::from_value(field("invariants")).ok()?,
+            warnings: serde_json::from_value(field("warnings")).ok()?,
+            handlers: serde_json::from_value(field("handlers")).ok(),
+            mocks: BTreeMap::new(),
+        };
+        let mocks: Vec<_> = serde_json::from_value(field("mocks")).unwrap_or_default();
+        for (name, calls, failures) in mocks {
+            coverage.count_mock(name, (calls, failures));
+        }
+        Some(coverage)
     }
 
-    /// Adds a run. Invariants are matched by their position, since two may have the same name.
-    pub(super) fn add(&mut self, mut run: Self) {
-        for ((_, total), (_, before)) in run.invariants.iter_mut().zip(&self.invariants) {
+    /// Adds other runs. Invariants are matched by their position, since two may have the same name.
+    pub(super) fn add(&mut self, mut other: Self) {
+        for ((_, total), (_, before)) in other.invariants.iter_mut().zip(&self.invariants) {
             *total = total.saturating_add(*before);
         }
-        *self = run;
+        self.invariants = other.invariants;
+        self.handlers = other.handlers;
+        for (name, counts) in other.mocks {
+            self.count_mock(name, counts);
+        }
+        self.warnings.extend(other.warnings);
+        self.warnings.sort_unstable();
+        self.warnings.dedup();
+    }
+
+    fn count_mock(&mut self, name: String, (calls, failures): (u64, u64)) {
+        let total = self.mocks.entry(name).or_default();
+        *total = (
+            total.0.saturating_add(calls),
+            total.1.saturating_add(failures),
+        );
     }
 }

@@ -1,0 +1,149 @@
+//! Keeps a story short, by folding what repeats itself, such as polling and retries, into one line.
+
+use crate::effect::{Answer, Effect};
+use crate::history::{Entry, History};
+use crate::message::Task;
+use crate::rollout::Code;
+use std::collections::BTreeMap;
+
+/// With the violation and the hint for its replay, a report then has 15 lines.
+const TARGET: usize = 12;
+/// A story that folding leaves longer than this loses its middle.
+const MAX_LINES: usize = 30;
+
+pub(super) enum Passage {
+    /// The entry at this position of the timeline.
+    One(usize),
+    Folded(String),
+}
+
+/// What entries must share to count as repetitions.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Likeness<'h> {
+    /// The handler, or the kind of a fault.
+    name: &'h str,
+    kind: &'h str,
+    /// The entity's key, or what a fault says apart from numbers.
+    subject: String,
+    code: Option<Code>,
+    outcome: &'h str,
+}
+
+pub(super) fn passages(history: &History) -> Vec<Passage> {
+    let positions = 0..history.timeline.len();
+    let entries = Vec::from_iter(positions.map(|position| likeness(history, position)));
+    let mut is_hidden = vec![false; entries.len()];
+    // First what repeats for one entity, and then what repeats for many.
+    for ignores_subject in [false, true] {
+        if fold(&entries, &is_hidden).len() > TARGET {
+            hide_repetitions(&entries, ignores_subject, &mut is_hidden);
+        }
+    }
+    if fold(&entries, &is_hidden).len() > MAX_LINES {
+        let shown = Vec::from_iter((0..entries.len()).filter(|position| !is_hidden[*position]));
+        for &position in shown.iter().rev().skip(TARGET / 2).rev().skip(TARGET / 2) {
+            is_hidden[position] = !is_rollout(&history.timeline[position].1);
+        }
+    }
+    fold(&entries, &is_hidden)
+}
+
+fn is_rollout(entry: &Entry) -> bool {
+    matches!(entry, Entry::Step("deploy" | "rollback", _))
+}
+
+/// Hides all but the first and the last of entries that are alike.
+fn hide_repetitions(entries: &[Likeness<'_>], ignores_subject: bool, is_hidden: &mut [bool]) {
+    let mut groups = BTreeMap::<_, Vec<usize>>::new();
+    for (position, entry) in entries.iter().enumerate() {
+        let mut entry = entry.clone();
+        if ignores_subject {
+            entry.subject.clear();
+        }
+        groups.entry(entry).or_default().push(position);
+    }
+    for group in groups.values() {
+        if let [_, between @ .., _] = &group[..] {
+            between
+                .iter()
+                .for_each(|position| is_hidden[*position] = true);
+        }
+    }
+}
+
+fn fold(entries: &[Likeness<'_>], is_hidden: &[bool]) -> Vec<Passage> {
+    let mut passages = Vec::new();
+    let mut start = 0;
+    for stretch in is_hidden.chunk_by(|one, next| *one && *next) {
+        passages.push(match &entries[start..start + stretch.len()] {
+            [_] => Passage::One(start),
+            folded => Passage::Folded(summarize(folded)),
+        });
+        start += stretch.len();
+    }
+    passages
+}
+
+fn summarize(folded: &[Likeness<'_>]) -> String {
+    let mut names = Vec::new();
+    for entry in folded {
+        if !names.contains(&entry.name) {
+            names.push(entry.name);
+        }
+    }
+    format!("… {} more lines: {}", folded.len(), names.join(", "))
+}
+
+fn likeness(history: &History, position: usize) -> Likeness<'_> {
+    fn of_run<'h>(task: &'h Task, key: &str, code: Option<Code>, outcome: &'h str) -> Likeness<'h> {
+        Likeness {
+            name: &task.call.target.handler,
+            kind: &task.entity().kind,
+            subject: key.into(),
+            code,
+            outcome,
+        }
+    }
+    let of_text = |name, text: &str| Likeness {
+        name,
+        kind: "",
+        subject: text.replace(|character: char| character.is_ascii_digit(), ""),
+        code: None,
+        outcome: "",
+    };
+    let code = history.version_of(position);
+    match &history.timeline[position].1 {
+        Entry::Fault(text) => of_text("fault", text),
+        Entry::Cancelled(text) => of_text("cancel", text),
+        Entry::Step(cause, text) => of_text(cause, text),
+        Entry::Query(task, answer) => {
+            of_run(task, &task.entity().key, code, outcome(answer.as_ref()))
+        }
+        Entry::Attempt(index) => {
+            let attempt = &history.attempts[*index];
+            let outcome = attempt.answer.as_ref().map_or("", |reply| &reply.code);
+            of_run(&attempt.task, &attempt.offer.owner, code, outcome)
+        }
+        Entry::Run { delivery, run } => {
+            let delivery = &history.deliveries[*delivery];
+            let answer = delivery.runs.get(*run).map(|run| &run.answer);
+            of_run(
+                &delivery.task,
+                &delivery.task.entity().key,
+                code,
+                outcome(answer),
+            )
+        }
+    }
+}
+
+fn outcome(answer: Option<&Answer>) -> &str {
+    match answer {
+        None | Some(Answer::Crashed) => "",
+        Some(Answer::Again(_)) => "again",
+        Some(Answer::Done(effects)) => match &effects[..] {
+            [Effect::Return(reply)] => &reply.code,
+            _ => "ok",
+        },
+    }
+}

@@ -1,0 +1,282 @@
+//! What the runs of a test have covered and what not, so that a pass can be judged.
+
+use super::columns::wrap;
+use super::{ApplicationTest, Coverage, Totals};
+use crate::effect::{Answer, Effect};
+use crate::history::{Entry, History};
+use crate::message::{Origin, Reply, Task};
+use crate::rollout::Code;
+use chatroom_manifest::Manifest;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the runs so far have covered, not counting those for shrinking. The summaries of several
+/// tests of one application [add](Self::add) up to that of one test with all their seeds.
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    pub(super) totals: Totals,
+    pub(super) coverage: Option<Coverage>,
+    refusals: usize,
+    /// How many runs the old version has had, if there is one.
+    old_runs: Option<usize>,
+    /// How the runs of each handler and task of the new version have ended.
+    endings: BTreeMap<String, BTreeSet<Ending>>,
+    /// The handlers and tasks of the manifest, which lacks the internal ones.
+    declared: Vec<String>,
+    facts: Vec<String>,
+    warnings: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Ending {
+    Success,
+    Refusal,
+    Failure,
+}
+
+impl Ending {
+    fn of_reply(reply: &Reply) -> Self {
+        match &*reply.code {
+            "ok" => Self::Success,
+            "refused" => Self::Refusal,
+            _ => Self::Failure,
+        }
+    }
+
+    fn of_answer(answer: Option<&Answer>) -> Self {
+        let Some(Answer::Done(effects)) = answer else {
+            return Self::Failure;
+        };
+        match effects
+            .iter()
+            .find(|effect| matches!(effect, Effect::Return(_)))
+        {
+            Some(Effect::Return(reply)) => Self::of_reply(reply),
+            _ => Self::Success,
+        }
+    }
+}
+
+impl ApplicationTest {
+    /// Returns what the runs so far have covered.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        let mut summary = self.summary.clone();
+        summary.declared = declared(&self.worker.greeting(Code::New).manifest);
+        summary.warnings.extend(self.warnings().iter().cloned());
+        if self.worker.has_old() {
+            summary.old_runs.get_or_insert(0);
+        }
+        summary
+    }
+}
+
+impl Summary {
+    /// Counts a run, of whose declarations the worker may have reported `coverage`.
+    pub(super) fn count(&mut self, history: &History, coverage: Option<Coverage>) {
+        self.cover(coverage);
+        for request in &history.requests {
+            let ending = request.reply.as_ref().map(Ending::of_reply);
+            self.totals.calls += 1;
+            self.totals.errors += usize::from(ending > Some(Ending::Success));
+            self.refusals += usize::from(ending == Some(Ending::Refusal));
+        }
+        for (position, (_, entry)) in history.timeline.iter().enumerate() {
+            let (task, ending, is_repeat) = match entry {
+                Entry::Run { delivery, run } => {
+                    let late_error = history.error_of(*delivery).map(Ending::of_reply);
+                    let delivery = &history.deliveries[*delivery];
+                    let answer = delivery.runs.get(*run).map(|run| &run.answer);
+                    let ending = late_error.unwrap_or_else(|| Ending::of_answer(answer));
+                    (&delivery.task, ending, *run > 0)
+                }
+                Entry::Attempt(index) => {
+                    let attempt = &history.attempts[*index];
+                    let ending =
+                        (attempt.answer.as_ref()).map_or(Ending::Failure, Ending::of_reply);
+                    (&attempt.task, ending, attempt.offer.number > 1)
+                }
+                Entry::Query(task, answer) => (&**task, Ending::of_answer(answer.as_ref()), false),
+                Entry::Cancelled(_) | Entry::Fault(_) | Entry::Step(..) => continue,
+            };
+            self.totals.runs += 1;
+            self.totals.repeats += usize::from(is_repeat);
+            if history.version_of(position) == Some(Code::Old) {
+                *self.old_runs.get_or_insert(0) += 1;
+            } else {
+                self.endings.entry(name(task)).or_default().insert(ending);
+            }
+        }
+    }
+
+    fn cover(&mut self, coverage: Option<Coverage>) {
+        if let Some(coverage) = coverage {
+            self.coverage.get_or_insert_default().add(coverage);
+        }
+    }
+
+    /// Adds the runs of another test of the same application.
+    pub fn add(&mut self, other: Self) {
+        self.totals.calls += other.totals.calls;
+        self.totals.errors += other.totals.errors;
+        self.totals.runs += other.totals.runs;
+        self.totals.repeats += other.totals.repeats;
+        self.refusals += other.refusals;
+        if let Some(runs) = other.old_runs {
+            *self.old_runs.get_or_insert(0) += runs;
+        }
+        for (name, endings) in other.endings {
+            self.endings.entry(name).or_default().extend(endings);
+        }
+        self.declared = other.declared;
+        self.facts.extend(other.facts);
+        self.warnings.extend(other.warnings);
+        self.cover(other.coverage);
+    }
+
+    /// Returns sentences about what the runs have not judged, although the user may think so.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(coverage) = &self.coverage {
+            if coverage.invariants.is_empty() {
+                warnings.push(
+                    "found no invariant, so only the built-in properties were checked".into(),
+                );
+            }
+            for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
+                warnings.push(format!(
+                    "the invariant {name} was never evaluated: no entity of its type stored a state, or it was set aside"
+                ));
+            }
+            warnings.extend_from_slice(&coverage.warnings);
+        }
+        warnings.extend(self.warnings.iter().cloned());
+        warnings
+    }
+
+    /// Returns the report of a test that has found no violation in `scope`, such as `100 seeds`, in
+    /// lines of at most `columns`. `is_python` chooses the wording of hints.
+    #[must_use]
+    pub fn report(&self, scope: &str, is_python: bool, columns: usize) -> String {
+        let Totals {
+            calls,
+            errors,
+            runs,
+            repeats,
+        } = self.totals;
+        let others = match errors - self.refusals {
+            0 => String::new(),
+            others => format!(", {}", counted(others as u64, "other error")),
+        };
+        let totals = format!(
+            "{} ({} refused{others}), {} ({repeats} repeated)",
+            counted(calls as u64, "call"),
+            self.refusals,
+            counted(runs as u64, "handler run"),
+        );
+        let mut lines = vec![wrap(
+            "no violation in ",
+            &format!("{scope}: {totals}"),
+            columns,
+        )];
+        lines.extend(
+            self.facts(is_python)
+                .iter()
+                .map(|fact| wrap("  ", fact, columns)),
+        );
+        lines.extend(
+            self.warnings()
+                .iter()
+                .map(|text| wrap("warning: ", text, columns)),
+        );
+        lines.join("\n")
+    }
+
+    fn facts(&self, is_python: bool) -> Vec<String> {
+        let mut facts = self.facts.clone();
+        if let Some(old) = self.old_runs {
+            let new = self.totals.runs - old;
+            facts.push(format!(
+                "the old code had {old} of these runs, and the new code {new}"
+            ));
+        }
+        let mut list = |label: &str, names: Vec<&str>, hint: &str| {
+            if !names.is_empty() {
+                facts.push(format!("{label}: {}{hint}", names.join(", ")));
+            }
+        };
+        let coverage = self.coverage.as_ref();
+        let handlers = coverage.and_then(|coverage| coverage.handlers.as_ref());
+        let handlers = handlers
+            .unwrap_or(&self.declared)
+            .iter()
+            .map(String::as_str);
+        let idle = handlers.filter(|name| !self.endings.contains_key(*name));
+        let place = if self.old_runs.is_some() {
+            " in the new code"
+        } else {
+            ""
+        };
+        list(&format!("never ran{place}"), idle.collect(), "");
+        let ended = |is_so: fn(&BTreeSet<Ending>) -> bool| {
+            let handlers = self.endings.iter().filter(|(_, endings)| is_so(endings));
+            Vec::from_iter(handlers.map(|(name, _)| &**name))
+        };
+        let refused = ended(|endings| endings.iter().eq([&Ending::Refusal]));
+        list("refused every time", refused, "");
+        let failed = ended(|endings| {
+            !endings.contains(&Ending::Success) && endings.contains(&Ending::Failure)
+        });
+        list("never succeeded", failed, "");
+        let mocks = |is_so: fn(u64, u64) -> bool| {
+            let mocks = coverage.iter().flat_map(|coverage| &coverage.mocks);
+            let mocks = mocks.filter(|(_, (calls, failures))| is_so(*calls, *failures));
+            Vec::from_iter(mocks.map(|(name, _)| &**name))
+        };
+        list(
+            "mocks that were never called",
+            mocks(|calls, _| calls == 0),
+            "",
+        );
+        let hint = if is_python {
+            " (declare fails=TimeoutError, or fails=False)"
+        } else {
+            " (return an error now and then)"
+        };
+        let flawless = mocks(|calls, failures| calls > 0 && failures == 0);
+        list("mocks that never failed", flawless, hint);
+        facts.push(coverage.map_or("invariants not reported by this worker".into(), evaluated));
+        facts
+    }
+}
+
+fn name(task: &Task) -> String {
+    let handler = &task.call.target.handler;
+    if matches!(task.origin, Origin::Job(_)) {
+        format!("task {handler}")
+    } else {
+        format!("{}.{handler}", task.entity().kind)
+    }
+}
+
+fn declared(manifest: &Manifest) -> Vec<String> {
+    let handlers = manifest.types.iter().flat_map(|(kind, declared)| {
+        (declared.handlers.keys()).map(move |handler| format!("{kind}.{handler}"))
+    });
+    let tasks = manifest.tasks.keys().map(|name| format!("task {name}"));
+    handlers.chain(tasks).collect()
+}
+
+fn evaluated(coverage: &Coverage) -> String {
+    let counts = coverage.invariants.iter().map(|(_, count)| *count);
+    let invariants = counts.clone().filter(|count| *count > 0).count();
+    format!(
+        "{} evaluated ({})",
+        counted(invariants as u64, "invariant"),
+        counted(counts.fold(0, u64::saturating_add), "time")
+    )
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

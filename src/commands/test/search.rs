@@ -1,0 +1,205 @@
+//! Runs a test's seeds on several threads, each with workers of its own, or replays its plan.
+
+use super::old::Old;
+use super::progress::Progress;
+use super::turns::Turns;
+use super::workers::{Capture, Printed, Workers};
+use super::{Test, is_python};
+use chatroom_agents::Composition;
+use chatroom_run::Program;
+use chatroom_sim::plan::Plan;
+use chatroom_sim_entities::{ApplicationTest, Counterexample, Summary};
+use std::num::NonZero;
+use std::ops::Range;
+use std::sync::Arc;
+use std::{io, panic, thread};
+
+pub(super) struct Search<'a> {
+    pub(super) options: &'a Test,
+    pub(super) agents: Composition,
+    pub(super) program: Program,
+    pub(super) old: Option<&'a Old>,
+    pub(super) workers: &'a Arc<Workers>,
+    pub(super) progress: &'a Progress,
+}
+
+pub(super) enum Verdict {
+    Passed(Box<Summary>),
+    Violated(Box<Counterexample>),
+}
+
+impl Search<'_> {
+    pub(super) fn replay(&self, plan: &Plan) -> io::Result<Verdict> {
+        let (mut test, capture) = self.load_first()?;
+        self.progress.set("replaying", None);
+        let verdict = test.replay(plan).map(|found| match found {
+            Some(found) => Verdict::Violated(found.into()),
+            None => Verdict::Passed(test.summary().into()),
+        });
+        self.close(test, &capture);
+        verdict
+    }
+
+    pub(super) fn run(&self, seeds: &Range<u64>) -> io::Result<Verdict> {
+        let count = seeds.end - seeds.start;
+        let processors = || thread::available_parallelism().map_or(1, NonZero::get) as u64;
+        let jobs = self
+            .options
+            .jobs
+            .map_or_else(processors, u64::from)
+            .min(count);
+        let (mut test, capture) = self.load_first()?;
+        let turns = Turns::new(count);
+        self.progress.set("running seeds", Some((0, count)));
+        let (own, helped) = thread::scope(|scope| {
+            let helpers =
+                Vec::from_iter((1..jobs).map(|_| scope.spawn(|| self.help(seeds, &turns))));
+            let own = self.work(&mut test, &capture, seeds, &turns);
+            let helped = helpers.into_iter().filter_map(|helper| {
+                helper
+                    .join()
+                    .unwrap_or_else(|panic| panic::resume_unwind(panic))
+            });
+            (own, Vec::from_iter(helped))
+        });
+        match own {
+            Ok(None) => {}
+            Ok(Some(found)) => return Ok(Verdict::Violated(found.into())),
+            Err(error) => {
+                self.close(test, &capture);
+                return Err(error);
+            }
+        }
+        let mut summary = test.summary();
+        for verdict in helped {
+            match verdict? {
+                Verdict::Passed(part) => summary.add(*part),
+                violated @ Verdict::Violated(_) => return Ok(violated),
+            }
+        }
+        self.close(test, &capture);
+        Ok(Verdict::Passed(summary.into()))
+    }
+
+    /// Loads the application for the first thread. Only its workers' output is shown when they
+    /// load, or fail to.
+    fn load_first(&self) -> io::Result<(ApplicationTest, Arc<Capture>)> {
+        if let Some(export) = self.old.and_then(Old::export) {
+            export.write(&|done, all| {
+                self.progress.set(
+                    "exporting the old version's files",
+                    Some((done as u64, all as u64)),
+                );
+                self.workers.check_running()
+            })?;
+        }
+        self.progress.set("loading the application", None);
+        let capture = Capture::new()?;
+        let test = self.load(&capture);
+        self.show(capture.take());
+        Ok((test?, capture))
+    }
+
+    fn load(&self, capture: &Arc<Capture>) -> io::Result<ApplicationTest> {
+        let options = self.options;
+        let spawn = self.workers.spawner(&self.program, capture);
+        let mut test = ApplicationTest::new(spawn, self.agents.clone(), options.hang_after)?;
+        if let Some(old) = self.old.map(Old::application) {
+            let loaded = if is_python(&old) && is_python(&options.application) {
+                test.load_old(&old)
+            } else {
+                Program::new(&old)
+                    .and_then(|old| test.spawn_old(self.workers.spawner(&old, capture)))
+            };
+            loaded
+                .map_err(|error| io::Error::other(format!("--old {}: {error}", old.display())))?;
+        }
+        for file in &options.tests {
+            test.load_tests(file)?;
+        }
+        test.set_rollback(options.rollback);
+        if let Some(horizon) = options.horizon {
+            test.set_horizon(horizon);
+        }
+        if let Some(timeout) = options.call_timeout {
+            test.set_call_timeout(timeout)?;
+        }
+        Ok(test)
+    }
+
+    /// Runs a further thread. Returns `None` if its workers can't start, as when the application
+    /// locks a file: the others then do its share.
+    fn help(&self, seeds: &Range<u64>, turns: &Turns<Printed>) -> Option<io::Result<Verdict>> {
+        let capture = Capture::new().ok()?;
+        let mut test = self.load(&capture).ok()?;
+        capture.take();
+        Some(match self.work(&mut test, &capture, seeds, turns) {
+            Ok(None) => Ok(Verdict::Passed(test.summary().into())),
+            Ok(Some(found)) => Ok(Verdict::Violated(found.into())),
+            Err(error) => {
+                self.close(test, &capture);
+                Err(error)
+            }
+        })
+    }
+
+    /// Runs seeds until none is left, or the search ends. At most one thread returns a violation or
+    /// an error.
+    fn work(
+        &self,
+        test: &mut ApplicationTest,
+        capture: &Capture,
+        seeds: &Range<u64>,
+        turns: &Turns<Printed>,
+    ) -> io::Result<Option<Counterexample>> {
+        let _guard = EndOnPanic(turns);
+        while let Some(trial) = turns.begin() {
+            let seed = seeds.start + trial;
+            if let Some(finding) = test.find(seed).transpose() {
+                if !turns.fail(trial) {
+                    break;
+                }
+                self.show(capture.take());
+                self.progress
+                    .set(&format!("shrinking the failure of seed {seed}"), None);
+                let shrunk = finding.and_then(|finding| test.shrink(finding));
+                if !matches!(shrunk, Ok(None)) {
+                    turns.end();
+                    self.workers.stop();
+                    return shrunk;
+                }
+                // The runs for shrinking would bury what the others print.
+                capture.take();
+            }
+            turns.pass(trial, capture.take(), |trial, printed| {
+                self.show(printed);
+                self.progress
+                    .set("running seeds", Some((trial + 1, seeds.end - seeds.start)));
+            });
+        }
+        Ok(None)
+    }
+
+    /// Ends a test's workers, and shows their last words.
+    fn close(&self, test: ApplicationTest, capture: &Capture) {
+        drop(test);
+        self.show(capture.take());
+    }
+
+    fn show(&self, printed: Printed) {
+        if !printed.is_empty() {
+            self.progress.make_way(|| self.workers.show(printed));
+        }
+    }
+}
+
+/// Keeps the other threads from waiting for one that has panicked.
+struct EndOnPanic<'a>(&'a Turns<Printed>);
+
+impl Drop for EndOnPanic<'_> {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.0.end();
+        }
+    }
+}

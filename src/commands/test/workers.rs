@@ -1,0 +1,139 @@
+//! Starts the workers of a test, holds back what they print, and stops them all at once.
+
+use super::export::Export;
+use super::scratch;
+use chatroom_run::{Mode, Program};
+use chatroom_serve::output::{print, print_error};
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::net::Shutdown;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::process::Child;
+use std::sync::{Arc, Mutex};
+
+/// The most that is shown of what the workers print in one run, in bytes.
+const MAX_PRINTED: u64 = 16 << 20;
+
+pub(super) struct Workers {
+    /// The socket of each spawner's latest worker, or `None` once the test is stopped.
+    sockets: Mutex<Option<Vec<Option<UnixStream>>>>,
+    export: Option<Arc<Export>>,
+}
+
+impl Workers {
+    pub(super) fn new(export: Option<Arc<Export>>) -> Arc<Self> {
+        Arc::new(Self {
+            sockets: Mutex::new(Some(Vec::new())),
+            export,
+        })
+    }
+
+    /// Returns a function that starts a worker in place of its previous one.
+    pub(super) fn spawner(
+        self: &Arc<Self>,
+        program: &Program,
+        capture: &Arc<Capture>,
+    ) -> impl FnMut() -> io::Result<(Child, UnixStream)> + 'static {
+        let (workers, program, capture) = (self.clone(), program.clone(), capture.clone());
+        let mut slot = None;
+        move || {
+            let mut sockets = workers.sockets.lock().expect("no panic");
+            let sockets = sockets.as_mut().ok_or(io::ErrorKind::Interrupted)?;
+            let stdout = capture.stdout.try_clone()?;
+            let stderr = capture.stderr.as_ref().unwrap_or(&stdout).try_clone()?;
+            let (child, socket) = program.spawn_with(Mode::Test, |command| {
+                command.stdout(stdout).stderr(stderr);
+                command.envs(workers.export.as_deref().map(Export::variable));
+            })?;
+            let slot = *slot.get_or_insert(sockets.len());
+            sockets.resize_with(sockets.len().max(slot + 1), || None);
+            sockets[slot] = socket.try_clone().ok();
+            Ok((child, socket))
+        }
+    }
+
+    /// Disconnects all workers, and starts no more. Each thread then finds its worker crashed, even
+    /// one that hangs, and ends it.
+    pub(super) fn stop(&self) {
+        let sockets = self.sockets.lock().expect("no panic").take();
+        for socket in sockets.into_iter().flatten().flatten() {
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Fails once the test is stopped.
+    pub(super) fn check_running(&self) -> io::Result<()> {
+        let sockets = self.sockets.lock().expect("no panic");
+        sockets
+            .as_ref()
+            .map(drop)
+            .ok_or(io::ErrorKind::Interrupted.into())
+    }
+
+    /// Passes on what a worker has printed.
+    pub(super) fn show(&self, Printed([stdout, stderr]): Printed) {
+        let [stdout, stderr] = [stdout, stderr].map(|bytes| match &self.export {
+            Some(export) => export.hide(&String::from_utf8_lossy(&bytes)).into_bytes(),
+            None => bytes,
+        });
+        // If this fails, so will the report.
+        let _ = print(&stdout);
+        print_error(&stderr);
+    }
+}
+
+/// The files to which the workers of one thread print.
+pub(super) struct Capture {
+    stdout: File,
+    /// Absent if this program's two streams go to one place, where their order shows.
+    stderr: Option<File>,
+}
+
+/// Standard output and standard error.
+#[derive(Default)]
+pub(super) struct Printed([Vec<u8>; 2]);
+
+impl Printed {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.iter().all(Vec::is_empty)
+    }
+}
+
+impl Capture {
+    pub(super) fn new() -> io::Result<Arc<Self>> {
+        let is_merged = identity(io::stdout()) == identity(io::stderr());
+        Ok(Arc::new(Self {
+            stdout: scratch::file()?,
+            stderr: (!is_merged).then(scratch::file).transpose()?,
+        }))
+    }
+
+    /// Returns what has been printed since the last call.
+    pub(super) fn take(&self) -> Printed {
+        let files = [Some(&self.stdout), self.stderr.as_ref()];
+        Printed(files.map(|file| file.and_then(|file| drain(file).ok()).unwrap_or_default()))
+    }
+}
+
+fn identity(stream: impl AsFd) -> Option<(u64, u64)> {
+    let file = File::from(stream.as_fd().try_clone_to_owned().ok()?);
+    file.metadata().ok().map(|file| (file.dev(), file.ino()))
+}
+
+fn drain(mut file: &File) -> io::Result<Vec<u8>> {
+    let length = file.metadata()?.len();
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.take(MAX_PRINTED).read_to_end(&mut bytes)?;
+    file.set_len(0)?;
+    if length > MAX_PRINTED {
+        bytes.extend(format!("… {} more bytes", length - MAX_PRINTED).bytes());
+    }
+    // The report must begin on a line of its own.
+    if bytes.last().is_some_and(|last| *last != b'\n') {
+        bytes.push(b'\n');
+    }
+    Ok(bytes)
+}
