@@ -6,6 +6,7 @@ mod coverage;
 mod deploy;
 mod limits;
 mod overflow;
+mod past;
 mod patience;
 mod process;
 mod samples;
@@ -111,8 +112,9 @@ impl Counterexample {
         for note in Limits::new(plan).iter().flat_map(Limits::notes) {
             story.push(note);
         }
+        past::add_extent(&mut story, plan);
         Some(Self {
-            plan: plan.clone(),
+            plan: outcome.history.past.standalone(plan),
             property: property.into(),
             reason: reason.into(),
             story,
@@ -238,6 +240,10 @@ impl ApplicationTest {
     /// # Errors
     /// The worker can't be started.
     pub fn shrink(&mut self, finding: Finding) -> io::Result<Option<Counterexample>> {
+        // What only the survey of a backup has shown has no run to shrink.
+        if finding.found.story.is_empty() {
+            return Ok(Some(finding.found));
+        }
         let found = shrink::shrink(self, finding)?;
         let is_void = self.is_old_fault(&found)? || self.passes_in_the_long_run(&found.plan)?;
         Ok((!is_void).then_some(found))
@@ -254,6 +260,7 @@ impl ApplicationTest {
             let calls = self.worker.workload(Code::Old, seed, count)?;
             deploy::add_rollouts(&mut plan, self.rolls_back, &calls);
         }
+        self.add_past(&mut plan);
         Ok(plan)
     }
 
@@ -263,6 +270,7 @@ impl ApplicationTest {
         self.count(&outcome);
         self.growth.merge(Growth::of(plan.seed, &outcome.history));
         let Some(found) = Counterexample::of(&plan, &outcome) else {
+            self.warn_of_gaps(&outcome);
             return Ok(None);
         };
         if self.is_old_fault(&found)? {
@@ -329,6 +337,7 @@ impl ApplicationTest {
         let grid = Grid::new(plan, &self.agents, entity_type(), &self.worker.all_kinds())
             .map_err(invalid)?;
         self.worker.reset(plan.seed)?;
+        self.worker.backup.clone_from(&self.backup);
         self.worker.limits = Limits::new(plan).map_err(invalid)?;
         let first = if is_control {
             Code::Old
@@ -357,6 +366,7 @@ impl ApplicationTest {
                 .reply
                 .as_ref()
                 .filter(|reply| reply.code == "not-found")
+                && !outcome.history.past.had_call(&request.made.call)
             {
                 return Err(io::Error::other(format!(
                     "the test calls {}: {}",

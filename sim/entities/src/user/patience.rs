@@ -20,12 +20,11 @@ const ENDLESS: u64 = 2 * 366 * DAY;
 impl ApplicationTest {
     /// Returns the run that decides on `plan`, with its own plan.
     pub(super) fn run_patiently(&mut self, plan: Plan) -> io::Result<(Plan, Outcome)> {
-        let outcome = self.run(&plan)?;
+        let (plan, outcome) = self.run_with_all_it_reaches(plan)?;
         if !may_be_premature(&outcome) {
             return Ok((plan, outcome));
         }
-        let longer = extended(&plan, MORE_ROUNDS);
-        let later = self.run(&longer)?;
+        let (longer, later) = self.run_with_all_it_reaches(extended(&plan, MORE_ROUNDS))?;
         Ok(if fails_unfinished(&later) {
             (plan, outcome)
         } else {
@@ -40,7 +39,7 @@ impl ApplicationTest {
             if !may_be_premature(&outcome) {
                 break;
             }
-            outcome = self.run(&extended(plan, rounds))?;
+            outcome = self.run_with_all_it_reaches(extended(plan, rounds))?.1;
             if outcome.verdict.violation.is_none() {
                 return Ok(true);
             }

@@ -7,12 +7,17 @@ use super::process::{CRASH, HANG};
 use super::{ApplicationTest, Counterexample, Finding, deploy};
 use crate::directive::Directive;
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
+use crate::message::fields;
+use crate::past;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
+use std::collections::BTreeSet;
 use std::io;
 
 /// How many events all runs for one violation may simulate.
 const BUDGET: u64 = 500_000;
+/// How many bytes of a backup's entities cost as much as an event.
+const BYTES_FOR_EVENT: u64 = 500;
 
 struct Shrinker<'a> {
     test: &'a mut ApplicationTest,
@@ -56,6 +61,7 @@ impl Shrinker<'_> {
         }
         loop {
             let before = self.best.plan.clone();
+            self.remove_entities()?;
             self.remove_events()?;
             self.cut_sessions()?;
             for simplify in [on_one_server, deploy::without_overlaps] {
@@ -65,23 +71,94 @@ impl Shrinker<'_> {
                 }
             }
             if self.best.plan == before {
-                return Ok(());
+                return self.remove_data();
             }
         }
     }
 
     /// Removes blocks of halving size, the last ones first.
     fn remove_events(&mut self) -> io::Result<()> {
-        let mut size = self.best.plan.events.len();
+        // The lines of the past come last, and can't go one by one.
+        let count = |plan: &Plan| plan.events.len() - past::lines(plan).count();
+        let mut size = count(&self.best.plan);
+        size += usize::from(size == 1 && self.best.plan.notes.contains_key(past::DATE));
         while size > 1 {
             size = size.div_ceil(2);
-            let mut end = self.best.plan.events.len();
+            let mut end = count(&self.best.plan);
             while end > 0 && self.spent < BUDGET {
                 let (mut plan, start) = (self.best.plan.clone(), end.saturating_sub(size));
                 plan.events.drain(start..end);
                 self.keep_if_failing(&plan)?;
                 end = start;
             }
+        }
+        Ok(())
+    }
+
+    /// Removes entities of a backup, each with all its lines and the clients' calls to it.
+    fn remove_entities(&mut self) -> io::Result<()> {
+        let lines = past::lines(&self.best.plan).filter(|line| !past::is_new(line));
+        let entities = BTreeSet::from_iter(lines.map(|line| past::subject(&line)));
+        self.remove_parts(Vec::from_iter(entities), |shrinker, block| {
+            let mut plan = shrinker.best.plan.clone();
+            plan.events
+                .retain(|event| match Directive::of(&event.change) {
+                    Some((_, Directive::Past(line))) => !block.contains(&past::subject(&line)),
+                    Some((_, Directive::Call(made))) => !block.contains(&made.call.target.entity),
+                    Some(_) | None => true,
+                });
+            shrinker.keep_if_failing(&plan)
+        })
+    }
+
+    /// Removes the lines with items and events of a backup, unless that changes the reason for the
+    /// violation in any way: a state that lacks them may well be wrong.
+    fn remove_data(&mut self) -> io::Result<()> {
+        let is_data = |line: &String| matches!(fields(line), [_, _, "items" | "events", _]);
+        let lines = Vec::from_iter(past::lines(&self.best.plan).filter(is_data));
+        self.remove_parts(lines, |shrinker, block| {
+            let before = shrinker.best.clone();
+            let mut plan = before.plan.clone();
+            let lines = BTreeSet::from_iter(block);
+            (plan.events)
+                .retain(|event| past::line(event).is_none_or(|line| !lines.contains(&line)));
+            for entity in BTreeSet::from_iter(block.iter().map(|line| past::subject(line))) {
+                let mark = format!("{}\t{}\tincomplete", entity.kind, entity.key);
+                if !past::lines(&plan).any(|line| line == mark) {
+                    Directive::Past(mark).add_to(&mut plan, 0, Host(0));
+                }
+            }
+            let is_same = shrinker.keep_if_failing(&plan)? && shrinker.best.reason == before.reason;
+            // The story tells of the entities as they are.
+            shrinker.best.story.clone_from(&before.story);
+            if !is_same {
+                shrinker.best = before;
+            }
+            Ok(is_same)
+        })
+    }
+
+    /// Offers `remove` all of `parts`, and then blocks of halving size. It returns whether they went.
+    fn remove_parts<T>(
+        &mut self,
+        mut parts: Vec<T>,
+        remove: impl Fn(&mut Self, &[T]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut size = parts.len();
+        while size > 0 {
+            let mut end = parts.len();
+            while end > 0 && self.spent < BUDGET {
+                let start = end.saturating_sub(size);
+                if remove(self, &parts[start..end])? {
+                    parts.drain(start..end);
+                }
+                end = start;
+            }
+            size = if size == 1 {
+                0
+            } else {
+                size.min(parts.len()).div_ceil(2)
+            };
         }
         Ok(())
     }
@@ -112,6 +189,8 @@ impl Shrinker<'_> {
     fn keep_if_failing(&mut self, plan: &Plan) -> io::Result<bool> {
         let outcome = self.test.run(plan)?;
         self.spent += outcome.verdict.events;
+        self.spent +=
+            past::lines(plan).map(|line| line.len() as u64).sum::<u64>() / BYTES_FOR_EVENT;
         let Some(found) = Counterexample::of(plan, &outcome) else {
             return Ok(false);
         };

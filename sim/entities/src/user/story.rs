@@ -14,7 +14,7 @@ use fold::Passage;
 use phrase::Phrase;
 use std::fmt;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Story {
     lines: Vec<Line>,
     notes: Vec<String>,
@@ -52,6 +52,10 @@ impl Story {
             lines: lines.collect(),
             notes: Vec::new(),
         }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.lines.is_empty()
     }
 
     /// Adds a remark at the end, which is wrapped instead of abbreviated.

@@ -1,10 +1,10 @@
 //! The application as the simulation sees it: the handlers and invariants of its one or two
 //! versions, which run in worker processes.
 
-use super::Coverage;
 use super::limits::Limits;
 use super::process::{Greeting, Process, SETUP_TIMEOUT, Spawn, setup_error, unexpected};
 use super::workload::{Begun, MAX_STEPS, parse_calls};
+use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
 use crate::directive::{ClientCall, Directive, Session};
 use crate::effect::{Answer, Effect};
@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The property of all the application's invariants. The text is the name, a tab and the reason.
@@ -29,6 +30,8 @@ pub(super) const SERVABLE: &str = "servable";
 
 /// How many events an attempt of a job may have, so that one which emits for ever is noticed.
 const MAX_EVENTS: usize = 100_000;
+/// An entity of a backup with more items is checked once in a run, and not after each call.
+const MAX_CHECKED_ITEMS: usize = 5_000;
 
 /// Where the old version runs.
 enum Home {
@@ -47,6 +50,8 @@ pub(super) struct Run {
     /// The version of the last handler or task, and all that have had one.
     running: Code,
     have_run: BTreeSet<Code>,
+    /// The entities with very many items that each version has checked.
+    huge: BTreeSet<(Code, Address)>,
     /// The handlers and tasks that have failed, in order.
     pub(super) failures: Vec<(Code, String)>,
     pub(super) sessions: Vec<Begun>,
@@ -68,6 +73,7 @@ pub(super) struct Worker {
     declarations: Vec<String>,
     pub(super) run: Run,
     pub(super) limits: Limits,
+    pub(super) backup: Option<Arc<Backup>>,
     /// How long a handler or an invariant may take, in real time.
     pub(super) timeout: Duration,
 }
@@ -87,6 +93,7 @@ impl Worker {
             declarations: Vec::new(),
             run: Run::default(),
             limits: Limits::default(),
+            backup: None,
             timeout,
         })
     }
@@ -414,6 +421,10 @@ impl Application for Worker {
         handler.is_some_and(|handler| handler.query)
     }
 
+    fn is_new(&self, entity: &Address) -> bool {
+        (self.backup.as_ref()).is_some_and(|backup| backup.get(entity).is_none())
+    }
+
     fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer> {
         let answer = self.perform(task, history)?.1;
         Ok(self.limits.apply(task, attempt, answer, history))
@@ -520,6 +531,11 @@ impl Application for Worker {
         self.check_names(code, entity, version)?;
         let Address { kind, key } = entity;
         if !self.greeting(code).kinds.contains(kind) {
+            return Ok(());
+        }
+        let items = version.maps.values().map(BTreeMap::len).sum::<usize>();
+        let is_huge = self.backup.is_some() && items > MAX_CHECKED_ITEMS;
+        if is_huge && !self.run.huge.insert((code, entity.clone())) {
             return Ok(());
         }
         let state = self.whole_state(code, kind, version);

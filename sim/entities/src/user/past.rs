@@ -1,0 +1,227 @@
+//! Makes the plans that begin with entities of a backup, and adds those that their runs reach.
+
+mod export;
+
+use super::story::Story;
+use super::{ApplicationTest, Backup, Counterexample, Finding, PROTOCOL};
+use crate::directive::Directive;
+use crate::generate::sparse_faults;
+use crate::grid::HORIZON;
+use crate::message::Address;
+use crate::past::{self, Aim, DATE, Past};
+use crate::rollout::Code;
+use crate::simulation::Outcome;
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::Plan;
+use chatroom_sim::random::Choice;
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+
+/// The note that says how many other entities have failed in the survey as this plan's has.
+const EXTENT: &str = "extent";
+/// The size of a sample, and how many of its entities may join it before a run has reached them.
+const MAX_ENTITIES: usize = 60;
+const MAX_LINKED: usize = 24;
+/// How often a plan is run again with more entities.
+const MAX_RERUNS: usize = 4;
+/// The bytes of a sample's lines. Since they slow each check, most runs add no large entity.
+const MAX_BYTES: usize = 24 << 20;
+const USUAL_BYTES: usize = 2 << 20;
+
+impl ApplicationTest {
+    /// Keeps a Python worker from starting other programs, which could take real data to real
+    /// services. Call it before the [survey](Self::survey) of a backup, or the replay of its run.
+    ///
+    /// # Errors
+    /// The worker does not take that message.
+    pub fn block_subprocesses(&mut self) -> io::Result<()> {
+        self.worker
+            .set_up("isolate".into(), "blocking subprocesses".into())
+    }
+
+    /// Simulates what [`survey`](Self::survey) has found wrong with an entity of the backup.
+    /// `index` is below [`Backup::suspect_count`].
+    ///
+    /// # Errors
+    /// The worker can't be started.
+    pub fn find_suspect(&mut self, index: usize) -> io::Result<Option<Finding>> {
+        let backup = self.backup.clone();
+        let Some(suspect) = (backup.as_ref()).and_then(|backup| backup.suspects().get(index))
+        else {
+            return Ok(None);
+        };
+        let mut plan = sparse_faults(0);
+        plan.hosts = 1;
+        plan.events.clear();
+        plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
+        let deploy = self.worker.has_old().then_some(Directive::Rollout {
+            target: Code::New,
+            overlap: 0,
+        });
+        let call = suspect.call.clone().map(Directive::Call);
+        for directive in deploy.into_iter().chain(call) {
+            directive.add_to(&mut plan, 0, Host(0));
+        }
+        self.begin_with_past(&mut plan, [suspect.entity.clone()]);
+        plan.notes
+            .extend(suspect.extent().map(|extent| (EXTENT.into(), extent)));
+        let finding = self.examine(plan.clone())?;
+        if finding.is_some() || !suspect.is_certain {
+            return Ok(finding);
+        }
+        let mut story = Story::default();
+        add_extent(&mut story, &plan);
+        Ok(Some(Finding {
+            found: Counterexample {
+                plan,
+                property: suspect.property.clone(),
+                reason: suspect.reason.clone(),
+                story,
+            },
+            handler_faults: BTreeSet::new(),
+        }))
+    }
+
+    /// Lets a generated plan begin with its seed's sample, if there is a backup.
+    pub(super) fn add_past(&self, plan: &mut Plan) {
+        let choice = Choice::seed(plan.seed).on("past");
+        // Only a run that begins empty can judge the invariants that know no past.
+        let begins_empty = self.worker.has_old() && plan.seed % 4 == 3;
+        let Some(backup) = self.backup.as_ref().filter(|_| !begins_empty) else {
+            return;
+        };
+        let sample = backup.sample(plan.seed).into_iter();
+        self.begin_with_past(plan, sample.map(|entity| address(entity.kind, entity.key)));
+        let past = Past::of(plan).expect("these lines were just written");
+        let mut aim = Aim::default();
+        // An argument may name an entity before a call goes to it.
+        for directive in Directive::all(plan) {
+            if let Directive::Call(made) = directive {
+                aim.alias(&past, plan.seed, &made.call.target.entity);
+            }
+        }
+        let has_clients = !choice.on("alone").chance(150);
+        // Otherwise the old version would do all the work that is due soon.
+        let mut deploys_at_once = choice.on("deploy").chance(400);
+        let mut called = Vec::new();
+        for event in std::mem::take(&mut plan.events) {
+            match Directive::of(&event.change) {
+                Some((_, Directive::Call(_) | Directive::Session(_))) if !has_clients => {}
+                Some((host, Directive::Call(mut made))) => {
+                    aim.redirect(&past, plan.seed, &mut made);
+                    called.push(made.call.target.entity.clone());
+                    Directive::Call(made).add_to(plan, event.at.as_micros(), host);
+                }
+                Some((host, deploy @ Directive::Rollout { .. })) if deploys_at_once => {
+                    deploys_at_once = false;
+                    deploy.add_to(plan, 0, host);
+                }
+                Some(_) | None => plan.events.push(event),
+            }
+        }
+        self.add_entities(plan, called, false);
+        plan.events.sort_by_key(|event| event.at);
+    }
+
+    fn begin_with_past(&self, plan: &mut Plan, entities: impl IntoIterator<Item = Address>) {
+        let date = self.backup.as_deref().map_or(0, Backup::date);
+        plan.notes.insert(DATE.into(), date.to_string());
+        HORIZON.set(plan, self.horizon.as_secs().max(1));
+        self.add_entities(plan, entities, true);
+    }
+
+    /// Adds those of `entities` that the backup has, and the other parties of their pending calls,
+    /// as far as they fit. Returns whether it has added any.
+    fn add_entities(
+        &self,
+        plan: &mut Plan,
+        entities: impl IntoIterator<Item = Address>,
+        are_chosen: bool,
+    ) -> bool {
+        let Some(backup) = &self.backup else {
+            return false;
+        };
+        let mut sample = BTreeSet::new();
+        let mut bytes = 0;
+        for line in past::lines(plan).filter(|line| !past::is_new(line)) {
+            sample.insert(past::subject(&line));
+            bytes += line.len();
+        }
+        let before = sample.len();
+        let kinds = self.worker.all_kinds();
+        let mut queue = VecDeque::from_iter(entities.into_iter().map(|entity| (entity, false)));
+        while let Some((entity, is_linked)) = queue.pop_front() {
+            let Address { kind, key } = &entity;
+            let is_chosen = are_chosen && !is_linked;
+            let has_room = sample.len() < if is_linked { MAX_LINKED } else { MAX_ENTITIES };
+            let can_run = is_chosen || kinds.contains(kind) && !backup.is_excused(kind, key);
+            if !has_room || !can_run || sample.contains(&entity) {
+                continue;
+            }
+            let Some(saved) = backup.entities().get(kind, key) else {
+                continue;
+            };
+            let lines = export::lines(saved, backup.date());
+            let size = lines.iter().map(String::len).sum::<usize>();
+            let may_be_large = is_chosen || plan.seed.is_multiple_of(10);
+            if bytes + size > MAX_BYTES || size > USUAL_BYTES && !may_be_large {
+                continue;
+            }
+            for line in lines {
+                Directive::Past(format!("{kind}\t{key}\t{line}")).add_to(plan, 0, Host(0));
+            }
+            let parties = export::parties(&saved.work());
+            queue.extend(parties.map(|(kind, key)| (address(kind, key), true)));
+            bytes += size;
+            sample.insert(entity);
+        }
+        sample.len() > before
+    }
+
+    /// Runs a plan, and again while that reaches further entities of the backup.
+    pub(super) fn run_with_all_it_reaches(
+        &mut self,
+        mut plan: Plan,
+    ) -> io::Result<(Plan, Outcome)> {
+        let mut outcome = self.run(&plan)?;
+        for _ in 0..MAX_RERUNS {
+            let missed = outcome.history.past.missed.iter().cloned();
+            if !self.add_entities(&mut plan, missed, false) {
+                break;
+            }
+            outcome = self.run(&plan)?;
+        }
+        Ok((plan, outcome))
+    }
+
+    /// Warns if a run has passed without its entities being checked at rest.
+    pub(super) fn warn_of_gaps(&mut self, Outcome { history, .. }: &Outcome) {
+        let past = &history.past;
+        let reason = if past.entities.values().any(|saved| saved.is_incomplete) {
+            "an entity waits for an agent, or has more work or data than they have taken"
+        } else if past.missed.is_empty() {
+            return;
+        } else if self.backup.is_none() {
+            "they reach entities that the saved failure lacks: add --from"
+        } else {
+            "they reach entities that are stuck, too large or too many"
+        };
+        self.warn(format!(
+            "some runs were not checked at rest, since {reason}"
+        ));
+    }
+}
+
+/// Ends a story with how many other entities of the backup fail alike, if its plan says so.
+pub(super) fn add_extent(story: &mut Story, plan: &Plan) {
+    if let Some(extent) = plan.notes.get(EXTENT) {
+        story.push(format!("note: {extent}"));
+    }
+}
+
+fn address(kind: &str, key: &str) -> Address {
+    Address {
+        kind: kind.into(),
+        key: key.into(),
+    }
+}
