@@ -11,13 +11,17 @@ import sysconfig
 import tempfile
 import traceback
 import warnings
+from datetime import timedelta
 from pathlib import Path
 
-from ._discovery import EXPECTED, declared_here, test_files
+from .._entities.wire import milliseconds
+from ._discovery import EXPECTED, declared_here, needed_folders, test_files
 from ._suite import SUITE
 
 # This variable names the file to which the program writes its warnings, one on each line.
 _WARNINGS_FILE = "_ENTITY_TEST_WARNINGS"
+# This one has the folders that the hint for a replay must put into PYTHONPATH.
+_SEARCH_PATH = "_ENTITY_TEST_SEARCH_PATH"
 
 
 class Violation(AssertionError):
@@ -27,14 +31,23 @@ class Violation(AssertionError):
 def simulate(
     application: str | os.PathLike[str],
     *,
-    seeds: int | None = None,
+    seeds: int | range | None = None,
     replay: str | os.PathLike[str] | None = None,
     grid: str | os.PathLike[str] | None = None,
+    old: str | os.PathLike[str] | None = None,
+    rollback: bool = False,
+    backup: str | os.PathLike[str] | None = None,
+    horizon: float | timedelta | str | None = None,
+    jobs: int | None = None,
+    call_timeout: float | timedelta | str | None = None,
 ) -> str:
-    """Runs `chatroom test` on an application's file, with so many `seeds` or on the saved failure `replay`.
+    """Runs `chatroom test` on an application's file, with a number or a range of `seeds`, or on the failure `replay`.
 
-    `grid` is a grid file with the agents that the entities ask. The test also uses the declarations for this
-    application in the calling file, and in the other modules that this process has imported.
+    `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
+    simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as "30d".
+
+    The test also uses the declarations for this application in the calling file, and in the other modules that this
+    process has imported.
     Returns the report if all runs pass. Raises `Violation` if one fails, and `RuntimeError` if the test can't run.
     """
     # Tells pytest to leave this function out of a traceback.
@@ -42,24 +55,38 @@ def simulate(
     if f"{__package__}._worker" in sys.modules:
         # Otherwise each worker would start another one while it imports the tests.
         raise RuntimeError("simulate() under `chatroom test`: expected it in a test function, not at the top level")
-    command = [_program(), "test", os.fspath(application)]
+    if isinstance(seeds, range) and seeds.step != 1:
+        raise ValueError(f"seeds={seeds}: expected a range with the step 1")
+    name = os.fspath(application)
+    command = [_program(), "test", os.path.join(".", name) if name.startswith("-") else name]
     file = Path(os.path.abspath(application))
     stack = {os.path.realpath(frame.f_code.co_filename) for frame, _ in traceback.walk_stack(sys._getframe())}
     declaring = declared_here(file, stack) if file.suffix == ".py" else []
     found = {os.path.realpath(path) for path in (file, *test_files(file))}
     for tests in declaring:
         if tests not in found and os.path.isfile(tests):
-            command += ["--tests", os.path.relpath(tests)]
+            command += [f"--tests={os.path.relpath(tests)}"]
     expected = [declaration.place for declaration in SUITE.declarations if declaration.file in declaring]
-    if seeds is not None:
-        command += ["--seeds", str(seeds)]
-    for option, path in (("--replay", replay), ("--grid", grid)):
-        if path is not None:
-            command += [option, os.fspath(path)]
+    paths = {"replay": replay, "grid": grid, "old": old, "from": backup}
+    options = {
+        "seeds": f"{seeds.start}..{seeds.stop}" if isinstance(seeds, range) else seeds,
+        "jobs": jobs,
+        "horizon": _time(horizon, "horizon"),
+        "call-timeout": _time(call_timeout, "call_timeout"),
+        **{option: os.fspath(path) for option, path in paths.items() if path is not None},
+    }
+    command += [f"--{option}={value}" for option, value in options.items() if value is not None]
+    if rollback:
+        command.append("--rollback")
+    environment = {
+        **_environment(),
+        EXPECTED: json.dumps(expected),
+        _SEARCH_PATH: os.pathsep.join(needed_folders(file, [*found, *declaring])),
+    }
     with tempfile.NamedTemporaryFile("r", encoding="utf-8") as warnings_file:
         done = subprocess.run(
             command,
-            env={**_environment(), EXPECTED: json.dumps(expected), _WARNINGS_FILE: warnings_file.name},
+            env={**environment, _WARNINGS_FILE: warnings_file.name},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -75,6 +102,10 @@ def simulate(
     for warning in warned:
         warnings.warn(warning, stacklevel=2)
     return report
+
+
+def _time(time: float | timedelta | str | None, name: str) -> str | None:
+    return time if time is None or isinstance(time, str) else f"{milliseconds(time, name)}ms"
 
 
 def _program() -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from ._suite import SUITE
 # Names that begin with CHATROOM_ belong to the command, which rejects those that it does not know.
 EXPECTED = "_ENTITY_TEST_DECLARATIONS"
 _DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock)\b(?!\.)")
+_IMPORT = re.compile(r"^\s*(?:from|import) (.*)", re.MULTILINE)
 _SIMULATE = re.compile(r"\bsimulate\(")
 
 
@@ -62,6 +64,23 @@ def declared_here(application: Path, callers: set[str]) -> list[str]:
             files.append(file)
     # Of two mocks for one name, the later one counts.
     return sorted(files, key=lambda file: file in callers)
+
+
+def needed_folders(application: Path, files: Iterable[str]) -> list[str]:
+    """Returns the folders of the module path from which some files import, and which a worker would not search."""
+    pending = [application, *map(Path, files)]
+    searched = {Path.cwd(), *(folder.resolve() for file in pending for folder in (file.parent, package_root(file)))}
+    seen: set[str] = set()
+    folders = set()
+    while pending:
+        for name in set(re.findall(r"[\w.]+", " ".join(_IMPORT.findall(_text(pending.pop()))))) - seen:
+            seen.add(name)
+            if is_users(module := sys.modules.get(name)):
+                file = Path(file_of(module)).resolve()
+                pending.append(file)
+                folders.add(file.parents[name.count(".") + (file.stem == "__init__")])
+    path = dict.fromkeys(Path(folder).resolve() for folder in sys.path)
+    return [str(folder) for folder in path if folder in folders - searched]
 
 
 def _globals(file: str) -> list[object]:
