@@ -1,6 +1,8 @@
 """What must be true of the shop. Run `chatroom test webshop/main.py`, or `pytest`."""
 
 import random
+import uuid
+from datetime import timedelta
 from decimal import Decimal
 
 from chatroom import testing
@@ -36,6 +38,17 @@ def customers(client: testing.Client) -> None:
     order = client.get(Order, f"{name}/{random.randrange(8)}", caller=name)
     order.place(random.choice(sorted(PRICES)))
     random.choice([order.get, order.cancel, lambda: order.decide(random.random() < 0.7)])()
+
+
+@testing.workload
+async def large_orders_expire(client: testing.Session) -> None:
+    order = client.get(Order, f"cat/{uuid.uuid4().hex[:6]}", caller="cat")
+    await order.place("piano")
+    days = random.choice([1, 2, 4])
+    await client.sleep(timedelta(days=days))
+    # A refusal ends the session.
+    await (order.decide(True) if random.random() < 0.7 else order.cancel())
+    assert days < 3
 
 
 @testing.at_rest

@@ -9,8 +9,9 @@ tests/. They have no effect on an application that is serving. `simulate` runs t
 """
 
 from ._command import Violation, simulate
+from ._session import Session
 from ._suite import at_rest, invariant, mock, workload
 from ._workload import Client
 from ._world import Call, World
 
-__all__ = ["Call", "Client", "Violation", "World", "at_rest", "invariant", "mock", "simulate", "workload"]
+__all__ = ["Call", "Client", "Session", "Violation", "World", "at_rest", "invariant", "mock", "simulate", "workload"]

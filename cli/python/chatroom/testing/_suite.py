@@ -78,8 +78,11 @@ def workload(function: F) -> F:
 
     The function takes a `Client`, and makes one call or a few, chosen with the module `random`.
     It is repeated until the run has enough calls. Of several workloads, each repetition uses a random one.
+
+    An `async def` takes a `Session`, with which it awaits the results of its calls, and sleeps. An error of
+    a call that it does not catch ends it. Any other exception, such as a failed `assert`, is a violation.
     """
-    _count_parameters(function, "(client)")
+    _count_parameters(function, "(client)", may_await=True)
     SUITE.workloads.append(function)
     _record(function)
     return function
@@ -144,12 +147,14 @@ def _name(value: object) -> str:
     return getattr(value, "__name__", repr(value))
 
 
-def _count_parameters(function: Function, *forms: str) -> int:
+def _count_parameters(function: Function, *forms: str, may_await: bool = False) -> int:
     """Checks a declared function. `forms` shows its allowed signatures, from that with one parameter upwards."""
     # Calling one of these would not run its body, so it would always pass.
-    lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    lazy: list[Callable[[object], bool]] = [inspect.isgeneratorfunction, inspect.isasyncgenfunction]
+    if not may_await:
+        lazy.append(inspect.iscoroutinefunction)
     if not inspect.isfunction(function) or any(is_lazy(function) for is_lazy in lazy):
-        raise TypeError(f"{_name(function)}: expected a function without `async` or `yield`")
+        raise TypeError(f"{_name(function)}: expected a function without {'' if may_await else '`async` or '}`yield`")
     count = len(signature_of(function).parameters)
     if not 1 <= count <= len(forms):
         raise TypeError(f"{_name(function)} has {count} parameters: expected {' or '.join(forms)}")

@@ -30,6 +30,7 @@ from ._isolation import CLOCK, NetworkUse, block_programs, isolate, seed
 from ._modules import OneModulePerFile, import_file
 from ._outside import Outside
 from ._services import TRAFFIC
+from ._session import SESSIONS
 from ._versions import Version
 from ._workload import make_calls
 
@@ -211,6 +212,7 @@ class _Run(Host):
         self._attempts: collections.Counter[str] = collections.Counter()
         # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
         self._violation: str | None = None
+        SESSIONS.reset()
         seed(run_seed)
         CLOCK.reset()
         outside.reset(run_seed)
@@ -231,16 +233,20 @@ class _Run(Host):
             return self._version.run(self._run_task, protocol.parse_task(line))
         if kind == "rest":
             return self._take_violation() or self._version.run(self._invariants.check_world, *fields)
+        author = self._workloads_author()
+        if kind == "session":
+            return author.run(SESSIONS.begin, author.code.types, author.suite.workloads, *fields)
+        if kind == "resume":
+            return author.run(SESSIONS.resume, *fields)
         if kind == "workload":
             seed(f"workload {fields[0]}")
-            author = self._workloads_author()
             calls = author.run(make_calls, author.code.types, author.suite.workloads, int(fields[1]))
             return "calls\t" + json.dumps(calls, ensure_ascii=False, separators=(",", ":"))
         if _configure(line):
             return "ready"
         if kind == protocol.PING:
             return protocol.PONG
-        known = "task, reset, use, workload, check, rest, isolate, timeout or ping"
+        known = "task, reset, use, workload, session, resume, check, rest, isolate, timeout or ping"
         raise wire.expected(known, kind, "the simulator's message")
 
     def _workloads_author(self) -> Version:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import random
 from collections.abc import Callable, Sequence
+from datetime import timedelta
 from typing import Any
 
 from .._entities import wire
@@ -16,6 +18,8 @@ from ._values import NAMES, generate
 # How often a workload may make no call, or a dataclass reject generated data, before that is an error.
 _MAX_TRIES = 1000
 _DEFAULT_PROBABILITY = 0.3
+# For how many calls a session counts.
+_SESSION_CALLS = 4
 
 
 class Client:
@@ -23,7 +27,9 @@ class Client:
 
     def __init__(self, types: Types) -> None:
         self._types = types
-        self._calls: list[dict[str, Any]] = []
+        # The calls, waits and sessions, and for how many calls they count.
+        self._steps: list[dict[str, Any]] = []
+        self._count = 0
 
     def get(self, entity: type[E], key: str, *, caller: str = "") -> Sender[E]:
         """Returns an entity whose methods record calls: `client.get(Account, "ann").deposit(5)`."""
@@ -31,34 +37,65 @@ class Client:
 
     def generate(self, *entities: type[Any], caller: str = "") -> None:
         """Records a random call to one of these types, or to any, with arguments that fit the annotations."""
-        kinds = [type_of(entity) for entity in entities] or list(self._types.values())
-        public = [(kind, handler) for kind in kinds for handler in kind.handlers.values() if not handler.is_internal]
-        if not public:
-            raise TypeError(f"{', '.join(kind.name for kind in kinds)}: expected a handler that clients can call")
-        kind, handler = random.choice(public)
-        self._record(Invocation(kind.name, random.choice(NAMES), handler.name, _arguments(handler), handler), caller)
+        self._record(random_call(self._types, entities), caller)
+
+    def wait(self, seconds: float | timedelta) -> None:
+        """Lets this much simulated time pass before the later calls, while timers fire."""
+        self._steps.append({"wait": wire.milliseconds(seconds, "wait")})
 
     def _record(self, call: Invocation, caller: str) -> None:
-        if call.type not in self._types:
-            raise TypeError(f"the application has no type {call.type}: expected {' or '.join(self._types)}")
-        if self._types[call.type].handlers[call.handler].is_internal:
-            raise TypeError(f"{call.type}.{call.handler} is internal: expected a handler that clients can call")
-        arguments = json.loads(call.arguments)
-        self._calls.append({"type": call.type, "key": call.key, "handler": call.handler, "arguments": arguments})
-        if caller:
-            self._calls[-1]["caller"] = wire.name(caller, "caller")
+        self._steps.append(describe_call(self._types, call, caller))
+        self._count += 1
 
 
-def make_calls(types: Types, workloads: Sequence[Callable[[Client], object]], count: int) -> list[dict[str, Any]]:
-    """Returns at least `count` calls. Without workloads, all are generated from the annotations."""
+def make_calls(types: Types, workloads: Sequence[Callable[..., object]], count: int) -> list[dict[str, Any]]:
+    """Returns at least `count` calls, or sessions in their place. Without workloads, all are generated."""
     client, idle = Client(types), 0
-    while (before := len(client._calls)) < count:
+    names = {workload: name for name, workload in sessions_by_name(workloads).items()}
+    while (before := client._count) < count:
         workload = random.choice(workloads or [Client.generate])
-        workload(client)
-        idle = idle + 1 if len(client._calls) == before else 0
+        if workload in names:
+            client._steps.append({"session": names[workload]})
+            client._count += _SESSION_CALLS
+        else:
+            workload(client)
+        idle = idle + 1 if client._count == before else 0
         if idle == _MAX_TRIES:
             raise ValueError(f"the workload {workload.__name__} makes no call: expected client.get(...).HANDLER(...)")
-    return client._calls
+    return client._steps
+
+
+def sessions_by_name(workloads: Sequence[Callable[..., object]]) -> dict[str, Callable[..., object]]:
+    """Returns the `async def` workloads, by the names under which plans list them."""
+    named: dict[str, Callable[..., object]] = {}
+    for workload in filter(inspect.iscoroutinefunction, workloads):
+        name = workload.__name__
+        while name in named:
+            name += "'"
+        named[name] = workload
+    return named
+
+
+def random_call(types: Types, entities: Sequence[type[Any]]) -> Invocation:
+    """Returns a call to one of `entities`, or to any type, with arguments that fit the annotations."""
+    kinds = [type_of(entity) for entity in entities] or list(types.values())
+    public = [(kind, handler) for kind in kinds for handler in kind.handlers.values() if not handler.is_internal]
+    if not public:
+        raise TypeError(f"{', '.join(kind.name for kind in kinds)}: expected a handler that clients can call")
+    kind, handler = random.choice(public)
+    return Invocation(kind.name, random.choice(NAMES), handler.name, _arguments(handler), handler)
+
+
+def describe_call(types: Types, call: Invocation, caller: str) -> dict[str, Any]:
+    """Checks that a client can make a call, and returns it as the simulator reads it."""
+    if call.type not in types:
+        raise TypeError(f"the application has no type {call.type}: expected {' or '.join(types)}")
+    if types[call.type].handlers[call.handler].is_internal:
+        raise TypeError(f"{call.type}.{call.handler} is internal: expected a handler that clients can call")
+    step = {"type": call.type, "key": call.key, "handler": call.handler, "arguments": json.loads(call.arguments)}
+    if caller:
+        step["caller"] = wire.name(caller, "caller")
+    return step
 
 
 def _arguments(handler: Handler) -> str:

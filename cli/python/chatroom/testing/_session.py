@@ -1,0 +1,152 @@
+"""Sessions: the runs of an `async def` workload, which wait for the results of their calls and for time to pass.
+
+What a session waits for is a *step*. The simulator takes the steps, and resumes the session after each.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from .._entities import wire
+from .._entities.definition import E, type_of
+from .._entities.finding import AsyncFound, Page, Query, parse_query
+from .._entities.host import Types
+from .._entities.protocol import MAX_PAGE, OK
+from .._entities.proxy import AsyncRef, Invocation
+from .._entities.results import error_for
+from ._explain import explain
+from ._isolation import CLOCK, seed
+from ._workload import describe_call, random_call, sessions_by_name
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from ._steps import StepLoop
+
+
+class Session:
+    """The client of an `async def` workload. Its calls return and raise as those of `chatroom.aio.Entities` do."""
+
+    def __init__(self, types: Types, sessions: Sessions) -> None:
+        self._types, self._sessions = types, sessions
+
+    def get(self, entity: type[E], key: str, *, caller: str = "") -> AsyncRef[E]:
+        """Returns an entity whose methods are coroutines: `await client.get(Account, "ann").deposit(5)`."""
+        return AsyncRef(type_of(entity).cls, key, lambda call: self._call(call, caller))
+
+    async def generate(self, *entities: type[Any], caller: str = "") -> Any:
+        """Makes a random call to one of these types, or to any, and returns its result."""
+        return await self._call(random_call(self._types, entities), caller)
+
+    def find(self, entity: type[Any], /, **conditions: object) -> AsyncFound:
+        """Returns the keys whose indexed fields meet all conditions, as `chatroom.aio.Entities.find` does."""
+        return AsyncFound(parse_query(type_of(entity).cls, conditions), self._fetch)
+
+    async def sleep(self, seconds: float | timedelta) -> None:
+        """Waits for at least this long in simulated time, while timers fire and other clients go on."""
+        await self._sessions.result({"wait": wire.milliseconds(seconds, "sleep")})
+
+    async def _call(self, call: Invocation, caller: str) -> Any:
+        return call.load_value(await self._sessions.result(describe_call(self._types, call, caller)))
+
+    async def _fetch(self, query: Query, limit: int, after: str) -> Page:
+        # The simulator fetches all pages, so a cursor is the keys that remain.
+        if after:
+            keys = json.loads(after)
+        else:
+            request = query.request(MAX_PAGE, "")
+            found = await self._sessions.result({"find": "\t".join(request[:4] + request[5:])})
+            keys = found.split("\t") if found else []
+        return Page(keys[:limit], json.dumps(keys[limit:]) if keys[limit:] else None)
+
+
+class Sessions:
+    """The sessions of the current run. `begin` and `resume` return the answer to the message of that name."""
+
+    def __init__(self) -> None:
+        self._loop: StepLoop | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        """Ends the sessions that the last run has left."""
+        loop, self._loop = self._loop, None
+        if loop is not None:
+            loop.abandon()
+        # The loop keeps only weak references to its tasks.
+        self._tasks: list[asyncio.Task[None]] = []
+        self._numbers = itertools.count()
+        # The seeds of the session that runs now, one for each time that it is resumed.
+        self._seeds: Iterator[str] = iter(())
+        self._waiting: dict[int, tuple[asyncio.Future[tuple[str, str]], Iterator[str]]] = {}
+        self._new_steps: list[dict[str, Any]] = []
+        # The errors that servers have sent. Any other is a mistake of the workload.
+        self._errors: list[BaseException] = []
+        self._verdict: str | None = None
+
+    def begin(self, types: Types, workloads: Sequence[Callable[..., Any]], name: str, own_seed: str, date: str) -> str:
+        workload = sessions_by_name(workloads).get(name)
+        if workload is None:
+            return "unknown"
+        if self._loop is None:
+            # Importing asyncio would double the start-up time of an application that does not need it.
+            from ._steps import StepLoop
+
+            self._loop = StepLoop(self._take)
+        self._seeds = (f"session {own_seed} {turn}" for turn in itertools.count())
+        self._tasks.append(self._loop.create_task(self._supervise(name, workload, Session(types, self))))
+        return self._run(date)
+
+    def resume(self, step: str, date: str, code: str, *text: str) -> str:
+        future, self._seeds = self._waiting.pop(int(step))
+        if not future.cancelled():
+            future.set_result((code, "\t".join(text)))
+        return self._run(date)
+
+    async def result(self, step: dict[str, Any]) -> str:
+        """Has the simulator take a step, and returns its value or raises its error."""
+        code, text = await self._take(step)
+        if code != OK:
+            self._errors.append(error_for(code, text))
+            raise self._errors[-1]
+        return text
+
+    def _take(self, step: dict[str, Any]) -> asyncio.Future[tuple[str, str]]:
+        if self._loop is None:
+            import asyncio
+
+            raise asyncio.CancelledError("the run has ended")
+        number, future = next(self._numbers), self._loop.create_future()
+        self._waiting[number] = future, self._seeds
+        self._new_steps.append({"step": number, **step})
+        return future
+
+    def _run(self, date: str) -> str:
+        assert self._loop is not None
+        seed(next(self._seeds))
+        CLOCK.elapsed = int(date) / 1000 - CLOCK.epoch
+        self._loop.run_forever()
+        steps, self._new_steps = self._new_steps, []
+        verdict, self._verdict = self._verdict, None
+        return verdict or "steps\t" + json.dumps(steps, ensure_ascii=False, separators=(",", ":"))
+
+    async def _supervise(self, name: str, workload: Callable[..., Any], client: Session) -> None:
+        try:
+            await workload(client)
+        except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
+            for cause in _causes(error):
+                if not any(cause is sent for sent in self._errors):
+                    self._verdict = f"violated\t{name}\t{wire.reason(explain(cause))}"
+
+
+SESSIONS = Sessions()
+
+
+def _causes(error: BaseException) -> list[BaseException]:
+    """Unpacks what `asyncio.TaskGroup` raises."""
+    if type(error).__name__ not in ("ExceptionGroup", "BaseExceptionGroup"):
+        return [error]
+    return [cause for part in getattr(error, "exceptions", ()) for cause in _causes(part)]
