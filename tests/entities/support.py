@@ -29,6 +29,11 @@ def until(holds, what):
     wait(holds, what, TIMEOUT)
 
 
+def without_progress(output):
+    """Removes the lines that `chatroom test` prints only if the machine is slow."""
+    return "".join(line for line in output.splitlines(keepends=True) if not line.startswith("progress: "))
+
+
 def children(pid):
     """Returns the command line of each live child of a process's main thread, by its id."""
     found = {}

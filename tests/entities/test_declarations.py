@@ -8,7 +8,7 @@ import textwrap
 import unittest
 from pathlib import Path
 
-from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, without_progress
 
 COUNTER = """
 import chatroom
@@ -51,7 +51,7 @@ class Project(unittest.TestCase):
             done = subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE,
                                   stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT, check=False)
         self.assertEqual(done.returncode, status, done.stdout)
-        return done.stdout
+        return without_progress(done.stdout)
 
     def simulate(self, files, *options, status):
         """Tests the first file."""
@@ -77,7 +77,7 @@ class Command(Project):
     def test_other_files_are_reported_and_can_be_named(self):
         files = {"counter.py": COUNTER, "tests/rules.py": FALSE, "tests/test_counter.py": "import missing"}
         said = self.simulate(files, status=0)
-        self.assertIn(", 0 invariants evaluated (0 times)\nwarning: found no invariant", said)
+        self.assertIn("  0 invariants evaluated (0 times)\nwarning: found no invariant", said)
         self.assertIn("warning: tests/rules.py has declarations, and was not loaded", said)
         said = self.simulate(files, "--tests", "tests/rules.py", status=1)
         self.assertIn("replay: chatroom test counter.py --tests tests/rules.py --replay", said)
@@ -86,7 +86,7 @@ class Command(Project):
     def test_the_summary_counts_evaluations_and_names_an_idle_invariant(self):
         source = COUNTER.replace("+= 1", "+= 0") + TRUE + "@testing.invariant(Counter)\ndef idle(counter): ..."
         said = self.simulate({"counter.py": source}, status=0)
-        self.assertIn(", 1 invariant evaluated (2 times)\nwarning: the invariant idle was never evaluated", said)
+        self.assertIn("  1 invariant evaluated (2 times)\nwarning: the invariant idle was never evaluated", said)
 
     def test_an_invariant_that_returns_something_unevaluated_fails(self):
         for lazy in ("(False for _ in 'a')", "map(bool, [0])", "__import__('asyncio').sleep(0)", "world.states"):

@@ -10,7 +10,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, without_progress
 
 OVERDRAFT = ("amount > self.balance", "self.balance == 0")
 FRESH_KEY = ("post(task.id,", "post(os.urandom(8).hex(),")
@@ -39,7 +39,7 @@ class Example:
         done = subprocess.run(command, cwd=self.folder, env=environment, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=5 * TIMEOUT, check=False)
         self.test.assertEqual(done.returncode, status, done.stdout)
-        return done.stdout
+        return without_progress(done.stdout)
 
     def simulate(self, *options, status):
         return self.run(PROGRAM, "test", self.file.name, *options, status=status)

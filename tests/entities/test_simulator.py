@@ -6,7 +6,7 @@ import textwrap
 import unittest
 from pathlib import Path
 
-from support import ENVIRONMENT, PROGRAM, TIMEOUT
+from support import ENVIRONMENT, PROGRAM, TIMEOUT, without_progress
 
 HEAD = """\
 import datetime
@@ -54,7 +54,7 @@ class Simulator(unittest.TestCase):
         done = subprocess.run([PROGRAM, "test", "app.py", *options], cwd=self.folder, env=ENVIRONMENT, text=True,
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=3 * TIMEOUT, check=False)
         self.assertEqual(done.returncode, status, done.stdout)
-        return done.stdout
+        return without_progress(done.stdout)
 
     def call_once(self, status, end=10**9, fault=None):
         directives = [r"call\tThing\tann\tact\t{}"]

@@ -53,8 +53,8 @@ MARK = "-- the output of a command ends --"
 # Lock tokens count from the time of day.
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
 # The times, call ids and repeats in a report of `chatroom test` change with every detail of the servers.
-DETAILS = re.compile(r" +[\d.]+s(?=  (client|send|callback|timer|repeat|fault) )|(?<=\"caller\":)\"[\w-]+\""
-                     r"|\(\d+ got an error\), .* repeated\)|(?<=evaluated )\(\d+ times?\)")
+DETAILS = re.compile(r" +[\d.]+s(?=  [a-z]+  )|(?<=\"caller\":)\"[\w…-]+\""
+                     r"|\(\d+ refused.* repeated\)|(?<=evaluated )\(\d+ times?\)|(?<=old code had )\d+ .*")
 
 
 def run(command):
@@ -105,7 +105,8 @@ def run_session(page):
     finally:
         shutil.rmtree(folder)
     outputs = done.stdout.decode().split(MARK + "\n")
-    return [output.splitlines() for output in outputs[:-1]]
+    # Only a slow machine shows progress.
+    return [[line for line in output.splitlines() if not line.startswith("progress: ")] for output in outputs[:-1]]
 
 
 def update(block, options, outputs):

@@ -1,0 +1,225 @@
+"""The command line of `chatroom test`, and what it prints: revisions, jobs, summaries, stories and hints."""
+
+import os
+import pty
+import re
+import signal
+import struct
+import subprocess
+import tempfile
+import termios
+import textwrap
+import unittest
+from fcntl import ioctl
+from pathlib import Path
+
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, until, without_progress
+
+HEAD = """\
+import os
+import chatroom
+from chatroom import testing
+
+@chatroom.entity
+class Thing:
+    count: int = 0
+    note: str = ""
+
+"""
+ACT = '\ntesting.workload(lambda client: client.get(Thing, "ann").act())\n'
+REMINDER = """
+def act(self, ctx): ctx.after(3600).remind()
+def remind(self, ctx): self.count += 1
+"""
+
+
+class Command(unittest.TestCase):
+    def setUp(self):
+        top = tempfile.TemporaryDirectory()
+        self.addCleanup(top.cleanup)
+        self.folder, self.temporary = Path(top.name, "work"), Path(top.name, "temporary")
+        self.folder.mkdir()
+        self.temporary.mkdir()
+        self.environment = dict(ENVIRONMENT, TMPDIR=str(self.temporary), PYTHONPATH=str(ROOT / "cli/python"),
+                                PATH=os.pathsep.join([str(PROGRAM.parent), *os.get_exec_path()]))
+        self.environment.pop("COLUMNS", None)
+
+    def write(self, handlers, rest=ACT, name="app.py"):
+        (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        handlers = textwrap.indent(textwrap.dedent(handlers), "    ")
+        (self.folder / name).write_text(f"{HEAD}{handlers}\n{textwrap.dedent(rest)}\n")
+
+    def shell(self, command, status=0):
+        done = subprocess.run(["bash", "-c", command], cwd=self.folder, env=self.environment, text=True, check=False,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=3 * TIMEOUT)
+        self.assertEqual(done.returncode, status, done.stdout)
+        self.assertEqual(list(self.temporary.iterdir()), [])
+        return without_progress(done.stdout)
+
+    def fail_and_replay(self, command):
+        """Returns the report of a failure and its hint, which must give that report again."""
+        report, _, hint = self.shell(command, 1).partition("replay: ")
+        self.assertEqual(self.shell(hint, 1), report)
+        return report, hint
+
+    def commit(self):
+        self.shell("git init -q && git add -A && git -c user.name=a -c user.email=a@b.c commit -q -m 'the first'")
+        return self.shell("git rev-parse HEAD").strip()
+
+
+class Old(Command):
+    def test_a_revision_is_run_with_what_it_imports_and_leaves_no_trace(self):
+        imports = """
+            import sys
+            sys.path.append(os.path.dirname(__file__) + "/../common")
+            import generated, settings
+            """
+        self.write(REMINDER, textwrap.dedent(imports) + ACT, "shop/app.py")
+        self.shell("""mkdir common; echo generated.py >.gitignore; touch common/generated.py common/a.json
+                      echo 'open(__file__.replace("settings.py", "a.json")).close()' >common/settings.py""")
+        commit = self.commit()
+        self.shell("git rm -q common/settings.py common/a.json")
+        self.write("def act(self, ctx): ...", name="shop/app.py")
+        index = (self.folder / ".git/index").read_bytes()
+        report, hint = self.fail_and_replay("chatroom test shop/app.py --old ':/the first'")
+        self.assertRegex(report, r'(?s)client +old Thing\("ann"\).act.* deploy .* new Thing\("ann"\).remind')
+        self.assertIn(f" --old {commit} ", hint)
+        self.assertEqual((self.folder / ".git/index").read_bytes(), index)
+        self.assertIn("expected --old", self.shell(hint.replace(f"--old {commit}", ""), 2))
+
+    def test_a_file_may_have_moved_and_is_named_as_in_git(self):
+        self.write(REMINDER, "raise KeyError(7)", "before.py")
+        commit = self.commit()
+        self.write(REMINDER)
+        self.assertIn("--old REVISION:PATH", self.shell("chatroom test app.py --old HEAD", 2))
+        said = self.shell("chatroom test app.py --old HEAD:before.py", 2)
+        self.assertIn(f'File "{commit[:8]}:before.py"', said)
+        self.assertNotIn(str(self.temporary), said)
+        self.assertIn("no such file, and no such revision", self.shell("chatroom test app.py --old typo", 2))
+
+    def test_a_folder_wins_over_a_revision(self):
+        self.write(REMINDER)
+        self.commit()
+        self.write(REMINDER.replace("+= 1", "+= print('from the folder') or 1"), name="HEAD/app.py")
+        self.write(REMINDER + "def extra(self, ctx): ...")
+        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 6")
+        self.assertIn("from the folder", said)
+        self.assertRegex(said, r"the old code had [1-9]\d* of these runs, and the new code [1-9]")
+        self.assertIn("never ran in the new code: Thing.extra\n", said)
+
+    def test_an_executable_has_no_revisions(self):
+        self.assertIn("build the old revision", self.shell("chatroom test /bin/sh --old HEAD", 2))
+
+
+class Jobs(Command):
+    def test_the_output_does_not_depend_on_their_number(self):
+        handlers = "def act(self, ctx): self.count += 1; print(ctx.id)"
+        rest = ACT + "print('loading')\ntesting.at_rest(lambda world: len(world.calls(Thing)) < %d)"
+        for status, calls in [(0, 99), (1, 20)]:
+            self.write(handlers, rest % calls)
+            alone = self.shell("chatroom test app.py --seeds 8 --jobs 1", status)
+            self.assertEqual(self.shell("chatroom test app.py --seeds 8 --jobs 3", status), alone)
+            self.assertEqual(alone.count("loading"), 1)
+        self.write(handlers, "raise KeyError(7)")
+        self.assertEqual(self.shell("chatroom test app.py --jobs 3", 2).count("KeyError: 7"), 1)
+
+    def test_long_work_shows_progress_and_a_signal_leaves_nothing_behind(self):
+        self.write("def act(self, ctx): open(f'{os.getpid()}.pid', 'w').close(); os.read(os.pipe()[0], 1)")
+        self.commit()
+        command = [PROGRAM, "test", "app.py", "--old", "HEAD", "--jobs", "9", "--seeds", "2", "--hang-after", "1h"]
+        with subprocess.Popen(command, cwd=self.folder, env=self.environment, text=True,
+                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+            try:
+                until(lambda: len(list(self.folder.glob("*.pid"))) == 2, "both workers hang")
+                self.assertTrue(any(line.startswith("progress: running seeds, 0 of 2") for line in process.stderr))
+            finally:
+                process.terminate()
+            self.assertEqual(process.communicate(timeout=TIMEOUT)[0], "")
+        self.assertEqual(process.returncode, -signal.SIGTERM)
+        self.assertEqual(list(self.temporary.iterdir()), [])
+        for file in self.folder.glob("*.pid"):
+            self.assertRaises(ProcessLookupError, os.kill, int(file.stem), 0)
+
+
+class Report(Command):
+    def test_the_summary_says_what_was_not_tested(self):
+        self.write("""
+            def act(self, ctx): pay(); ctx.start(work)()
+            def deny(self, ctx): raise chatroom.Refused("no")
+            @chatroom.internal
+            def idle(self, ctx): mail()
+            """, """
+            def pay(): ...
+            def mail(): ...
+            @chatroom.task(attempts=1)
+            def work(task): raise TimeoutError
+            @chatroom.task
+            def rest(task): ...
+            testing.mock("app.pay")(lambda: None)
+            testing.mock("app.mail")(lambda: None)
+            testing.workload(lambda client: (client.get(Thing, "ann").act(), client.get(Thing, "bob").deny()))
+            testing.at_rest(lambda world: True)
+            """)
+        first, *facts = self.shell("chatroom test app.py --seeds 2").splitlines()
+        calls, refused = re.match(r"no violation in 2 seeds: (\d+) calls \((\d+) refused\)", first).groups()
+        self.assertEqual(int(calls), 2 * int(refused))
+        self.assertEqual(facts, [
+            "  never ran: Thing.idle, task rest",
+            "  refused every time: Thing.deny",
+            "  never succeeded: task work",
+            "  mocks that were never called: app.mail",
+            "  mocks that never failed: app.pay (declare fails=TimeoutError, or fails=False)",
+            "  1 invariant evaluated (2 times)",
+        ])
+
+    def test_polling_is_folded_and_long_values_give_way_to_the_result(self):
+        self.write("""
+            def act(self, ctx, text: str): self.note = text; ctx.after(60).poll(text)
+            def poll(self, ctx, text: str):
+                self.count += 1
+                assert self.count < 20, 30 * "many "
+                ctx.after(60).poll(text)
+            """, 'testing.workload(lambda client: client.get(Thing, 200 * "k").act(300 * "t"))')
+        report, _ = self.fail_and_replay("chatroom test app.py")
+        self.assertLessEqual(max(map(len, report.splitlines())), 100, report)
+        self.assertLess(report.count("\n"), 15, report)
+        self.assertEqual(report.count("many"), 30 + report.splitlines()[-1].count("many"))
+        self.assertRegex(report, r'Thing\("k+…k+"\).poll\(.*\) -> state {"count":1,…}\n.*… 18 more lines: poll\n')
+
+    def test_the_first_line_says_which_call_waits_and_why(self):
+        for body, why in [("raise chatroom.Retry('the bank is down')", "the bank is down"), ("ctx.defer()", "deferred")]:
+            self.write(f"def act(self, ctx, text: str): {body}",
+                       'testing.workload(lambda client: client.get(Thing, "ann").act(300 * "t"))')
+            self.assertRegex(self.shell("chatroom test app.py", 1), rf'^seed 0 violates \w+: Thing\("ann"\).act.*{why}')
+
+    def test_lines_fit_a_terminal(self):
+        self.write("def act(self, ctx): raise KeyError(30 * 'word ')")
+        ours, theirs = pty.openpty()
+        self.addCleanup(os.close, ours)
+        self.addCleanup(os.close, theirs)
+        ioctl(ours, termios.TIOCSWINSZ, struct.pack("4H", 24, 70, 0, 0))
+        subprocess.run([PROGRAM, "test", "app.py"], cwd=self.folder, env=self.environment, stdout=theirs,
+                       stderr=subprocess.DEVNULL, start_new_session=True, timeout=3 * TIMEOUT, check=False)
+        said = b""
+        os.write(theirs, b"replay: ")
+        while b"replay: " not in said:
+            said += os.read(ours, 4096)
+        self.assertIn(max(map(len, said.partition(b"replay: ")[0].decode().splitlines())), range(65, 71), said)
+
+
+class Hints(Command):
+    def test_a_hint_has_all_that_the_replay_needs(self):
+        self.write("def act(self, ctx): __import__('time').sleep(5)", "", "-my app's/app.py")
+        (self.folder / "-more.py").write_text("from app import Thing, testing" + ACT)
+        options = "--tests=-more.py --call-timeout 1500ms --hang-after 1m --failures '$HOME'"
+        report, hint = self.fail_and_replay(f'''chatroom test {options} -- "-my app's/app.py"''')
+        self.assertIn("violates stuck", report)
+        self.assertIn(" --hang-after 60s ", hint)
+
+    def test_the_simulator_quotes_its_plans_too(self):
+        said = self.shell("chatroom sim sweep --broken twice --seeds 20 --failures='-a b'", 1)
+        self.assertIn(" violates ", self.shell(re.search("^replay: (.*)", said, re.MULTILINE)[1], 1))
+
+
+if __name__ == "__main__":
+    unittest.main()
