@@ -11,6 +11,7 @@ import unittest
 from pathlib import Path
 
 from support import ROOT, TIMEOUT
+from test_declarations import Project
 
 HEAD = """\
 import asyncio, dataclasses, enum, time, chatroom
@@ -198,8 +199,16 @@ class Gateway:
     async def charge(self, reason: Reason) -> Receipt: ...
 
 gateway = Gateway()
+USUAL = None
+
+class Form:
+    def __init__(self):
+        self.reason = None
 
 async def act():
+    form = Form()
+    assert gateway.fill(form) is form
+    assert form.reason is gateway.usual is USUAL is Reason.FUNDS
     receipt = await gateway.charge(Reason.FUNDS)
     assert receipt == Receipt([Reason.FUNDS]), receipt
     assert list(gateway.session().reasons()) == [Reason.FUNDS]
@@ -212,6 +221,8 @@ async def act():
 GATEWAY_TESTS = """
 import app
 
+testing.mock("app.USUAL")(app.Reason.FUNDS)
+
 class Outage(app.Declined): ...
 
 class Session:
@@ -222,6 +233,11 @@ class Session:
 class Fake:
     def __init__(self):
         self.seen = []
+        self.usual = app.Reason.FUNDS
+
+    def fill(self, form):
+        form.reason = self.usual
+        return form
 
     def session(self):
         return Session()
@@ -278,8 +294,8 @@ class SharedMocks(unittest.TestCase):
             ("a type", poster("a: str", "'1'"), post_tests("new", "a"), False),
         ]:
             with self.subTest(case):
-                files = {"new/app.py": source, "new/test_app.py": declarations, "new/mail.py": "def post(a): ...", **old}
-                worker = Worker(self, files, old="old/app.py")
+                new = {"new/app.py": source, "new/test_app.py": declarations, "new/mail.py": "def post(a): ..."}
+                worker = Worker(self, {**new, **old}, old="old/app.py")
                 self.assertEqual(worker.alternate(), ["new" if is_shared else "old", "new"] * 2)
                 if not is_shared:
                     self.assertRegex(worker.summary()["warnings"][0], "never .* set aside.* own mock of app.post")
@@ -333,7 +349,7 @@ START = {"entities": {"Thing": {"a": {"euros": 2}}}, "events": {"Thing": {"a": [
 class Checks(unittest.TestCase):
     def test_pipelined_states_are_read_without_a_trace(self):
         worker = Worker(self, {"app.py": UPGRADED + "testing.at_rest(lambda world: world.mock(Rates).asked == 0)"})
-        states = {'{"euros":1}': "", "{}": "KeyError", '{"$version":3}': "up to 2", '{"$version":2,"cents":""}': "integer"}
+        states = {'{"euros":1}': "", "{}": "KeyError", '{"$version":3}': "up to 2", '{"$version":2,"cents":""}': "int"}
         worker.tell("\n".join([f"check\tThing\tk\t{state}" for state in states] * 50))
         for problem in [*states.values()] * 50:
             self.assertRegex(" ".join(worker.read()), f"^violated servable .*{problem}" if problem else "^holds$")
@@ -413,11 +429,15 @@ class Deadlines(unittest.TestCase):
             "async def act(): await asyncio.wait([asyncio.create_task(asyncio.to_thread(slow))], timeout=5)": None,
             "async def act(): asyncio.create_task(asyncio.sleep(3600))": None,
             "async def act(): time.sleep(2); await asyncio.sleep(0); time.sleep(2)": None,
+            "async def act(): await remote()": None,
             "async def act(): time.sleep(4)": "blocks the event loop",
         }
         worker = Worker(self, {"app.py": app("""
             def slow(): ...
             testing.mock("app.slow")(lambda: time.sleep(60))
+            async def remote(): ...
+            @testing.mock("app.remote")
+            async def fake(): time.sleep(10)
             @testing.invariant(Thing)
             def define(thing, key):
                 exec(bytes.fromhex(key), globals())
@@ -496,6 +516,31 @@ class FailingMocks(unittest.TestCase):
         for _ in range(20):
             worker.act()
         self.assertEqual(worker.summary()["mocks"], [["app.plain", 20, 0], ["app.idle", 0, 0], ["app.raising", 20, 20]])
+
+
+class Simulate(Project):
+    def test_it_passes_on_the_options_of_a_deploy_and_the_hint_finds_the_modules(self):
+        said = self.run_in({
+            "app.py": app("import helper\ndef act(): time.sleep(helper.SECONDS)"),
+            "before.py": app("def act(): ..."),
+            "lib/helper.py": "SECONDS = 10",
+            "check.py": """
+                import datetime, sys
+                sys.path.append("lib")
+                import app
+                from chatroom import testing
+                options = dict(seeds=range(3, 5), jobs=1)
+                print(testing.simulate("app.py", old="before.py", rollback=True, **options))
+                testing.simulate("app.py", call_timeout=datetime.timedelta(seconds=5), **options)
+                """,
+        }, sys.executable, "check.py", status=1)
+        self.assertRegex(said, r"(?s)no violation in 2 seeds.*old code.*Violation: seed 3 violates stuck")
+        self.assertRegex(said, r"PYTHONPATH=\S*lib .*--call-timeout")
+
+    def test_a_backup_that_is_missing_is_named(self):
+        check = "from chatroom import testing; testing.simulate('app.py', backup='-lost', horizon=60)"
+        said = self.run_in({"app.py": app("")}, sys.executable, "-c", check, status=1)
+        self.assertRegex(said, r"(?s)status 2:.*-lost")
 
 
 if __name__ == "__main__":

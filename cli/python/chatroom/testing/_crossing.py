@@ -31,6 +31,8 @@ class Crossing:
         self._mocks = list(source.suite.mocks.values())
         # Each value with its conversion, by its id.
         self._seen: dict[int, tuple[object, Any]] = {}
+        # Each object that was copied, its copy, and the attributes that this had at first.
+        self._copies: list[tuple[object, object, dict[str, Any]]] = []
 
     def convert(self, value: Any) -> Any:
         """Returns the value with the active version's classes."""
@@ -52,18 +54,27 @@ class Crossing:
             copy = object.__new__(cls)
         self._seen[id(value)] = value, copy
         attributes = _attributes(value)
-        if dataclasses.is_dataclass(cls) and dataclasses.is_dataclass(value):
-            for field in dataclasses.fields(value):
-                if field.name not in cls.__dataclass_fields__:
-                    attributes.pop(field.name, None)
-        defaults = {name: default_of(field) for name, field in fields_of(cls).items() if name not in attributes}
+        fields = fields_of(cls)
+        for name in fields_of(type(value)).keys() - fields.keys() if fields else ():
+            attributes.pop(name, None)
+        defaults = {name: default_of(field) for name, field in fields.items() if name not in attributes}
         for name, item in attributes.items():
             with contextlib.suppress(AttributeError):
                 object.__setattr__(copy, name, self.convert(item))
         for name, default in defaults.items():
             if default is not None:
                 object.__setattr__(copy, name, default())
+        self._copies.append((value, copy, _attributes(copy)))
         return copy
+
+    def write_back(self, outbound: Crossing) -> None:
+        """Repeats the assignments to the copies that another crossing has made in their originals."""
+        for original, copy, _ in outbound._copies:
+            self._seen[id(copy)] = copy, original
+        for original, copy, before in outbound._copies:
+            for name, item in _attributes(copy).items():
+                if name in before and item is not before[name]:
+                    object.__setattr__(original, name, self.convert(item))
 
     def _convert(self, value: Any) -> Any:
         kind: Any = type(value)
@@ -82,7 +93,7 @@ class Crossing:
         if kind is types.SimpleNamespace:
             attributes = self.convert(vars(value))
             return value if attributes is vars(value) else kind(**attributes)
-        if kind.__module__ not in self._source.modules:
+        if kind.__module__ not in self._source.modules or any(kind is mock for mock in self._mocks):
             return value
         cls = self._counterpart(kind)
         if cls is None:
@@ -102,7 +113,7 @@ class Crossing:
 
     def _convert_stranger(self, value: Any) -> Any:
         """Converts an instance of a class that only the source has, such as a fake response."""
-        if dataclasses.is_dataclass(value) and not any(type(value) is mock for mock in self._mocks):
+        if dataclasses.is_dataclass(value):
             if any(self.convert(item) is not item for item in _attributes(value).values()):
                 value = self.copy_as(type(value), value)
         elif isinstance(value, tuple) and hasattr(value, "_make"):

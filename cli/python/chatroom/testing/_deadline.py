@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import math
 import random
 import threading
@@ -14,6 +15,9 @@ from .._entities import protocol
 # sleeps, including the one that has made it late. A job is meant to notice its timeout, and gets more.
 _SPARE_SLEEPS = (0, 10)
 _SPARE_SLEEPS_OF_JOB = 1000
+
+# Whether an `async def` mock is running. Even its `time.sleep` stands for a service's delay, which blocks no loop.
+IS_REMOTE = contextvars.ContextVar("chatroom.remote", default=False)
 
 
 class Killed(BaseException):
@@ -75,7 +79,7 @@ class Deadline:
         if threading.get_ident() != self._thread:
             return
         self._slept += seconds
-        if self._blocked is not None:
+        if self._blocked is not None and not IS_REMOTE.get():
             self._blocked += seconds
             if self._blocked > protocol.BLOCKED_TIMEOUT:
                 self.lapse = self.lapse or (

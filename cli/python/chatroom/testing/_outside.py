@@ -50,7 +50,11 @@ class Outside:
             for service in services:
                 if service.version is version:
                     version.run(service.reset)
-            version.mocks.install({service.mock: service.stand_in for service in services})
+            # A constant may be an instance of one of the application's classes.
+            version.mocks.install({
+                each.mock: each.stand_in if each.version is version else each.crossing().convert(each.stand_in)
+                for each in services
+            })
         self._new.activate()
 
     def instance(self, mock: type) -> object | None:

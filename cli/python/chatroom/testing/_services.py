@@ -17,7 +17,7 @@ from typing import Any
 
 from .._entities.definition import is_entity
 from ._crossing import Crossing
-from ._deadline import DEADLINE
+from ._deadline import DEADLINE, IS_REMOTE
 from ._modules import is_library
 from ._suite import Function, make_failure
 from ._versions import Version
@@ -112,7 +112,7 @@ class Service:
         if isinstance(self.mock, type):
             self.stand_in = self.mock()
             TRAFFIC.objects[id(self.mock)] = self.mock, self, True
-            self._watch(self.stand_in, has_requests=True)
+            self.watch(self.stand_in, has_requests=True)
         if self.fails and not self.is_watched:
             raise TypeError(f"@mock({self.name!r}) has `fails`: expected a function, or a class with methods")
 
@@ -120,10 +120,14 @@ class Service:
         """Whether a handler may have used it in this run."""
         return self.calls > 0 or (isinstance(self.mock, type) and not self.is_watched)
 
+    def crossing(self) -> Crossing:
+        """Returns what carries its values to the other version, which must be active."""
+        return Crossing(self.version, functools.partial(self.watch, has_requests=False))
+
     def _wrap(self, function: Function) -> Function:
         return _like(function, lambda *args, **kwargs: self.call(function, args, kwargs, is_request=True))
 
-    def _watch(self, value: object, *, has_requests: bool) -> None:
+    def watch(self, value: object, *, has_requests: bool) -> None:
         """Watches an object of the tests and those that it holds, as `client.charges` in `client.charges.create()`."""
         kind: Any = type(value)
         is_fake = kind is self.mock or kind.__module__ in self.version.test_modules
@@ -132,8 +136,10 @@ class Service:
         if not is_entity(kind):
             TRAFFIC.objects[id(value)] = value, self, has_requests
             self.is_watched |= _watch_methods(kind) and has_requests
+            if TRAFFIC.has_two_versions:
+                _watch_attributes(kind)
             for attribute in (*vars(kind).values(), *getattr(value, "__dict__", {}).values()):
-                self._watch(attribute, has_requests=has_requests)
+                self.watch(attribute, has_requests=has_requests)
 
     def call(
         self, function: Function, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_request: bool, owner: Any = None
@@ -165,8 +171,7 @@ class _Request:
         self._service = service
         self._is_counted = is_counted
         self._is_constructor = is_constructor
-        self._caller = Version.active
-        self._crosses = self._caller is not service.version
+        self._outbound = None if Version.active is service.version else Crossing(Version.active)
         self._failure = None
         if is_counted:
             service.calls += 1
@@ -175,23 +180,23 @@ class _Request:
     def make(self, function: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         with self._inside():
             self._fail(has_had_effect=False)
-            if self._crosses:
+            if self._outbound:
                 with self._service.version.visit():
-                    args, kwargs = Crossing(self._caller).convert((args, kwargs))
+                    args, kwargs = self._outbound.convert((args, kwargs))
                     value = function(*args, **kwargs)
             else:
                 value = function(*args, **kwargs)
             if inspect.iscoroutine(value):
                 return self._await(value)
-            if (self._failure or self._crosses) and inspect.isgenerator(value):
+            if (self._failure or self._outbound) and inspect.isgenerator(value):
                 return self._stream(value)
-            if (self._failure or self._crosses) and inspect.isasyncgen(value):
+            if (self._failure or self._outbound) and inspect.isasyncgen(value):
                 return self._stream_async(value)
             self._fail(has_had_effect=True)
         return self._result(value)
 
     async def _await(self, pending: Awaitable[Any]) -> Any:
-        with self._inside():
+        with self._inside(is_remote=True):
             value = await pending
             self._fail(has_had_effect=True)
         return self._result(value)
@@ -206,7 +211,7 @@ class _Request:
 
     async def _stream_async(self, items: AsyncIterator[Any]) -> AsyncIterator[Any]:
         while True:
-            with self._inside():
+            with self._inside(is_remote=True):
                 try:
                     item = await items.__anext__()
                 except StopAsyncIteration:
@@ -215,8 +220,9 @@ class _Request:
             yield self._result(item)
 
     @contextlib.contextmanager
-    def _inside(self) -> Iterator[None]:
+    def _inside(self, *, is_remote: bool = False) -> Iterator[None]:
         _IS_INSIDE.set(True)
+        IS_REMOTE.set(is_remote)
         try:
             yield
         except Exception as error:
@@ -226,6 +232,7 @@ class _Request:
             raise converted from None
         finally:
             _IS_INSIDE.set(False)
+            IS_REMOTE.set(False)
 
     def _fail(self, *, has_had_effect: bool) -> None:
         if self._failure is not None and self._failure[1] == has_had_effect:
@@ -234,14 +241,15 @@ class _Request:
 
     def _result(self, value: object) -> Any:
         if self._is_constructor:
-            self._service._watch(value, has_requests=True)
+            self._service.watch(value, has_requests=True)
         return self._convert(value)
 
     def _convert(self, value: object) -> Any:
-        if not self._crosses:
+        if self._outbound is None:
             return value
-        adopt = functools.partial(self._service._watch, has_requests=False)
-        return Crossing(self._service.version, adopt).convert(value)
+        inbound = self._service.crossing()
+        inbound.write_back(self._outbound)
+        return inbound.convert(value)
 
 
 def _like(function: Function, call: Function) -> Function:
@@ -270,6 +278,23 @@ def _watch_methods(cls: type) -> bool:
             method = _method(function, takes_owner=not isinstance(member, staticmethod))
             setattr(cls, name, method if function is member else classmethod(method))
     return has_any
+
+
+@functools.cache
+def _watch_attributes(cls: Any) -> None:
+    """Makes the other version read the attributes of a class's instances with its own classes."""
+    read = cls.__getattribute__
+
+    def read_converted(owner: object, name: str) -> Any:
+        value = read(owner, name)
+        if name.startswith("_") or id(owner) not in TRAFFIC.objects or _IS_INSIDE.get():
+            return value
+        service = TRAFFIC.objects[id(owner)][1]
+        return value if service.version is Version.active else service.crossing().convert(value)
+
+    # A mock may be a built-in class.
+    with contextlib.suppress(TypeError):
+        cls.__getattribute__ = read_converted
 
 
 def _method(function: Function, *, takes_owner: bool) -> Function:
