@@ -5,7 +5,7 @@
 mod purse;
 
 use chatroom_entity::client::{self, Code, Comparison, Config, Entities, Ref};
-use chatroom_entity::testing::{Random, Workload};
+use chatroom_entity::testing::{Random, Session, Workload};
 use chatroom_entity::{
     Action, App, Context, Entity, Error, Index, LazyMap, Reply, Request, Result,
 };
@@ -137,6 +137,20 @@ fn workload(workload: &mut Workload, random: &mut Random) {
     workload.generate::<Film>(random);
 }
 
+async fn director(client: &Session, random: &mut Random) -> Result<()> {
+    let key = random.number(0..=u64::MAX).to_string();
+    let client = client.with_caller(random.name());
+    let length: u32 = client
+        .call::<Film, _>(&key, Call::Shoot { frames: 3 })
+        .await?;
+    client.sleep(SECOND * 3600).await;
+    let ending: (u32, [u32; 1]) = client
+        .call::<Film, _>(&key, Call::Ending { frames: 1 })
+        .await?;
+    assert_eq!(ending, (length, [length]));
+    Ok(())
+}
+
 fn main() -> Result<(), client::Error> {
     let program = std::env::args().next().unwrap_or_default();
     purse::serve(program.rsplit('/').next().unwrap_or_default());
@@ -146,6 +160,7 @@ fn main() -> Result<(), client::Error> {
             .task::<Render>()
             .authorize(authorize)
             .workload(workload)
+            .session("director", director)
             .invariant("each frame is stored", |_, film: &Film| {
                 assert_eq!(film.frames.len(), Ok(film.length.into()));
                 assert!(film.length == 0 || !film.owner.is_empty());

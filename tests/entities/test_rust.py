@@ -153,7 +153,7 @@ class Studio(unittest.TestCase):
             find("ann")
 
     def test_the_simulator_finds_no_violation(self):
-        result = run(PROGRAM, "test", STUDIO, "--seeds", "3")
+        result = run(PROGRAM, "test", STUDIO, "--seeds", "8")
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
 
 

@@ -90,6 +90,10 @@ class Sessions(unittest.TestCase):
         self.assertEqual(len(re.findall(r'"session\\tlatecomer\\t\d+\\t3"', plan.read_text())), 1)
         self.assertEqual(plan.read_text().count(" say "), 1)
         self.assertIn("violates latecomer", self.simulate("--replay", plan, status=1))
+        # A session does not wake after the horizon.
+        near = self.folder / "near.plan"
+        near.write_text(plan.read_text().replace("note protocol", "note horizon 86400\nnote protocol"))
+        self.assertIn(" 1 call", self.simulate("--replay", near, status=0))
         # The replay uses the codes that the application makes now.
         self.write(LATE, ACCEPTS_EXPIRED, ("token_hex(8)", "token_hex(9)"))
         self.simulate("--replay", plan, status=1)

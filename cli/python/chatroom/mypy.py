@@ -39,7 +39,10 @@ _WRAPPERS = {
     f"{_PROXY}.AsyncStarter": [f"{_PROXY}.AsyncStarted", _COROUTINE],
     f"{_PROXY}.Sender": None,
 }
-_FINDS = [f"chatroom.{name}.find" for name in ("_blocking.Entities", "aio.Entities", "_entities.harness.Harness")]
+_FINDS = [
+    f"chatroom.{name}.find"
+    for name in ("_blocking.Entities", "aio.Entities", "_entities.harness.Harness", "testing._session.Session")
+]
 _TIMERS = [f"chatroom._entities.context.Context.{name}" for name in ("after", "at", "every")]
 
 
