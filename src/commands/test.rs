@@ -12,14 +12,14 @@ mod turns;
 mod workers;
 
 use chatroom_agents::Composition;
-use chatroom_cli::input::{duration, read, utf8};
+use chatroom_cli::input::{duration, read, size, utf8};
 use chatroom_cli::sim::range;
 use chatroom_run::Program;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
-use chatroom_sim_entities::Counterexample;
+use chatroom_sim_entities::{Counterexample, Limit};
 use clap::{Args, value_parser};
 use interrupt::Interrupt;
 use old::Old;
@@ -94,6 +94,10 @@ pub(crate) struct Test {
     /// run`. The default is 30s.
     #[arg(long, value_parser = timeout, value_name = "TIME")]
     call_timeout: Option<Duration>,
+    /// Lower a limit, as in state=2KiB for each state, or quota=10KiB for all data of a type. May be
+    /// repeated. Without the first, only a collection that has no bound gets a small limit.
+    #[arg(long, value_parser = limit, value_name = "NAME=SIZE", conflicts_with = "replay")]
+    limit: Vec<Limit>,
     /// How many seeds run at once, each in a worker of its own. The default is the number of
     /// processors. The report does not depend on it.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
@@ -110,6 +114,18 @@ fn timeout(text: &str) -> Result<Duration, String> {
         return Err("expected a time above zero, such as 30s".into());
     }
     Ok(timeout)
+}
+
+fn limit(text: &str) -> Result<Limit, String> {
+    let bytes = |text, most| match size::<u32>(text)? {
+        bytes if (1..=most).contains(&bytes) => Ok(bytes),
+        _ => Err(format!("expected 1 to {most} bytes")),
+    };
+    match text.split_once('=') {
+        Some(("state", size)) => bytes(size, Limit::MAX_STATE).map(Limit::State),
+        Some(("quota", size)) => bytes(size, u32::MAX).map(Limit::Quota),
+        Some(_) | None => Err("expected state=SIZE or quota=SIZE, such as state=2KiB".into()),
+    }
 }
 
 impl Test {

@@ -99,7 +99,10 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a number of bytes, as in `4096` or `256MiB`.
-pub(crate) fn size<T: FromStr + TryFrom<usize>>(text: &str) -> Result<T, &'static str> {
+///
+/// # Errors
+/// If the number or its unit is invalid.
+pub fn size<T: FromStr + TryFrom<usize>>(text: &str) -> Result<T, &'static str> {
     let with_unit = || parse_size(text)?.try_into().ok();
     text.parse().ok().or_else(with_unit).ok_or(EXPECTED_SIZE)
 }

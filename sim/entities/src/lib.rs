@@ -42,7 +42,7 @@ mod waits;
 pub use servers::EntityServers;
 #[cfg(unix)]
 pub use user::{
-    ApplicationTest, Backup, Counterexample, Coverage, Finding, Growth, Limit, Summary, Totals,
+    ApplicationTest, Backup, Counterexample, Coverage, Finding, Limit, Summary, Totals,
 };
 
 use chatroom_sim::observer::Violation;

@@ -21,7 +21,6 @@ mod workload;
 pub use backup::Backup;
 pub use coverage::Coverage;
 pub use limits::Limit;
-pub use overflow::Growth;
 pub use summary::Summary;
 
 use crate::directive::Fault;
@@ -57,7 +56,6 @@ pub struct ApplicationTest {
     horizon: Duration,
     backup: Option<Arc<Backup>>,
     limits: Vec<Limit>,
-    growth: Growth,
     summary: Summary,
 }
 
@@ -150,7 +148,6 @@ impl ApplicationTest {
             horizon: DEFAULT_HORIZON,
             backup: None,
             limits: Vec::new(),
-            growth: Growth::default(),
             summary: Summary::default(),
         })
     }
@@ -268,7 +265,7 @@ impl ApplicationTest {
     fn examine(&mut self, plan: Plan) -> io::Result<Option<Finding>> {
         let (plan, outcome) = self.run_patiently(plan)?;
         self.count(&outcome);
-        self.growth.merge(Growth::of(plan.seed, &outcome.history));
+        self.summary.growth.note(plan.seed, &outcome.history);
         let Some(found) = Counterexample::of(&plan, &outcome) else {
             self.warn_of_gaps(&outcome);
             return Ok(None);

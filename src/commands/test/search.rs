@@ -77,8 +77,16 @@ impl Search<'_> {
                 violated @ Verdict::Violated(_) => return Ok(violated),
             }
         }
+        self.show(capture.take());
+        self.progress.set("filling collections that grow", None);
+        let overflow = test.find_overflow(&mut summary);
+        // Thousands of further calls would bury what the seeds have printed.
+        capture.take();
         self.close(test, &capture);
-        Ok(Verdict::Passed(summary.into()))
+        Ok(match overflow? {
+            Some(found) => Verdict::Violated(found.into()),
+            None => Verdict::Passed(summary.into()),
+        })
     }
 
     /// Loads the application for the first thread. Only its workers' output is shown when they
@@ -118,6 +126,9 @@ impl Search<'_> {
             test.load_tests(file)?;
         }
         test.set_rollback(options.rollback);
+        for limit in &options.limit {
+            test.set_limit(*limit);
+        }
         if let Some(horizon) = options.horizon {
             test.set_horizon(horizon);
         }

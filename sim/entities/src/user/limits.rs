@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 const LIMITS: &str = "limits";
 /// The bytes that a state may have.
 pub(super) const STATE_LIMIT: Note =
-    Note::new("state-limit", 1..=MAX_PAYLOAD as u32, MAX_PAYLOAD as u32);
+    Note::new("state-limit", 1..=Limit::MAX_STATE, Limit::MAX_STATE);
 /// The bytes that the entities of a type may store together.
 const TYPE_QUOTA: Note = Note::new("type-quota", 1..=u32::MAX, u32::MAX);
 /// The note with the `TYPE.FIELD` of an index. The limit on states is then lowered only for its type.
@@ -37,6 +37,9 @@ pub enum Limit {
 }
 
 impl Limit {
+    /// The real limit on a state.
+    pub const MAX_STATE: u32 = MAX_PAYLOAD as u32;
+
     pub(super) fn add_to(self, plan: &mut Plan) {
         match self {
             Self::State(bytes) => STATE_LIMIT.set(plan, bytes.into()),

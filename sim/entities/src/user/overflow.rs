@@ -9,7 +9,7 @@ mod probe;
 mod sandbox;
 
 use super::limits::{INDEX, Limit, STATE_LIMIT};
-use super::{ApplicationTest, Counterexample, Finding, PROTOCOL};
+use super::{ApplicationTest, Counterexample, Finding, PROTOCOL, Summary};
 use crate::MS;
 use crate::directive::{ClientCall, Directive};
 use crate::generate::sparse_faults;
@@ -35,11 +35,11 @@ type Samples = BTreeMap<u64, Vec<ClientCall>>;
 /// The collections to which sends have added the key of another entity, with the first runs in which
 /// they did.
 #[derive(Clone, Debug, Default)]
-pub struct Growth(BTreeMap<(Code, Field), Samples>);
+pub(super) struct Growth(BTreeMap<(Code, Field), Samples>);
 
 impl Growth {
     /// Adds what a test has seen in other seeds. The result does not depend on the order.
-    pub fn merge(&mut self, other: Self) {
+    pub(super) fn merge(&mut self, other: Self) {
         for (field, more) in other.0 {
             let samples = self.0.entry(field).or_default();
             samples.extend(more);
@@ -49,7 +49,7 @@ impl Growth {
         }
     }
 
-    pub(super) fn of(seed: u64, history: &History) -> Self {
+    pub(super) fn note(&mut self, seed: u64, history: &History) {
         let mut growth = Self::default();
         for (position, (_, entry)) in history.timeline.iter().enumerate() {
             let Entry::Run { delivery, run } = entry else {
@@ -76,7 +76,7 @@ impl Growth {
                 });
             }
         }
-        growth
+        self.merge(growth);
     }
 
     fn of_version(&self, code: Code) -> impl Iterator<Item = (&Field, &Samples)> {
@@ -127,27 +127,25 @@ impl Index {
 }
 
 impl ApplicationTest {
-    /// Returns what has grown in the runs since the last call, for
-    /// [`find_overflow`](Self::find_overflow).
-    pub fn take_growth(&mut self) -> Growth {
-        std::mem::take(&mut self.growth)
-    }
-
-    /// Looks for a collection in `growth` that outgrows a state, and returns a run in which that does
-    /// harm. Call it once all seeds have passed. It does nothing if the limit on states is set.
+    /// Looks for a collection that outgrows a state, once all seeds of `summary` have passed. Returns
+    /// a run in which that does harm, or else adds a warning. It does nothing if the limit on states
+    /// is set.
     ///
     /// # Errors
     /// The worker can't be started.
-    pub fn find_overflow(&mut self, growth: &Growth) -> io::Result<Option<Counterexample>> {
+    pub fn find_overflow(&mut self, summary: &mut Summary) -> io::Result<Option<Counterexample>> {
         if (self.limits.iter()).any(|limit| matches!(limit, Limit::State(_))) {
             return Ok(None);
         }
+        let Summary {
+            growth, warnings, ..
+        } = summary;
         for (field, samples) in growth.of_version(Code::New) {
             let Some(index) = self.find_index(Code::New, field, samples) else {
                 continue;
             };
             if self.is_old_index(field, growth) {
-                self.warn(format!("as in the old code, {}", index.advice()));
+                warnings.insert(format!("as in the old code, {}", index.advice()));
             } else if let Some(mut found) = self.overfill(&index)? {
                 found.story.push(format!("note: {}", index.advice()));
                 found.story.push(
@@ -155,7 +153,7 @@ impl ApplicationTest {
                 );
                 return Ok(Some(found));
             } else {
-                self.warn(index.advice());
+                warnings.insert(index.advice());
             }
         }
         Ok(None)

@@ -1,6 +1,7 @@
 //! What the runs of a test have covered and what not, so that a pass can be judged.
 
 use super::columns::wrap;
+use super::overflow::Growth;
 use super::{ApplicationTest, Coverage, Totals};
 use crate::effect::{Answer, Effect};
 use crate::history::{Entry, History};
@@ -23,7 +24,8 @@ pub struct Summary {
     /// The handlers and tasks of the manifest, which lacks the internal ones.
     declared: Vec<String>,
     facts: Vec<String>,
-    warnings: BTreeSet<String>,
+    pub(super) warnings: BTreeSet<String>,
+    pub(super) growth: Growth,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,6 +132,7 @@ impl Summary {
         self.declared = other.declared;
         self.facts.extend(other.facts);
         self.warnings.extend(other.warnings);
+        self.growth.merge(other.growth);
         self.cover(other.coverage);
     }
 
