@@ -64,6 +64,8 @@ type End = (u32, Conn);
 struct Client {
     unsent: Vec<u8>,
     read: String,
+    /// Takes the place of `read` if replies are binary.
+    bytes: Option<Vec<u8>>,
     is_paused: bool,
 }
 
@@ -226,7 +228,10 @@ impl Grid {
                 let Some(client) = self.clients.get_mut(&end) else {
                     continue;
                 };
-                client.read += str::from_utf8(&read).unwrap();
+                match &mut client.bytes {
+                    Some(bytes) => bytes.extend(read),
+                    None => client.read += str::from_utf8(&read).unwrap(),
+                }
                 let count = if client.is_paused {
                     0
                 } else {

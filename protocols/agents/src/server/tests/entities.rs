@@ -1,6 +1,7 @@
 //! The protocol of entities, with `|` in place of tabs.
 
 mod data;
+mod saved;
 mod work;
 
 use super::{End, Grid, spec};
