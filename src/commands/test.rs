@@ -11,6 +11,7 @@ mod search;
 mod turns;
 mod workers;
 
+use super::backup::open_entities;
 use chatroom_agents::Composition;
 use chatroom_cli::input::{duration, read, size, utf8};
 use chatroom_cli::sim::range;
@@ -29,6 +30,7 @@ use std::io::IsTerminal;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 use workers::Workers;
@@ -75,6 +77,9 @@ pub(crate) struct Test {
     /// After the deploy, also go back to the old version.
     #[arg(long, requires = "old")]
     rollback: bool,
+    /// Begin with the entities of this backup, and their timers, tasks and messages in flight.
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
     /// How far a run from a backup looks ahead. The default is 30d.
     #[arg(long, value_parser = timeout, value_name = "TIME")]
     horizon: Option<Duration>,
@@ -161,19 +166,30 @@ impl Test {
         let export = old.as_ref().and_then(Old::export);
         let workers = Workers::new(export.cloned());
         let progress = Progress::new();
-        let search = Search {
-            options: self,
-            agents,
-            program,
-            old: old.as_ref(),
-            workers: &workers,
-            progress: &progress,
-        };
-        let verdict = interrupt.watch(
-            || match &plan {
+        let work = || {
+            progress.set("reading the backup", None);
+            let search = Search {
+                options: self,
+                agents,
+                program,
+                old: old.as_ref(),
+                backup: self
+                    .from
+                    .as_deref()
+                    .map(open_entities)
+                    .transpose()?
+                    .map(Arc::new),
+                plan: plan.as_ref(),
+                workers: &workers,
+                progress: &progress,
+            };
+            Ok(match &plan {
                 Some(plan) => search.replay(plan),
                 None => search.run(&seeds),
-            },
+            })
+        };
+        let verdict: Result<_, Failure> = interrupt.watch(
+            work,
             || {
                 // `simulate` would make it a part of the report.
                 if !is_under_simulate() {
@@ -186,7 +202,7 @@ impl Test {
         progress.make_way(|| {});
         let hide = |text: String| export.map_or(text.clone(), |export| export.hide(&text));
         let columns = columns(&io::stdout());
-        match verdict.map_err(|error| self.unusable(hide(error.to_string())))? {
+        match verdict?.map_err(|error| self.unusable(hide(error.to_string())))? {
             Verdict::Violated(found) => {
                 print_line(hide(format!("{found:columns$}")))?;
                 if plan.is_none() {

@@ -163,6 +163,8 @@ pub(crate) enum Entry {
     Cancelled(String),
     Query(Box<Task>, Option<Answer>),
     Fault(String),
+    /// The run begins with this entity of a backup.
+    Saved(Address),
     /// Anything else that a story tells, with the word for its cause.
     Step(&'static str, String),
 }

@@ -8,7 +8,7 @@ use super::{Test, is_python};
 use chatroom_agents::Composition;
 use chatroom_run::Program;
 use chatroom_sim::plan::Plan;
-use chatroom_sim_entities::{ApplicationTest, Counterexample, Summary};
+use chatroom_sim_entities::{ApplicationTest, Backup, Counterexample, Summary};
 use std::num::NonZero;
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,6 +19,9 @@ pub(super) struct Search<'a> {
     pub(super) agents: Composition,
     pub(super) program: Program,
     pub(super) old: Option<&'a Old>,
+    pub(super) backup: Option<Arc<Backup>>,
+    /// The plan to replay.
+    pub(super) plan: Option<&'a Plan>,
     pub(super) workers: &'a Arc<Workers>,
     pub(super) progress: &'a Progress,
 }
@@ -31,8 +34,11 @@ pub(super) enum Verdict {
 impl Search<'_> {
     pub(super) fn replay(&self, plan: &Plan) -> io::Result<Verdict> {
         let (mut test, capture) = self.load_first()?;
-        self.progress.set("replaying", None);
-        let verdict = test.replay(plan).map(|found| match found {
+        let found = self.survey(&mut test, &capture).and_then(|()| {
+            self.progress.set("replaying", None);
+            test.replay(plan)
+        });
+        let verdict = found.map(|found| match found {
             Some(found) => Verdict::Violated(found.into()),
             None => Verdict::Passed(test.summary().into()),
         });
@@ -49,12 +55,14 @@ impl Search<'_> {
             .map_or_else(processors, u64::from)
             .min(count);
         let (mut test, capture) = self.load_first()?;
-        let turns = Turns::new(count);
-        self.progress.set("running seeds", Some((0, count)));
+        let turns = Turns::new();
         let (own, helped) = thread::scope(|scope| {
             let helpers =
                 Vec::from_iter((1..jobs).map(|_| scope.spawn(|| self.help(seeds, &turns))));
-            let own = self.work(&mut test, &capture, seeds, &turns);
+            let own = self.survey(&mut test, &capture).and_then(|()| {
+                self.report(seeds, 0);
+                self.work(&mut test, &capture, seeds, &turns)
+            });
             let helped = helpers.into_iter().filter_map(|helper| {
                 helper
                     .join()
@@ -71,6 +79,13 @@ impl Search<'_> {
             }
         }
         let mut summary = test.summary();
+        for warning in self
+            .backup
+            .iter()
+            .flat_map(|backup| backup.warnings(seeds.clone()))
+        {
+            summary.warn(warning);
+        }
         for verdict in helped {
             match verdict? {
                 Verdict::Passed(part) => summary.add(*part),
@@ -135,7 +150,52 @@ impl Search<'_> {
         if let Some(timeout) = options.call_timeout {
             test.set_call_timeout(timeout)?;
         }
+        let has_real_data = self.backup.is_some()
+            || self
+                .plan
+                .is_some_and(|plan| plan.notes.contains_key("date"));
+        if has_real_data && is_python(&options.application) {
+            test.block_subprocesses()?;
+        }
         Ok(test)
+    }
+
+    /// Takes part in the survey of the backup, if there is one.
+    fn survey(&self, test: &mut ApplicationTest, capture: &Capture) -> io::Result<()> {
+        let Some(backup) = &self.backup else {
+            return Ok(());
+        };
+        let report = |done: usize, all: usize| {
+            self.progress.set(
+                "checking the backup's entities",
+                Some((done as u64, all as u64)),
+            );
+        };
+        report(0, backup.len());
+        // A million calls would bury what the seeds print.
+        test.survey(backup, &|done, all| {
+            capture.take();
+            report(done, all);
+        })?;
+        capture.take();
+        Ok(())
+    }
+
+    /// Returns how many trials precede the seeds: one for each entity that the survey suspects.
+    fn suspects(&self) -> u64 {
+        self.backup.as_deref().map_or(0, Backup::suspect_count) as u64
+    }
+
+    /// Shows the progress after so many trials.
+    fn report(&self, seeds: &Range<u64>, trials: u64) {
+        match trials.checked_sub(self.suspects()) {
+            Some(done) => self
+                .progress
+                .set("running seeds", Some((done, seeds.end - seeds.start))),
+            None => self
+                .progress
+                .set("running suspect entities", Some((trials, self.suspects()))),
+        }
     }
 
     /// Runs a further thread. Returns `None` if its workers can't start, as when the application
@@ -144,6 +204,8 @@ impl Search<'_> {
         let capture = Capture::new().ok()?;
         let mut test = self.load(&capture).ok()?;
         capture.take();
+        // The first thread gets the same error.
+        self.survey(&mut test, &capture).ok()?;
         Some(match self.work(&mut test, &capture, seeds, turns) {
             Ok(None) => Ok(Verdict::Passed(test.summary().into())),
             Ok(Some(found)) => Ok(Verdict::Violated(found.into())),
@@ -154,7 +216,7 @@ impl Search<'_> {
         })
     }
 
-    /// Runs seeds until none is left, or the search ends. At most one thread returns a violation or
+    /// Runs trials until none is left, or the search ends. At most one thread returns a violation or
     /// an error.
     fn work(
         &self,
@@ -164,15 +226,18 @@ impl Search<'_> {
         turns: &Turns<Printed>,
     ) -> io::Result<Option<Counterexample>> {
         let _guard = EndOnPanic(turns);
-        while let Some(trial) = turns.begin() {
-            let seed = seeds.start + trial;
-            if let Some(finding) = test.find(seed).transpose() {
+        let suspects = self.suspects();
+        while let Some(trial) = turns.begin(suspects.saturating_add(seeds.end - seeds.start)) {
+            let finding = match trial.checked_sub(suspects) {
+                Some(offset) => test.find(seeds.start + offset),
+                None => test.find_suspect(trial as usize),
+            };
+            if let Some(finding) = finding.transpose() {
                 if !turns.fail(trial) {
                     break;
                 }
                 self.show(capture.take());
-                self.progress
-                    .set(&format!("shrinking the failure of seed {seed}"), None);
+                self.progress.set("shrinking a failure", None);
                 let shrunk = finding.and_then(|finding| test.shrink(finding));
                 if !matches!(shrunk, Ok(None)) {
                     turns.end();
@@ -184,8 +249,7 @@ impl Search<'_> {
             }
             turns.pass(trial, capture.take(), |trial, printed| {
                 self.show(printed);
-                self.progress
-                    .set("running seeds", Some((trial + 1, seeds.end - seeds.start)));
+                self.report(seeds, trial + 1);
             });
         }
         Ok(None)

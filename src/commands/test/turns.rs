@@ -8,7 +8,6 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 
 /// `T` is what a trial leaves to be shown in order.
 pub(super) struct Turns<T> {
-    count: u64,
     state: Mutex<State<T>>,
     changed: Condvar,
 }
@@ -25,9 +24,8 @@ struct State<T> {
 }
 
 impl<T> Turns<T> {
-    pub(super) const fn new(count: u64) -> Self {
+    pub(super) const fn new() -> Self {
         Self {
-            count,
             state: Mutex::new(State {
                 next: 0,
                 turn: 0,
@@ -39,11 +37,11 @@ impl<T> Turns<T> {
         }
     }
 
-    /// Returns the next trial to run, if any is left.
-    pub(super) fn begin(&self) -> Option<u64> {
+    /// Returns the next of `count` trials, if any is left.
+    pub(super) fn begin(&self, count: u64) -> Option<u64> {
         let mut state = self.wait(|state| state.failed.is_empty())?;
         let trial = state.next;
-        if trial == self.count {
+        if trial == count {
             return None;
         }
         state.next += 1;
@@ -96,8 +94,8 @@ mod tests {
 
     #[test]
     fn trials_are_shown_in_order_up_to_the_first_that_fails() {
-        let turns = Turns::new(5);
-        assert_eq!([(); 5].map(|()| turns.begin()), [0, 1, 2, 3, 4].map(Some));
+        let turns = Turns::new();
+        assert_eq!([(); 5].map(|()| turns.begin(5)), [0, 1, 2, 3, 4].map(Some));
         let shown = RefCell::new(Vec::new());
         thread::scope(|scope| {
             let later = scope.spawn(|| turns.fail(4));
@@ -113,10 +111,10 @@ mod tests {
 
     #[test]
     fn the_search_goes_on_after_a_harmless_failure() {
-        let turns = Turns::new(2);
-        assert_eq!(turns.begin(), Some(0));
+        let turns = Turns::new();
+        assert_eq!(turns.begin(2), Some(0));
         assert!(turns.fail(0));
         turns.pass(0, (), |_, ()| {});
-        assert_eq!([turns.begin(), turns.begin()], [Some(1), None]);
+        assert_eq!([turns.begin(2), turns.begin(2)], [Some(1), None]);
     }
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 #[derive(Default)]
 pub(crate) struct Saved {
     pub(super) log_time: u64,
-    pub(super) state: String,
+    pub(crate) state: String,
     pub(super) maps: Rc<Maps>,
     pub(crate) events: Vec<String>,
     /// Each with its caller. Calls are in the order of the mailbox.

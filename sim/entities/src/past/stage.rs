@@ -93,7 +93,7 @@ impl Stage {
         let mut past = std::mem::take(&mut history.past);
         let mut stage = Self::default();
         for (address, saved) in &past.entities {
-            history.record(Entry::Step("backup", saved.summary(address, past.date())));
+            history.record(Entry::Saved(address.clone()));
             let entity = history.entity(address);
             entity.events.clone_from(&saved.events);
             entity.versions.0[0].maps = Rc::clone(&saved.maps);

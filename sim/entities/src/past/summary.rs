@@ -1,35 +1,17 @@
-//! Tells in one line of a story what a backup has of an entity.
+//! Names for a story what a backup has of an entity, beside its state.
 
 use super::{Item, Saved};
 use crate::effect::{Due, Effect};
-use crate::message::{Address, excerpt};
 use crate::{DAY, HOUR, SECOND};
 
-/// How many pieces of work are named.
-const MAX_NAMED: usize = 3;
-
 impl Saved {
-    /// Describes the entity as it is at `date`.
-    pub(super) fn summary(&self, entity: &Address, date: u64) -> String {
-        let named = self.work.iter().take(MAX_NAMED);
-        let mut work = Vec::from_iter(named.map(|(_, item)| describe(item, date)));
-        if self.work.len() > MAX_NAMED {
-            work.push(format!("{} more", self.work.len() - MAX_NAMED));
-        }
-        let mut parts = Vec::new();
-        if !work.is_empty() {
-            parts.push(work.join(", "));
-        }
-        if !self.state.is_empty() {
-            parts.push(format!("state {}", excerpt(&self.state)));
-        }
-        for (map, items) in &*self.maps {
-            parts.push(format!("{} in {map}", items.len()));
-        }
-        if parts.is_empty() {
-            parts.push("no state".into());
-        }
-        format!("{entity} has {}", parts.join("; "))
+    /// Describes each piece of its work as it is at `date`.
+    pub(crate) fn pending(&self, date: u64) -> impl Iterator<Item = String> {
+        self.work.iter().map(move |(_, item)| describe(item, date))
+    }
+
+    pub(crate) fn map_sizes(&self) -> impl Iterator<Item = String> {
+        (self.maps.iter()).map(|(map, items)| format!("{} in {map}", items.len()))
     }
 }
 

@@ -104,16 +104,9 @@ impl Backup {
         self.date
     }
 
-    /// Returns how many entities have pending work, or 0 before the survey.
-    #[must_use]
-    pub fn busy(&self) -> usize {
-        self.surveyed().map_or(0, |survey| survey.findings.busy)
-    }
-
-    /// Returns how many entities stand for the distinct shapes of the data, or 0 before the survey.
-    #[must_use]
-    pub fn shapes(&self) -> usize {
-        self.surveyed().map_or(0, |survey| survey.samples.len())
+    /// Returns how many pieces of pending work the survey has found.
+    pub(super) fn work(&self) -> usize {
+        self.surveyed().map_or(0, |survey| survey.findings.work)
     }
 
     /// Returns how many entities the survey has found worth a run of their own.

@@ -87,6 +87,7 @@ fn tell(history: &History, position: usize, reason: &str) -> (&'static str, Phra
     match &history.timeline[position].1 {
         Entry::Fault(text) => ("fault", Phrase::text(text)),
         Entry::Step(cause, text) => (cause, Phrase::text(text)),
+        Entry::Saved(entity) => ("backup", describe::saved(&history.past, entity, reason)),
         Entry::Cancelled(text) => ("cancel", Phrase::text(text)),
         Entry::Attempt(index) => ("task", describe::attempt(&history.attempts[*index])),
         Entry::Query(task, answer) => ("query", describe::query(task, answer.as_ref())),

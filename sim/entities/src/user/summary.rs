@@ -2,13 +2,15 @@
 
 use super::columns::wrap;
 use super::overflow::Growth;
-use super::{ApplicationTest, Coverage, Totals};
+use super::{ApplicationTest, Backup, Coverage, Totals};
 use crate::effect::{Answer, Effect};
 use crate::history::{Entry, History};
-use crate::message::{Origin, Reply, Task};
+use crate::message::{Address, Origin, Reply, Task};
 use crate::rollout::Code;
 use chatroom_manifest::Manifest;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// What the runs so far have covered, not counting those for shrinking. The summaries of several
 /// tests of one application [add](Self::add) up to that of one test with all their seeds.
@@ -23,7 +25,9 @@ pub struct Summary {
     endings: BTreeMap<String, BTreeSet<Ending>>,
     /// The handlers and tasks of the manifest, which lacks the internal ones.
     declared: Vec<String>,
-    facts: Vec<String>,
+    /// The backup and the horizon, and the entities of it with which runs have begun.
+    backup: Option<(Arc<Backup>, Duration)>,
+    sampled: BTreeSet<Address>,
     pub(super) warnings: BTreeSet<String>,
     pub(super) growth: Growth,
 }
@@ -65,6 +69,7 @@ impl ApplicationTest {
         let mut summary = self.summary.clone();
         summary.declared = declared(&self.worker.greeting(Code::New).manifest);
         summary.warnings.extend(self.warnings().iter().cloned());
+        summary.backup = self.backup.clone().map(|backup| (backup, self.horizon));
         if self.worker.has_old() {
             summary.old_runs.get_or_insert(0);
         }
@@ -76,6 +81,7 @@ impl Summary {
     /// Counts a run, of whose declarations the worker may have reported `coverage`.
     pub(super) fn count(&mut self, history: &History, coverage: Option<Coverage>) {
         self.cover(coverage);
+        self.sampled.extend(history.past.entities.keys().cloned());
         for request in &history.requests {
             let ending = request.reply.as_ref().map(Ending::of_reply);
             self.totals.calls += 1;
@@ -98,7 +104,9 @@ impl Summary {
                     (&attempt.task, ending, attempt.offer.number > 1)
                 }
                 Entry::Query(task, answer) => (&**task, Ending::of_answer(answer.as_ref()), false),
-                Entry::Cancelled(_) | Entry::Fault(_) | Entry::Step(..) => continue,
+                Entry::Cancelled(_) | Entry::Fault(_) | Entry::Step(..) | Entry::Saved(_) => {
+                    continue;
+                }
             };
             self.totals.runs += 1;
             self.totals.repeats += usize::from(is_repeat);
@@ -130,10 +138,16 @@ impl Summary {
             self.endings.entry(name).or_default().extend(endings);
         }
         self.declared = other.declared;
-        self.facts.extend(other.facts);
+        self.backup = other.backup;
+        self.sampled.extend(other.sampled);
         self.warnings.extend(other.warnings);
         self.growth.merge(other.growth);
         self.cover(other.coverage);
+    }
+
+    /// Adds a sentence to the [warnings](Self::warnings).
+    pub fn warn(&mut self, warning: String) {
+        self.warnings.insert(warning);
     }
 
     /// Returns sentences about what the runs have not judged, although the user may think so.
@@ -196,11 +210,27 @@ impl Summary {
     }
 
     fn facts(&self, is_python: bool) -> Vec<String> {
-        let mut facts = self.facts.clone();
+        let mut facts = Vec::new();
         if let Some(old) = self.old_runs {
             let new = self.totals.runs - old;
             facts.push(format!(
                 "the old code had {old} of these runs, and the new code {new}"
+            ));
+        }
+        if let Some((backup, horizon)) = &self.backup {
+            let sample = self
+                .sampled
+                .iter()
+                .filter_map(|address| backup.get(address));
+            let work = sample.map(|entity| entity.work().count()).sum();
+            facts.push(format!(
+                "surveyed the backup's {}",
+                holding(backup.len(), backup.work())
+            ));
+            let sample = holding(self.sampled.len(), work);
+            facts.push(format!(
+                "sampled {sample}, and ran them {} ahead",
+                time(*horizon)
             ));
         }
         let mut list = |label: &str, names: Vec<&str>, hint: &str| {
@@ -278,6 +308,30 @@ fn evaluated(coverage: &Coverage) -> String {
         counted(invariants as u64, "invariant"),
         counted(counts.fold(0, u64::saturating_add), "time")
     )
+}
+
+fn holding(entities: usize, work: usize) -> String {
+    let noun = if entities == 1 { "entity" } else { "entities" };
+    format!(
+        "{entities} {noun} with {} of pending work",
+        counted(work as u64, "piece")
+    )
+}
+
+/// Formats a time as the command line has it.
+fn time(time: Duration) -> String {
+    let units = [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "m"),
+        (1_000, "s"),
+    ];
+    let millis = time.as_millis();
+    let exact = units
+        .into_iter()
+        .find(|(unit, _)| millis.is_multiple_of(*unit));
+    let (unit, name) = exact.unwrap_or((1, "ms"));
+    format!("{}{name}", millis / unit)
 }
 
 fn counted(count: u64, noun: &str) -> String {

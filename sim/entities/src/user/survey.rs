@@ -119,7 +119,7 @@ impl<'a> Surveyor<'a> {
             }
             let work = entity.work();
             self.findings.surveyed += 1;
-            self.findings.busy += usize::from(!work.is_empty());
+            self.findings.work += work.count();
             let old_failure = failure.as_ref().and_then(|_| old_failures.next()?);
             let is_old =
                 |new: &Failure| old_failure.is_some_and(|old| old.property == new.property);

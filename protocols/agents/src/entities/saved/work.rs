@@ -35,6 +35,13 @@ pub struct Work<'a> {
 }
 
 impl Work<'_> {
+    /// Returns how many pieces of work these are. A call that it awaits counts for its receiver.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        let messages = self.calls.len() + self.sends.len() + self.asks.len();
+        messages + self.timers.len() + self.jobs.len() + self.deferred.len()
+    }
+
     /// Returns whether the entity is at rest.
     #[must_use]
     pub const fn is_empty(&self) -> bool {

@@ -4,7 +4,8 @@ use super::phrase::{Detail, Part, Phrase, Rank};
 use crate::SECOND;
 use crate::effect::{Answer, Due, Edit, Effect, ErrandKind, JOB_TYPE};
 use crate::history::{Attempt, Delivery, History, Run};
-use crate::message::{Call, Origin, Reply, Task};
+use crate::message::{Address, Call, Origin, Reply, Task};
+use crate::past::Past;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -57,6 +58,46 @@ pub(super) fn attempt(attempt: &Attempt) -> Phrase {
         Some(answer) => reply("", answer),
     };
     phrase.push(Rank::Essential, outcome);
+    phrase
+}
+
+/// Describes an entity as a backup has it.
+pub(super) fn saved(past: &Past, entity: &Address, reason: &str) -> Phrase {
+    /// How many pieces of work are named.
+    const MAX_NAMED: usize = 3;
+    let key = format!("{:?}", entity.key);
+    let name = Part::value(format!("{}(", entity.kind), &key, Rank::Essential);
+    let mut phrase = Phrase::having(vec![name, Part::words(")")]);
+    let Some(saved) = past.entities.get(entity) else {
+        return phrase;
+    };
+    let mut pending = saved.pending(past.date());
+    let named = pending.by_ref().take(MAX_NAMED).enumerate();
+    let mut work = Vec::from_iter(named.map(|(index, piece)| {
+        Detail::new(
+            "",
+            &piece,
+            if index == 0 {
+                Rank::Essential
+            } else {
+                Rank::Argument
+            },
+        )
+    }));
+    if let more @ 1.. = pending.count() {
+        work.push(Detail::new("", &format!("{more} more"), Rank::Field));
+    }
+    if !work.is_empty() {
+        phrase.push(Rank::Essential, Part::list("", work, ", ", ""));
+    }
+    if saved.state.is_empty() {
+        phrase.push(Rank::Effect, Part::words("no state"));
+    } else {
+        phrase.push(Rank::Essential, state("", &saved.state, "", reason));
+    }
+    for size in saved.map_sizes() {
+        phrase.push(Rank::Echo, Part::words(size));
+    }
     phrase
 }
 
@@ -124,7 +165,8 @@ fn add_answer(phrase: &mut Phrase, task: &Task, answer: Option<&Answer>, reason:
             }
             let after = answer.state_after(&task.state);
             if after != task.state && !after.is_empty() {
-                phrase.push(Rank::Essential, state(task, after, reason));
+                let state = state(&task.state, after, &task.call.arguments, reason);
+                phrase.push(Rank::Essential, state);
             }
         }
     }
@@ -180,12 +222,12 @@ fn map_edit(map: &str, edit: &Edit) -> Part {
     }
 }
 
-fn state(task: &Task, after: &str, reason: &str) -> Part {
+fn state(before: &str, after: &str, arguments: &str, reason: &str) -> Part {
     let Some(fields) = members(after) else {
         return Part::value("state ", after, Rank::Essential);
     };
-    let before = members(&task.state).unwrap_or_default();
-    let arguments = members(&task.call.arguments).unwrap_or_default();
+    let before = members(before).unwrap_or_default();
+    let arguments = members(arguments).unwrap_or_default();
     let words = || reason.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
     let rank = |name: &String, value: &str| match before.get(name) {
         Some(old) if *old == value => Rank::Unchanged,

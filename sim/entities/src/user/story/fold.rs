@@ -114,6 +114,11 @@ fn likeness(history: &History, position: usize) -> Likeness<'_> {
     let code = history.version_of(position);
     match &history.timeline[position].1 {
         Entry::Fault(text) => of_text("fault", text),
+        Entry::Saved(entity) => Likeness {
+            kind: &entity.kind,
+            subject: entity.key.clone(),
+            ..of_text("backup", "")
+        },
         Entry::Cancelled(text) => of_text("cancel", text),
         Entry::Step(cause, text) => of_text(cause, text),
         Entry::Query(task, answer) => {

@@ -93,9 +93,11 @@ impl fmt::Display for Part {
     }
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Phrase {
     subject: Vec<Part>,
+    /// What precedes the first outcome.
+    link: &'static str,
     outcomes: Vec<(Rank, Part)>,
     is_partial: bool,
 }
@@ -104,7 +106,17 @@ impl Phrase {
     pub(super) fn new(subject: Vec<Part>) -> Self {
         Self {
             subject,
-            ..Self::default()
+            link: " -> ",
+            outcomes: Vec::new(),
+            is_partial: false,
+        }
+    }
+
+    /// A phrase such as `SUBJECT has THIS; THAT`.
+    pub(super) fn having(subject: Vec<Part>) -> Self {
+        Self {
+            link: " has ",
+            ..Self::new(subject)
         }
     }
 
@@ -224,7 +236,7 @@ impl fmt::Display for Phrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.subject.iter().try_for_each(|part| part.fmt(f))?;
         for (index, (_, outcome)) in self.outcomes.iter().enumerate() {
-            write!(f, "{}{outcome}", if index == 0 { " -> " } else { "; " })?;
+            write!(f, "{}{outcome}", if index == 0 { self.link } else { "; " })?;
         }
         f.write_str(if self.is_partial { "; …" } else { "" })
     }

@@ -120,9 +120,9 @@ struct Tally {
 #[derive(Default)]
 pub(in crate::user) struct Findings {
     pub(in crate::user) census: Census,
-    /// How many entities were surveyed, and how many of them have pending work.
+    /// How many entities were surveyed, and how many pieces of pending work they have.
     pub(super) surveyed: usize,
-    pub(in crate::user) busy: usize,
+    pub(in crate::user) work: usize,
     groups: BTreeMap<Likeness, Group>,
     /// By the type, and what is the matter.
     concerns: BTreeMap<(String, Concern), Tally>,
@@ -221,7 +221,7 @@ impl Findings {
     pub(in crate::user) fn merge(&mut self, later: Self) {
         self.census.merge(later.census);
         self.surveyed += later.surveyed;
-        self.busy += later.busy;
+        self.work += later.work;
         self.convictions += later.convictions;
         self.lost_workers += later.lost_workers;
         for (likeness, group) in later.groups {
