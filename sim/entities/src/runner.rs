@@ -19,6 +19,9 @@ use chatroom_sim::random::Choice;
 const RENEWAL: u64 = 250 * MS;
 /// How many attempts of a job a fault may end, so that one with very many still comes to rest.
 const MAX_FAULTY_ATTEMPTS: u64 = 8;
+/// The same for all of an application's jobs with one function and owner, which may start a new job
+/// whenever one has failed.
+const MAX_FAULTY_OFFERS: usize = 20;
 
 #[derive(Clone, Copy)]
 enum Ask {
@@ -104,6 +107,7 @@ impl Runner {
         offer: Offer,
         history: &mut History,
         faults: &mut Faults,
+        is_traceable: bool,
     ) {
         let is_same = |known: &Attempt| known.task.id == task.id && known.offer == offer;
         let mut live = self.live.iter();
@@ -117,11 +121,16 @@ impl Runner {
             number, timeout, ..
         } = attempt.offer;
         let target = target(&attempt);
+        let earlier = history.attempts.iter();
+        let earlier =
+            earlier.filter(|other| other.began_at.is_some() && self::target(other) == target);
+        let is_spared =
+            number > MAX_FAULTY_ATTEMPTS || !is_traceable && earlier.count() >= MAX_FAULTY_OFFERS;
         faults.draw_for_job(&target);
         let fault = [Fault::Repeat, Fault::Timeout, Fault::Crash]
             .into_iter()
             .filter(|fault| *fault != Fault::Repeat || number == 1)
-            .find(|fault| number <= MAX_FAULTY_ATTEMPTS && faults.has(*fault, &target));
+            .find(|fault| !is_spared && faults.has(*fault, &target));
         let mut send_at = history.now;
         // No lease would outlast a skip, so the attempt's time passes before it has one.
         if fault == Some(Fault::Timeout) && is_new && timeout > SHORT_WAIT {

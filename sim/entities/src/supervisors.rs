@@ -185,7 +185,14 @@ impl<'a> Supervisors<'a> {
         application: &mut dyn Application,
     ) -> Checked {
         if let Origin::Job(offer) = task.origin.clone() {
-            (self.runner).offer(client.host, task, offer, history, &mut self.faults);
+            (self.runner).offer(
+                client.host,
+                task,
+                offer,
+                history,
+                &mut self.faults,
+                application.is_traceable(),
+            );
             return Ok(());
         }
         let delivery = if task.origin == Origin::Query {
