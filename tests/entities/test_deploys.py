@@ -101,7 +101,7 @@ UPGRADE = "@chatroom.entity(version=2, upgrade=lambda old, _: {**old, 'late': ol
 RENAMED_FIELD = [("overdue", "late")]
 UPGRADED = [*RENAMED_FIELD, ("@chatroom.entity", UPGRADE)]
 CRASHES = [('            self.reader = ""\n', '            self.reader = self.reader[0] and ""\n')]
-FINES_TWICE = [("self.fines += euros", "self.fines += euros * (1 + (self.reader != 'cat'))")]
+FINES_BOB = [("self.reader = reader", "self.reader = reader; self.fines += reader == 'bob'")]
 
 
 class Case(unittest.TestCase):
@@ -165,9 +165,9 @@ class Deploys(Case):
         self.assertIn("violates no-exception", self.deploy(CRASHES, old=CRASHES, status=1))
 
     def test_a_deploy_may_fix_what_breaks_an_invariant(self):
-        report = self.deploy([], old=FINES_TWICE, status=0)
+        report = self.deploy([], old=FINES_BOB, status=0)
         self.assertIn("warning: the old code violates fines_add_up by itself", report)
-        self.assertIn("violates fines_add_up", self.deploy(FINES_TWICE, old=FINES_TWICE, status=1))
+        self.assertIn("violates fines_add_up", self.deploy(FINES_BOB, old=FINES_TWICE, status=1))
 
 
 class LongTimes(Case):

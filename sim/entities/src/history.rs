@@ -49,6 +49,8 @@ pub(crate) struct History {
     /// The delivery of each post that has arrived, by its tag. It may not be among `errands` yet.
     pub(crate) arrivals: BTreeMap<u64, usize>,
     pub(crate) attempts: Vec<Attempt>,
+    /// The indices of each job's attempts, by its id.
+    attempts_by_job: BTreeMap<String, Vec<usize>>,
     pub(crate) readings: Vec<Reading>,
     pub(crate) searches: Vec<Search>,
     pub(crate) calendar: Calendar,

@@ -115,7 +115,7 @@ impl Runner {
         {
             return;
         }
-        let is_new = !history.attempts.iter().any(is_same);
+        let is_new = !history.attempts_with(&task.id).any(is_same);
         let attempt = Attempt::new(task, offer);
         let Offer {
             number, timeout, ..
@@ -124,8 +124,8 @@ impl Runner {
         let earlier = history.attempts.iter();
         let earlier =
             earlier.filter(|other| other.began_at.is_some() && self::target(other) == target);
-        let is_spared =
-            number > MAX_FAULTY_ATTEMPTS || !is_traceable && earlier.count() >= MAX_FAULTY_OFFERS;
+        let is_spared = number > MAX_FAULTY_ATTEMPTS
+            || !is_traceable && earlier.take(MAX_FAULTY_OFFERS).count() == MAX_FAULTY_OFFERS;
         faults.draw_for_job(&target);
         let fault = [Fault::Repeat, Fault::Timeout, Fault::Crash]
             .into_iter()
@@ -151,7 +151,7 @@ impl Runner {
             run_at: u64::MAX,
             end_at: u64::MAX,
         });
-        history.attempts.push(attempt);
+        history.add_attempt(attempt);
     }
 
     /// Advances the attempts, and sends their requests.
@@ -299,15 +299,14 @@ impl Live {
 
     fn run(&self, history: &mut History, application: &mut dyn Application) -> Checked {
         let Attempt { task, .. } = &history.attempts[self.index];
-        let earlier = history.attempts.iter();
-        let runs = earlier.filter(|other| other.task.id == task.id && other.answer.is_some());
-        history.rollout.begin_run(&task.call, runs.count());
+        let earlier = history.attempts_with(&task.id);
+        let runs = earlier.filter(|other| other.answer.is_some()).count();
+        history.rollout.begin_run(&task.call, runs);
         history.record(Entry::Attempt(self.index));
         let attempt = &history.attempts[self.index];
         let (events, answer) = application.run_job(attempt, history)?;
-        let earlier = history.attempts.iter();
-        let retries =
-            earlier.filter(|other| other.task.id == attempt.task.id && other.has_code("again"));
+        let earlier = history.attempts_with(&attempt.task.id);
+        let retries = earlier.filter(|other| other.has_code("again"));
         if answer.code == "again" && retries.count() + 1 >= MAX_RETRIES {
             let reason = &answer.value;
             let text = format!("{attempt} still can't run after {MAX_RETRIES} tries: {reason}");

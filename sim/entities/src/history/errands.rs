@@ -90,7 +90,18 @@ impl fmt::Display for Attempt {
 impl History {
     /// Returns the attempts of a job, also those that never got a lease.
     pub(crate) fn attempts_of(&self, job: &Begun) -> impl Iterator<Item = &Attempt> {
-        (self.attempts.iter()).filter(move |attempt| attempt.task.id == job.id)
+        self.attempts_with(&job.id)
+    }
+
+    pub(crate) fn attempts_with(&self, id: &str) -> impl Iterator<Item = &Attempt> + use<'_> {
+        let indices = self.attempts_by_job.get(id).into_iter().flatten();
+        indices.map(|index| &self.attempts[*index])
+    }
+
+    pub(crate) fn add_attempt(&mut self, attempt: Attempt) {
+        let indices = self.attempts_by_job.entry(attempt.task.id.clone());
+        indices.or_default().push(self.attempts.len());
+        self.attempts.push(attempt);
     }
 
     /// Returns the attempt of a job that has begun last.
@@ -120,8 +131,10 @@ impl History {
                 && match begun.errand.kind {
                     ErrandKind::Post { .. } => !self.arrivals.contains_key(&begun.tag),
                     ErrandKind::Job(policy) => {
-                        let mut attempts = self.attempts_of(begun);
-                        !has_callback && !attempts.any(|attempt| attempt.is_final(policy))
+                        !has_callback
+                            && !self
+                                .attempts_of(begun)
+                                .any(|attempt| attempt.is_final(policy))
                     }
                 }
         })

@@ -12,8 +12,9 @@ use chatroom_sim::plan::Plan;
 use std::io;
 
 /// The rounds that any plan gets, and those for a shrunk one, which has few entities.
-const MORE_ROUNDS: u64 = 500;
-const MOST_ROUNDS: u64 = 10_000;
+const TIMER_ROUNDS: [u64; 2] = [500, 10_000];
+/// The same if they are of sends or tasks, which cost more to simulate.
+const ERRAND_ROUNDS: [u64; 2] = [150, 600];
 /// Timers that have gone on for this long count as endless.
 const ENDLESS: u64 = 2 * 366 * DAY;
 
@@ -24,7 +25,7 @@ impl ApplicationTest {
         if !may_be_premature(&outcome) {
             return Ok((plan, outcome));
         }
-        let (longer, later) = self.run_with_all_it_reaches(extended(&plan, MORE_ROUNDS))?;
+        let (longer, later) = self.run_with_all_it_reaches(extended(&plan, rounds(&outcome)[0]))?;
         Ok(if fails_unfinished(&later) {
             (plan, outcome)
         } else {
@@ -35,7 +36,7 @@ impl ApplicationTest {
     /// Returns whether a plan that fails does so only because its timers need very many rounds.
     pub(super) fn passes_in_the_long_run(&mut self, plan: &Plan) -> io::Result<bool> {
         let mut outcome = self.run(plan)?;
-        for rounds in [MORE_ROUNDS, MOST_ROUNDS] {
+        for rounds in rounds(&outcome) {
             if !may_be_premature(&outcome) {
                 break;
             }
@@ -55,6 +56,14 @@ fn fails_unfinished(
 ) -> bool {
     let left = [DROPPED_TIMER, CUT_AT_HORIZON].map(|name| history.counts.get(name));
     verdict.violation.is_some() && left != [0, 0]
+}
+
+fn rounds(Outcome { history, .. }: &Outcome) -> [u64; 2] {
+    if history.errands.len() < history.rounds.limit {
+        TIMER_ROUNDS
+    } else {
+        ERRAND_ROUNDS
+    }
 }
 
 fn may_be_premature(outcome: &Outcome) -> bool {
