@@ -5,7 +5,7 @@ mod replies;
 
 use crate::application::Application;
 use crate::directive::ClientCall;
-use crate::effect::Answer;
+use crate::effect::{Answer, unmark};
 use crate::feed::Subscriber;
 use crate::grid;
 use crate::history::{Feed, History, Request};
@@ -332,7 +332,7 @@ impl Clients {
                 Purpose::Call { request } | Purpose::Result { request },
                 "ok" | "refused" | "failed" | "invalid" | "not-found" | "full" | "too-long",
             ) => {
-                history.requests[*request].reply = Some(Reply::new(code, rest));
+                history.requests[*request].reply = Some(unmark(code, rest));
                 history.requests[*request].replied_at = history.clock();
                 self.open.remove(&purpose);
             }

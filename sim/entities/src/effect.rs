@@ -8,6 +8,17 @@ use crate::message::{Call, Origin, Reply, Task, errand_tag, fields, tagged, time
 /// Begins the name of the type that has the jobs of a function.
 pub(crate) const JOB_TYPE: &str = "task-";
 
+/// Servers take no `full` from a worker, so that of a lowered quota travels as a refusal with this mark.
+const FULL_MARK: &str = "$full ";
+
+/// Returns the reply that a client gets, without that disguise.
+pub(crate) fn unmark(code: &str, text: &str) -> Reply {
+    match text.strip_prefix(FULL_MARK) {
+        Some(reason) => Reply::new("full", reason),
+        None => Reply::new(code, text),
+    }
+}
+
 /// Something that a handler does. An empty `callback` stands for none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -192,6 +203,9 @@ impl Effect {
 
     fn encode(&self, errand_tag: u64) -> String {
         match self {
+            Self::Return(reply) if reply.code == "full" => {
+                format!("return\trefused\t{FULL_MARK}{}", reply.value)
+            }
             Self::Return(reply) => format!("return\t{}\t{}", reply.code, reply.value),
             Self::Defer => "defer".into(),
             Self::Reply { id, reply } => format!("reply\t{id}\t{}\t{}", reply.code, reply.value),

@@ -99,7 +99,7 @@ impl Limits {
         };
         let state = answer.state_after(&task.state);
         if let Some(reason) = excess(entity, task, &answer) {
-            let text = format!("{} exceeds a limit: {reason}", task.call);
+            let text = format!("{} would leave its entity with {reason}", task.call);
             return self.fail(&reason, Some(text));
         }
         let kind = &task.entity().kind;
@@ -145,7 +145,7 @@ impl Limits {
 }
 
 fn too_many(count: usize, what: &str, limit: usize) -> String {
-    format!("the entity would have {count} {what}: expected at most {limit}")
+    format!("{count} {what}: expected at most {limit}")
 }
 
 /// Returns why real servers would fail a call with this answer.

@@ -33,9 +33,9 @@ type Field = (String, String);
 type Samples = BTreeMap<u64, Vec<ClientCall>>;
 
 /// The collections to which sends have added the key of another entity, with the first runs in which
-/// they did.
+/// they did, for each version of the code.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Growth(BTreeMap<(Code, Field), Samples>);
+pub(super) struct Growth(BTreeMap<(Field, Code), Samples>);
 
 impl Growth {
     /// Adds what a test has seen in other seeds. The result does not depend on the order.
@@ -70,7 +70,7 @@ impl Growth {
             let named = others.filter(|other| task.call.arguments.contains(&other.key));
             for pointer in named.flat_map(|other| collection::gains(&before, &after, &other.key)) {
                 let field = (index.kind.clone(), collection::field(&pointer).into());
-                growth.0.entry((code, field)).or_insert_with(|| {
+                growth.0.entry((field, code)).or_insert_with(|| {
                     let calls = history.requests.iter().map(|request| request.made.clone());
                     Samples::from([(seed, calls.collect())])
                 });
@@ -79,9 +79,13 @@ impl Growth {
         self.merge(growth);
     }
 
-    fn of_version(&self, code: Code) -> impl Iterator<Item = (&Field, &Samples)> {
-        let own = self.0.iter().filter(move |((of, _), _)| *of == code);
-        own.map(|((_, field), samples)| (field, samples))
+    /// Returns each collection with the runs of both versions, since either may lack some by chance.
+    fn by_field(&self) -> BTreeMap<&Field, Samples> {
+        let mut fields: BTreeMap<_, Samples> = BTreeMap::new();
+        for ((field, _), samples) in &self.0 {
+            fields.entry(field).or_default().extend(samples.clone());
+        }
+        fields
     }
 }
 
@@ -137,16 +141,17 @@ impl ApplicationTest {
         if (self.limits.iter()).any(|limit| matches!(limit, Limit::State(_))) {
             return Ok(None);
         }
-        let Summary {
-            growth, warnings, ..
-        } = summary;
-        for (field, samples) in growth.of_version(Code::New) {
-            let Some(index) = self.find_index(Code::New, field, samples) else {
-                continue;
-            };
-            if self.is_old_index(field, growth) {
+        let indexes = self.find_indexes(Code::New, &summary.growth);
+        let mut old = BTreeMap::new();
+        if self.worker.has_old() && !indexes.is_empty() {
+            old = self.find_indexes(Code::Old, &summary.growth);
+        }
+        let may_be_renamed = old.keys().any(|field| !indexes.contains_key(field));
+        let warnings = &mut summary.warnings;
+        for (field, index) in &indexes {
+            if old.contains_key(field) || may_be_renamed {
                 warnings.insert(format!("as in the old code, {}", index.advice()));
-            } else if let Some(mut found) = self.overfill(&index)? {
+            } else if let Some(mut found) = self.overfill(index)? {
                 found.story.push(format!("note: {}", index.advice()));
                 found.story.push(
                     "note: if there will never be that many, pass --limit state=256KiB".into(),
@@ -183,6 +188,14 @@ impl ApplicationTest {
         Ok(found)
     }
 
+    fn find_indexes(&mut self, code: Code, growth: &Growth) -> BTreeMap<Field, Index> {
+        let fields = growth.by_field().into_iter();
+        let found = fields.filter_map(|(field, samples)| {
+            Some((field.clone(), self.find_index(code, field, &samples)?))
+        });
+        found.collect()
+    }
+
     fn find_index(&mut self, code: Code, field: &Field, samples: &Samples) -> Option<Index> {
         for (&seed, calls) in samples {
             for lead in probe::leads(&mut self.worker, code, seed, calls) {
@@ -204,17 +217,6 @@ impl ApplicationTest {
             }
         }
         None
-    }
-
-    /// Returns whether the old version has this index too, perhaps under a name that is now gone.
-    fn is_old_index(&mut self, field: &Field, growth: &Growth) -> bool {
-        let is_gone = |old: &Field| !growth.0.contains_key(&(Code::New, old.clone()));
-        let mut candidates = Vec::from_iter(growth.of_version(Code::Old));
-        candidates.retain(|(old, _)| *old == field || is_gone(old));
-        candidates.push((field, &growth.0[&(Code::New, field.clone())]));
-        self.worker.has_old()
-            && (candidates.into_iter())
-                .any(|(old, samples)| self.find_index(Code::Old, old, samples).is_some())
     }
 
     /// Runs the index with a small limit, and returns a violation that is due to that.

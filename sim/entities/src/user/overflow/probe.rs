@@ -17,6 +17,7 @@ use crate::user::worker::Worker;
 use crate::{HOUR, SECOND};
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Long enough for code that drops old items to do so.
 const AGES: u64 = 400 * 24 * HOUR;
@@ -30,7 +31,7 @@ const FULL: usize = MAX_PAYLOAD / 100 * 97;
 const IDLE_ROUNDS: usize = 3;
 const MAX_IDLE_ROUNDS: usize = 20;
 /// The bytes of state that the handlers of one probe may get.
-const MAX_WORK: usize = 200 << 20;
+const MAX_WORK: usize = 100 << 20;
 /// The keys and ordinary strings of generated calls, which are equal by chance.
 const NAMES: [&str; 3] = ["ann", "bob", "cat"];
 /// The length of their longest edge value, with which even a few hundred items would fill a state.
@@ -199,37 +200,36 @@ impl Lead {
 
     fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Option<Overflow> {
         let (mut bytes, mut small_limit) = (0, None);
+        let mut handlers = BTreeSet::new();
         loop {
-            let Addition {
-                step,
-                key,
-                item,
-                is_steady,
-            } = self.next_addition(sandbox, len(pile))?;
-            let text = item.to_string();
-            let small_limit = *small_limit.get_or_insert(step.after.len() + text.len() / 2);
+            let added = self.next_addition(sandbox, len(pile))?;
+            let text = added.item.to_string();
+            let largest = added.steps.iter().map(|step| step.after.len()).max()?;
+            let small_limit = *small_limit.get_or_insert(largest + text.len() / 2);
+            // A sender that has the bound may begin to remove items at any size.
+            let known = handlers.len();
+            let calls = added.steps.iter().map(|step| &step.message.call);
+            handlers.extend(calls.map(|call| call.target.handler.clone()));
             // Once a round leaves nothing changed, each further one would add the same but for the key.
-            let is_last = is_steady && len(pile) >= SMALL;
-            let mut next = item;
+            let is_last = added.is_steady && len(pile) >= SMALL;
+            let mut is_due = handlers.len() > known;
             loop {
                 let count = len(pile);
-                let is_full = step.after.len() + bytes + text.len() >= FULL;
-                if count > 0 && (is_full || may_be_bound(count) || may_be_bound(count + 1)) {
-                    let mut state = parse(&step.before);
-                    *state.pointer_mut(&self.pointer)? = pile.clone();
-                    let answer = sandbox.run(&step.message, &state.to_string(), 2 * AGES)?;
-                    if len_at(answer.state_after(""), &self.pointer) <= count {
-                        return None;
-                    }
+                let is_full = largest + bytes >= FULL;
+                is_due |= is_full || may_be_bound(count) || may_be_bound(count + 1);
+                if std::mem::take(&mut is_due) && count > 0 {
+                    self.adds_to(sandbox, pile, &added.steps)?;
                 }
                 if is_full {
-                    let capacity = count * MAX_PAYLOAD / (step.after.len() + bytes);
                     return Some(Overflow {
-                        capacity,
+                        capacity: (count + 1) * MAX_PAYLOAD / (largest + bytes),
                         small_limit,
                     });
                 }
-                extend(pile, next);
+                let key = &added.key;
+                let stem = key.get(..key.len().saturating_sub(5))?;
+                let copy = || parse(&text.replace(key, &format!("{stem}{}", 50_000 + count)));
+                extend(pile, if is_last { copy() } else { added.item.clone() });
                 if len(pile) == count {
                     return None;
                 }
@@ -237,14 +237,25 @@ impl Lead {
                 if !is_last {
                     break;
                 }
-                let stem = key.get(..key.len().saturating_sub(5))?;
-                next = parse(&text.replace(&key, &format!("{stem}{}", 50_000 + count)));
             }
         }
     }
 
+    /// Repeats the index's `steps` on a state with the whole pile. Returns `None` unless that grows.
+    fn adds_to(&self, sandbox: &mut Sandbox<'_>, pile: &Value, steps: &[Step]) -> Option<()> {
+        let mut state = parse(&steps.first()?.before);
+        *state.pointer_mut(&self.pointer)? = pile.clone();
+        let mut state = state.to_string();
+        for step in steps {
+            let answer = sandbox.run(&step.message, &state, 2 * AGES)?;
+            state = answer.state_after(&state).into();
+        }
+        (len_at(&state, &self.pointer) > len(pile)).then_some(())
+    }
+
     /// Plays rounds until one adds an item for a new source, and takes all items out of the state.
     fn next_addition(&self, sandbox: &mut Sandbox<'_>, count: usize) -> Option<Addition> {
+        let mut own = Vec::new();
         for _ in 0..(IDLE_ROUNDS + count).min(MAX_IDLE_ROUNDS) {
             if sandbox.work > MAX_WORK {
                 break;
@@ -262,33 +273,30 @@ impl Lead {
             let items = std::mem::replace(collection, filter(collection, |_, _| false));
             index.state = state.to_string();
             let is_new = |entity: &Address| sandbox.entities[entity].born == sandbox.round;
+            let is_own = |step: &Step| step.message.call.target.entity == self.index;
             let is_steady = start == Some(state.to_string())
                 && steps.iter().all(|step| {
-                    let entity = &step.message.call.target.entity;
-                    let is_same = step.before == step.after || *entity == self.index;
-                    is_new(entity) || (is_same && !step.changes_maps)
+                    let is_same = step.before == step.after || is_own(step);
+                    is_new(&step.message.call.target.entity) || (is_same && !step.changes_maps)
                 });
-            for step in steps {
-                let message = &step.message;
-                if message.cause != Cause::Send || message.call.target.entity != self.index {
-                    continue;
-                }
-                let mut sources = message.chain.iter();
-                let source =
-                    sources.find(|entity| entity.kind == self.source.kind && is_new(entity));
-                let Some(key) = source.map(|source| source.key.clone()) else {
-                    continue;
-                };
-                let item = mentions(&items, &key);
-                let size = |state| len_at(state, &self.pointer);
-                if len(&item) > 0 && size(&step.after) > size(&step.before) {
-                    return Some(Addition {
-                        step,
-                        key,
-                        item,
-                        is_steady,
-                    });
-                }
+            let size = |state| len_at(state, &self.pointer);
+            let additions = steps.iter().filter(|step| {
+                let is_send = step.message.cause == Cause::Send;
+                is_own(step) && is_send && size(&step.after) > size(&step.before)
+            });
+            let added = additions
+                .flat_map(|step| &step.message.chain)
+                .filter(|source| source.kind == self.source.kind && is_new(source))
+                .map(|source| (source.key.clone(), mentions(&items, &source.key)))
+                .find(|(_, item)| len(item) > 0);
+            own.extend(steps.into_iter().filter(is_own));
+            if let Some((key, item)) = added {
+                return Some(Addition {
+                    steps: own,
+                    key,
+                    item,
+                    is_steady,
+                });
             }
         }
         None
@@ -297,7 +305,8 @@ impl Lead {
 
 /// What a round has added.
 struct Addition {
-    step: Step,
+    /// The calls that the index has had since the last addition.
+    steps: Vec<Step>,
     /// The key of the new source, and a collection with what the index has kept of it.
     key: String,
     item: Value,
@@ -310,13 +319,19 @@ fn may_be_bound(count: usize) -> bool {
     count <= SMALL || count.is_multiple_of(step) || count.is_power_of_two()
 }
 
-/// Returns a key of the same form, which ends in a number of five digits. A long one, such as a
-/// UUID, keeps its length.
+/// Returns a key of the same form, which ends in a number of five digits. One that has such a number,
+/// or is as long as a UUID, keeps its length.
 fn renumber(key: &str, number: usize) -> String {
-    let stem = key
-        .get(..key.len().saturating_sub(5))
-        .filter(|stem| stem.len() > 10);
-    format!("{}{number}", stem.unwrap_or(key))
+    let parts = key
+        .len()
+        .checked_sub(5)
+        .and_then(|at| key.split_at_checked(at));
+    match parts {
+        Some((stem, end)) if key.len() >= 32 || end.parse::<u32>().is_ok() => {
+            format!("{stem}{number}")
+        }
+        Some(_) | None => format!("{key}{number}"),
+    }
 }
 
 fn strings(json: &Value) -> Box<dyn Iterator<Item = &str> + '_> {
