@@ -11,6 +11,7 @@ import sysconfig
 import tempfile
 import traceback
 import warnings
+from collections.abc import Mapping
 from datetime import timedelta
 from pathlib import Path
 
@@ -40,11 +41,13 @@ def simulate(
     horizon: float | timedelta | str | None = None,
     jobs: int | None = None,
     call_timeout: float | timedelta | str | None = None,
+    limit: Mapping[str, int | str] | None = None,
 ) -> str:
     """Runs `chatroom test` on an application's file, with a number or a range of `seeds`, or on the failure `replay`.
 
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
     simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as "30d".
+    `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`.
 
     The test also uses the declarations for this application in the calling file, and in the other modules that this
     process has imported.
@@ -76,6 +79,7 @@ def simulate(
         **{option: os.fspath(path) for option, path in paths.items() if path is not None},
     }
     command += [f"--{option}={value}" for option, value in options.items() if value is not None]
+    command += [f"--limit={what}={size}" for what, size in (limit or {}).items()]
     if rollback:
         command.append("--rollback")
     environment = {
