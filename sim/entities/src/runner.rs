@@ -306,8 +306,8 @@ impl Live {
         let attempt = &history.attempts[self.index];
         let (events, answer) = application.run_job(attempt, history)?;
         let earlier = history.attempts_with(&attempt.task.id);
-        let retries = earlier.filter(|other| other.has_code("again"));
-        if answer.code == "again" && retries.count() + 1 >= MAX_RETRIES {
+        let retries = earlier.filter(|other| other.has_code("again")).count();
+        if answer.code == "again" && retries + 1 >= MAX_RETRIES {
             let reason = &answer.value;
             let text = format!("{attempt} still can't run after {MAX_RETRIES} tries: {reason}");
             return violated("stuck", text);
