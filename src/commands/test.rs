@@ -20,7 +20,7 @@ use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
-use chatroom_sim_entities::{Counterexample, Limit};
+use chatroom_sim_entities::{Backup, Counterexample, Limit};
 use clap::{Args, value_parser};
 use interrupt::Interrupt;
 use old::Old;
@@ -55,7 +55,7 @@ EXAMPLE
 EXIT STATUS
     0  no violation
     1  an invariant was violated, a handler failed, or a call was never answered
-    2  the command line is wrong, or the application or the plan could not be loaded")]
+    2  the command line is wrong, or the application, the plan or the backup could not be loaded")]
 pub(crate) struct Test {
     /// The application: a Python file, or an executable built with chatroom-entity.
     #[arg(value_name = "APP")]
@@ -176,7 +176,7 @@ impl Test {
                 backup: self
                     .from
                     .as_deref()
-                    .map(open_entities)
+                    .map(read_backup)
                     .transpose()?
                     .map(Arc::new),
                 plan: plan.as_ref(),
@@ -309,6 +309,12 @@ fn pass_on_warnings(warnings: &str) -> Result<(), Failure> {
         let hint = format!("remove the variable {WARNINGS_FILE}");
         Failure::denied(format!("cannot write {}: {error}", path.display()), hint)
     })
+}
+
+fn read_backup(path: &Path) -> Result<Backup, Failure> {
+    const HINT: &str = "--from takes a whole file that `chatroom backup` has written of entities";
+    // Any other status would be taken for a violation.
+    open_entities(path).map_err(|failure| Failure::usage(failure.message(), HINT))
 }
 
 fn read_plan(path: &Path) -> Result<Plan, Failure> {

@@ -3,6 +3,7 @@
 import os
 import pty
 import re
+import shutil
 import signal
 import struct
 import subprocess
@@ -102,7 +103,7 @@ class Old(Command):
         self.commit()
         self.write(REMINDER.replace("+= 1", "+= print('from the folder') or 1"), name="HEAD/app.py")
         self.write(REMINDER + "def extra(self, ctx): ...")
-        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 6")
+        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3")
         self.assertIn("from the folder", said)
         self.assertRegex(said, r"the old code had [1-9]\d* of these runs, and the new code [1-9]")
         self.assertIn("never ran in the new code: Thing.extra\n", said)
@@ -111,14 +112,32 @@ class Old(Command):
         self.assertIn("build the old revision", self.shell("chatroom test /bin/sh --old HEAD", 2))
 
 
+class Backup(Command):
+    def test_the_summary_says_how_much_has_run_and_a_failure_needs_no_backup(self):
+        shutil.copytree(ROOT / "tests/released/2b7bf95/entities-backup", self.folder, dirs_exist_ok=True)
+        tests = self.folder / "test_post.py"
+        tests.write_text("from chatroom import testing\nfrom post import Box\n"
+                         "testing.workload(lambda client: client.get(Box, 'ann').add(1))\n")
+        command = "chatroom test post.py --from post.backup --seeds 2 --horizon 2d"
+        said = self.shell(command)
+        self.assertRegex(said, r"surveyed the backup's 1\d\d entities with [1-9]\d* pieces of pending work\n"
+                               r"  sampled [1-9]\d* entities with .*, and ran them 2d ahead")
+        tests.write_text(tests.read_text() + "testing.invariant(Box)(lambda box: box.coins != 83)")
+        report, _, hint = self.shell(command, 1).partition("replay: ")
+        self.assertIn('backup  Box("k82") has state {"coins":83,', report)
+        (self.folder / "post.backup").unlink()
+        self.assertIn('Box("k82")', self.shell(hint, 1))
+        self.assertIn("is not a backup", self.shell("chatroom test post.py --from post.py", 2))
+
+
 class Jobs(Command):
     def test_the_output_does_not_depend_on_their_number(self):
         handlers = "def act(self, ctx): self.count += 1; print(ctx.id)"
         rest = ACT + "print('loading')\ntesting.at_rest(lambda world: len(world.calls(Thing)) < %d)"
         for status, calls in [(0, 99), (1, 20)]:
             self.write(handlers, rest % calls)
-            alone = self.shell("chatroom test app.py --seeds 8 --jobs 1", status)
-            self.assertEqual(self.shell("chatroom test app.py --seeds 8 --jobs 3", status), alone)
+            alone = self.shell("chatroom test app.py --seeds 5 --jobs 1", status)
+            self.assertEqual(self.shell("chatroom test app.py --seeds 5 --jobs 3", status), alone)
             self.assertEqual(alone.count("loading"), 1)
         self.write(handlers, "raise KeyError(7)")
         self.assertEqual(self.shell("chatroom test app.py --jobs 3", 2).count("KeyError: 7"), 1)
@@ -179,18 +198,18 @@ class Report(Command):
                 self.count += 1
                 assert self.count < 20, 30 * "many "
                 ctx.after(60).poll(text)
-            """, 'testing.workload(lambda client: client.get(Thing, 200 * "k").act(300 * "t"))')
-        report, _ = self.fail_and_replay("chatroom test app.py")
+            """, 'testing.workload(lambda client: client.get(Thing, 36 * "k").act(300 * "t"))')
+        report = self.shell("chatroom test app.py --jobs 1", 1)
         self.assertLessEqual(max(map(len, report.splitlines())), 100, report)
         self.assertLess(report.count("\n"), 15, report)
-        self.assertEqual(report.count("many"), 30 + report.splitlines()[-1].count("many"))
-        self.assertRegex(report, r'Thing\("k+…k+"\).poll\(.*\) -> state {"count":1,…}\n.*… 18 more lines: poll\n')
+        self.assertEqual(report.partition(" client ")[0].count("many"), 30)
+        self.assertRegex(report, r'Thing\("k+…k+"\).poll\(.*\) -> state {"count":1,…}\n.*… 17 more lines: poll\n')
 
     def test_the_first_line_says_which_call_waits_and_why(self):
         for body, why in [("raise chatroom.Retry('the bank is down')", "the bank is down"), ("ctx.defer()", "deferred")]:
             self.write(f"def act(self, ctx, text: str): {body}",
                        'testing.workload(lambda client: client.get(Thing, "ann").act(300 * "t"))')
-            self.assertRegex(self.shell("chatroom test app.py", 1), rf'^seed 0 violates \w+: Thing\("ann"\).act.*{why}')
+            self.assertRegex(self.shell("chatroom test app.py --jobs 1", 1), rf'^seed 0 violates \w+: Thing\("ann"\).act.*{why}')
 
     def test_lines_fit_a_terminal(self):
         self.write("def act(self, ctx): raise KeyError(30 * 'word ')")

@@ -80,6 +80,16 @@ impl Call {
     pub(crate) fn encode(&self) -> String {
         format!("{}\t{}", self.target.encode(), self.arguments)
     }
+
+    /// Formats it without long arguments, so that the rest of a sentence stays on its first line.
+    pub(crate) fn brief(&self) -> String {
+        const MAX_ARGUMENTS: usize = 16;
+        let mut call = self.clone();
+        if call.arguments.len() > MAX_ARGUMENTS {
+            call.arguments = "…".into();
+        }
+        call.to_string()
+    }
 }
 
 /// Formatted as in `Account("ann").deposit(amount=5)`, or for a job as in `charge(amount=5)`.

@@ -309,7 +309,12 @@ impl Live {
         let retries = earlier.filter(|other| other.has_code("again")).count();
         if answer.code == "again" && retries + 1 >= MAX_RETRIES {
             let reason = &answer.value;
-            let text = format!("{attempt} still can't run after {MAX_RETRIES} tries: {reason}");
+            let task = format!(
+                "the task {} of {:?}",
+                attempt.task.call.brief(),
+                attempt.offer.owner
+            );
+            let text = format!("{task} can't run: {reason} (still after {MAX_RETRIES} tries)");
             return violated("stuck", text);
         }
         let attempt = &mut history.attempts[self.index];

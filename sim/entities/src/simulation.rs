@@ -533,15 +533,15 @@ impl Simulation<'_> {
             (Pending::Session, _) => {
                 "a session never wakes, since the entities are never idle".into()
             }
-            (Pending::Result(call), _) => format!("{call} never ends"),
-            (Pending::Timer(call), _) => format!("the timer {call} never fires"),
+            (Pending::Result(call), _) => format!("{} never ends", call.brief()),
+            (Pending::Timer(call), _) => format!("the timer {} never fires", call.brief()),
             (Pending::Reply(_) | Pending::Messages, Some(delivery)) => {
                 format!(
                     "{} is never answered: it deferred its reply, and no call or timer is left to send it",
-                    history.deliveries[*delivery].task.call
+                    history.deliveries[*delivery].task.call.brief()
                 )
             }
-            (Pending::Reply(call), None) => format!("{call} is never answered"),
+            (Pending::Reply(call), None) => format!("{} is never answered", call.brief()),
             (Pending::Messages, None) => {
                 format!("{} sends or callbacks never arrive", history.in_flight)
             }

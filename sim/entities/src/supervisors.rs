@@ -364,8 +364,8 @@ impl<'a> Supervisors<'a> {
             Answer::Again(reason) if delivery.failures() + 1 >= MAX_RETRIES => violated(
                 "stuck",
                 format!(
-                    "{} still can't run after {MAX_RETRIES} attempts: {reason}",
-                    task.call
+                    "{} can't run: {reason} (still after {MAX_RETRIES} attempts)",
+                    task.call.brief()
                 ),
             ),
             Answer::Again(_) => {

@@ -160,10 +160,15 @@ impl Summary {
                     "found no invariant, so only the built-in properties were checked".into(),
                 );
             }
+            // In a rehearsal it may also have been set aside, which has a warning of its own.
+            let is_rehearsal = self.old_runs.is_some() || !self.sampled.is_empty();
+            let why = if is_rehearsal {
+                ""
+            } else {
+                ": no entity of its type stored a state"
+            };
             for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
-                warnings.push(format!(
-                    "the invariant {name} was never evaluated: no entity of its type stored a state, or it was set aside"
-                ));
+                warnings.push(format!("the invariant {name} was never evaluated{why}"));
             }
             warnings.extend_from_slice(&coverage.warnings);
         }

@@ -11,6 +11,9 @@ const TARGET: usize = 12;
 /// A story that folding leaves longer than this loses its middle.
 const MAX_LINES: usize = 30;
 
+/// The outcome of a run that asks for a retry.
+const AGAIN: &str = "again";
+
 pub(super) enum Passage {
     /// The entry at this position of the timeline.
     One(usize),
@@ -52,21 +55,23 @@ fn is_rollout(entry: &Entry) -> bool {
     matches!(entry, Entry::Step("deploy" | "rollback", _))
 }
 
-/// Hides all but the first and the last of entries that are alike.
+/// Hides all but the first and the last of the entries that are alike.
 fn hide_repetitions(entries: &[Likeness<'_>], ignores_subject: bool, is_hidden: &mut [bool]) {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
-    for (position, entry) in entries.iter().enumerate() {
-        let mut entry = entry.clone();
+    for position in (0..entries.len()).filter(|position| !is_hidden[*position]) {
+        let mut entry = entries[position].clone();
         if ignores_subject {
             entry.subject.clear();
         }
         groups.entry(entry).or_default().push(position);
     }
-    for group in groups.values() {
-        if let [_, between @ .., _] = &group[..] {
-            between
-                .iter()
-                .for_each(|position| is_hidden[*position] = true);
+    for (entry, mut group) in groups {
+        // The last retry of a call tells nothing new.
+        if ignores_subject || entry.outcome != AGAIN {
+            group.pop();
+        }
+        for position in group.into_iter().skip(1) {
+            is_hidden[position] = true;
         }
     }
 }
@@ -145,7 +150,7 @@ fn likeness(history: &History, position: usize) -> Likeness<'_> {
 fn outcome(answer: Option<&Answer>) -> &str {
     match answer {
         None | Some(Answer::Crashed) => "",
-        Some(Answer::Again(_)) => "again",
+        Some(Answer::Again(_)) => AGAIN,
         Some(Answer::Done(effects)) => match &effects[..] {
             [Effect::Return(reply)] => &reply.code,
             _ => "ok",

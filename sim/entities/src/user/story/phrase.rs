@@ -219,7 +219,7 @@ impl Phrase {
         least.map(|(detail, short)| detail.value = short).is_some()
     }
 
-    /// Cuts the end off the longest value up to this rank, but leaves it `columns`.
+    /// Shortens the longest value up to this rank, but leaves it `columns`.
     fn clip(&mut self, rank: Rank, columns: usize, excess: usize) -> bool {
         let ranked = self.details().filter(|detail| detail.rank <= rank);
         let longest = ranked.max_by_key(|detail| width(&detail.value));
@@ -227,7 +227,9 @@ impl Phrase {
             return false;
         };
         let columns = columns.max(width(&detail.value).saturating_sub(excess));
-        detail.value = elide(&detail.value, columns - 1, 0);
+        // Keys may differ only at their end.
+        let last = if detail.value.starts_with('"') { 5 } else { 0 };
+        detail.value = elide(&detail.value, columns - 1 - last, last);
         true
     }
 }
