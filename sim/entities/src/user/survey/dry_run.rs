@@ -44,7 +44,10 @@ pub(super) struct Trial<'a> {
 
 pub(super) enum Ending {
     Done(Answer),
+    /// The handler has asked for a retry, or the worker has not told why it must wait.
     Postponed(String),
+    /// The code lacks the handler, or can't read its arguments.
+    Unservable(String),
     Failed(Failure),
 }
 
@@ -52,7 +55,7 @@ impl Ending {
     pub(super) fn effects(&self) -> &[Effect] {
         match self {
             Self::Done(answer) => answer.effects(),
-            Self::Postponed(_) | Self::Failed(_) => &[],
+            Self::Postponed(_) | Self::Unservable(_) | Self::Failed(_) => &[],
         }
     }
 
@@ -73,9 +76,11 @@ impl Ending {
         Some(answer.state_after("")).filter(|state| !state.is_empty())
     }
 
+    /// Returns whether the old version's ending is as good or bad as that of the new one.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Failed(own), Self::Failed(other)) => own.property == other.property,
+            (Self::Postponed(_), Self::Unservable(_)) => true,
             _ => discriminant(self) == discriminant(other),
         }
     }
@@ -281,12 +286,14 @@ impl Surveyor<'_> {
         }
         let failure = match &new {
             Ending::Done(_) => return Ok(new),
-            Ending::Postponed(reason) if is_old => {
+            Ending::Unservable(reason) if is_old => {
                 self.findings
                     .excuse(owner, Concern::OldPostpones(handler.into()), reason);
                 return Ok(new);
             }
-            Ending::Postponed(reason) => Failure::new(SERVABLE, reason),
+            Ending::Postponed(reason) | Ending::Unservable(reason) => {
+                Failure::new(SERVABLE, reason)
+            }
             // The callback may never get such a result.
             Ending::Failed(_) if trial.origin == Origin::Callback(UNFORESEEN) => return Ok(new),
             Ending::Failed(failure) => failure.clone(),
@@ -321,7 +328,9 @@ impl Surveyor<'_> {
         }
         if let Ending::Failed(failure) = &ending {
             self.findings.lost_workers += usize::from(failure.ends_worker);
-            // Until then, a worker repeats its verdict on an exception.
+        }
+        if matches!(ending, Ending::Failed(_) | Ending::Unservable(_)) {
+            // Until then, a worker may repeat its verdict.
             self.worker.reset(0)?;
         }
         Ok(ending)
@@ -379,23 +388,26 @@ impl Surveyor<'_> {
         });
         let read = |read: &Read| read.data(&stored.0, &stored.1);
         let answer = match self.worker.converse(code, &task, date, &read) {
-            Ok((_, Answer::Again(reason))) => return Ending::Postponed(reason),
             Ok((_, answer)) => answer,
             Err(violation) => return Ending::Failed(violation.into()),
         };
         let request = match (version_after(entity, &answer), answer.effects()) {
             (Some(version), _) => self.check_request(code, trial.kind, trial.key, &version),
             (None, [Effect::Return(reply)]) if reply.code == "failed" => CHECK_NOTHING.into(),
+            (None, []) => CHECK_NOTHING.into(),
             (None, _) => return Ending::Done(answer),
         };
         let timeout = self.timeout_for(&request);
-        match self
-            .worker
-            .process(code)
-            .exchange(&request, timeout, "checking invariants")
-        {
-            Ok(checked) => verdict(&checked).map_or(Ending::Done(answer), Ending::Failed),
-            Err(violation) => Ending::Failed(violation.into()),
+        let process = self.worker.process(code);
+        let failure = match process.exchange(&request, timeout, "checking invariants") {
+            Ok(checked) => verdict(&checked),
+            Err(violation) => return Ending::Failed(violation.into()),
+        };
+        match (answer, failure) {
+            (Answer::Again(reason), None) => Ending::Postponed(reason),
+            (Answer::Again(reason), Some(_)) => Ending::Unservable(reason),
+            (_, Some(failure)) => Ending::Failed(failure),
+            (answer, None) => Ending::Done(answer),
         }
     }
 }
