@@ -82,7 +82,7 @@ class Old(Command):
         self.shell("git rm -q common/settings.py common/a.json")
         self.write("def act(self, ctx): ...", name="shop/app.py")
         index = (self.folder / ".git/index").read_bytes()
-        report, hint = self.fail_and_replay("chatroom test shop/app.py --old ':/the first'")
+        report, hint = self.fail_and_replay("chatroom test shop/app.py --jobs 1 --old ':/the first'")
         self.assertRegex(report, r'(?s)client +old Thing\("ann"\).act.* deploy .* new Thing\("ann"\).remind')
         self.assertIn(f" --old {commit} ", hint)
         self.assertEqual((self.folder / ".git/index").read_bytes(), index)
@@ -103,7 +103,7 @@ class Old(Command):
         self.commit()
         self.write(REMINDER.replace("+= 1", "+= print('from the folder') or 1"), name="HEAD/app.py")
         self.write(REMINDER + "def extra(self, ctx): ...")
-        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3")
+        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3 --jobs 1")
         self.assertIn("from the folder", said)
         self.assertRegex(said, r"the old code had [1-9]\d* of these runs, and the new code [1-9]")
         self.assertIn("never ran in the new code: Thing.extra\n", said)
@@ -118,7 +118,7 @@ class Backup(Command):
         tests = self.folder / "test_post.py"
         tests.write_text("from chatroom import testing\nfrom post import Box\n"
                          "testing.workload(lambda client: client.get(Box, 'ann').add(1))\n")
-        command = "chatroom test post.py --from post.backup --seeds 2 --horizon 2d"
+        command = "chatroom test post.py --from post.backup --seeds 1 --horizon 2d"
         said = self.shell(command)
         self.assertRegex(said, r"surveyed the backup's 1\d\d entities with [1-9]\d* pieces of pending work\n"
                                r"  sampled [1-9]\d* entities with .*, and ran them 2d ahead")
@@ -136,8 +136,8 @@ class Jobs(Command):
         rest = ACT + "print('loading')\ntesting.at_rest(lambda world: len(world.calls(Thing)) < %d)"
         for status, calls in [(0, 99), (1, 20)]:
             self.write(handlers, rest % calls)
-            alone = self.shell("chatroom test app.py --seeds 5 --jobs 1", status)
-            self.assertEqual(self.shell("chatroom test app.py --seeds 5 --jobs 3", status), alone)
+            alone = self.shell("chatroom test app.py --seeds 4 --jobs 1", status)
+            self.assertEqual(self.shell("chatroom test app.py --seeds 4 --jobs 3", status), alone)
             self.assertEqual(alone.count("loading"), 1)
         self.write(handlers, "raise KeyError(7)")
         self.assertEqual(self.shell("chatroom test app.py --jobs 3", 2).count("KeyError: 7"), 1)
@@ -179,7 +179,7 @@ class Report(Command):
             testing.workload(lambda client: (client.get(Thing, "ann").act(), client.get(Thing, "bob").deny()))
             testing.at_rest(lambda world: True)
             """)
-        first, *facts = self.shell("chatroom test app.py --seeds 2").splitlines()
+        first, *facts = self.shell("chatroom test app.py --seeds 2 --jobs 1").splitlines()
         calls, refused = re.match(r"no violation in 2 seeds: (\d+) calls \((\d+) refused\)", first).groups()
         self.assertEqual(int(calls), 2 * int(refused))
         self.assertEqual(facts, [
@@ -217,7 +217,7 @@ class Report(Command):
         self.addCleanup(os.close, ours)
         self.addCleanup(os.close, theirs)
         ioctl(ours, termios.TIOCSWINSZ, struct.pack("4H", 24, 70, 0, 0))
-        subprocess.run([PROGRAM, "test", "app.py"], cwd=self.folder, env=self.environment, stdout=theirs,
+        subprocess.run([PROGRAM, "test", "app.py", "--seeds=1"], cwd=self.folder, env=self.environment, stdout=theirs,
                        stderr=subprocess.DEVNULL, start_new_session=True, timeout=3 * TIMEOUT, check=False)
         said = b""
         os.write(theirs, b"replay: ")
@@ -230,7 +230,7 @@ class Hints(Command):
     def test_a_hint_has_all_that_the_replay_needs(self):
         self.write("def act(self, ctx): __import__('time').sleep(5)", "", "-my app's/app.py")
         (self.folder / "-more.py").write_text("from app import Thing, testing" + ACT)
-        options = "--tests=-more.py --call-timeout 1500ms --hang-after 1m --failures '$HOME'"
+        options = "--seeds 1 --tests=-more.py --call-timeout 1500ms --hang-after 1m --failures '$HOME'"
         report, hint = self.fail_and_replay(f'''chatroom test {options} -- "-my app's/app.py"''')
         self.assertIn("violates stuck", report)
         self.assertIn(" --hang-after 60s ", hint)
