@@ -150,17 +150,28 @@ fn reply(words: &str, reply: &Reply) -> Part {
     Part::value(words, &reply.value, Rank::Essential)
 }
 
+/// If the violation's reason has the message of an error, the arguments that caused it tell more.
+fn error(words: &str, text: &str, reason: &str) -> Part {
+    let message = text.split_once(": ").map_or(text, |(_, message)| message);
+    let rank = if reason.contains(message) {
+        Rank::Field
+    } else {
+        Rank::Essential
+    };
+    Part::value(words, text, rank)
+}
+
 fn add_answer(phrase: &mut Phrase, task: &Task, answer: Option<&Answer>, reason: &str) {
     match answer {
         None | Some(Answer::Crashed) => {
             phrase.push(Rank::Essential, Part::words("does not return"));
         }
         Some(Answer::Again(why)) => {
-            let outcome = Part::value("asks for a retry: ", why, Rank::Essential);
+            let outcome = error("asks for a retry: ", why, reason);
             phrase.push(Rank::Essential, outcome);
         }
         Some(answer @ Answer::Done(effects)) => {
-            for (rank, outcome) in effects.iter().filter_map(effect) {
+            for (rank, outcome) in effects.iter().filter_map(|each| effect(each, reason)) {
                 phrase.push(rank, outcome);
             }
             let after = answer.state_after(&task.state);
@@ -173,9 +184,12 @@ fn add_answer(phrase: &mut Phrase, task: &Task, answer: Option<&Answer>, reason:
 }
 
 /// Leaves out sends and plain timers, which get lines of their own when they run.
-fn effect(effect: &Effect) -> Option<(Rank, Part)> {
+fn effect(effect: &Effect, reason: &str) -> Option<(Rank, Part)> {
     Some(match effect {
         Effect::Return(result) if result.value == "null" => return None,
+        Effect::Return(result) if result.code == "failed" => {
+            (Rank::Essential, error("failed: ", &result.value, reason))
+        }
         Effect::Return(result) => (Rank::Essential, reply("", result)),
         Effect::Defer => (Rank::Effect, Part::words("defers")),
         Effect::Reply { reply: result, .. } => (Rank::Effect, reply("replies ", result)),
