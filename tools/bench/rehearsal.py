@@ -47,7 +47,7 @@ class Order:
     status: str = "new"
 
     def place(self, ctx: Context, account: str, days: int) -> None:
-        if self.status == "new" and account.isalnum():
+        if self.status == "new" and account.isalnum() and len(account) < 20:
             self.account, self.status = account, "waiting"
             ctx.after(86400 * (1 + days % 20)).settle(days % 20)
 
