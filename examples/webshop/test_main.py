@@ -55,7 +55,10 @@ async def large_orders_expire(client: testing.Session) -> None:
 def paid_orders_are_charged_once(world: testing.World) -> None:
     provider = world.mock(Provider)
     kept = [order for key, (order, made) in provider.charges.items() if made and key not in provider.refunded]
-    assert sorted(kept) == sorted(key for key, order in world.states(Order).items() if order.status == "paid")
+    paid = [key for key, order in world.states(Order).items() if order.status == "paid"]
+    # The mock does not know of the charges before a backup.
+    old = {key for key, order in world.start.states(Order).items() if order.payment}
+    assert sorted(key for key in kept if key not in old) == sorted(key for key in paid if key not in old)
 
 
 @testing.at_rest

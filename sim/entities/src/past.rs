@@ -38,6 +38,8 @@ pub(crate) struct Past {
     new: BTreeSet<Address>,
     /// The entities outside the sample on which the run has depended.
     pub(crate) missed: BTreeSet<Address>,
+    /// Whether the run has come as far as the check of its sample at rest.
+    pub(crate) has_rested: bool,
 }
 
 /// Returns the fields after `past`, if that is the directive of `event`.

@@ -22,6 +22,8 @@ pub(crate) struct Script<'a> {
     last: u64,
     /// By how much the pauses have put the plan off, if there has been one.
     delay: Option<u64>,
+    /// Whether it has yet to begin, even if it is empty.
+    is_waiting: bool,
     pub(crate) pause: Option<Pause>,
 }
 
@@ -36,6 +38,7 @@ impl<'a> Script<'a> {
             last: heal.max(future.last().map_or(0, |event| event.at.as_micros())),
             future: future.into(),
             delay: None,
+            is_waiting: false,
             pause: None,
         }
     }
@@ -59,10 +62,12 @@ impl<'a> Script<'a> {
     /// Lets the plan begin at another time than 0, which must not have come.
     pub(crate) const fn begin_at(&mut self, time: u64) {
         self.delay = Some(time);
+        self.is_waiting = true;
     }
 
     /// Returns the next change that is due.
     pub(crate) fn pop(&mut self, now: u64) -> Option<&'a Change> {
+        self.is_waiting &= now < self.delay.unwrap_or(0);
         let at = self.future.front()?.at.as_micros() + self.delay.unwrap_or(0);
         if self.pause.is_some() || at > now {
             return None;
@@ -71,7 +76,7 @@ impl<'a> Script<'a> {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.future.is_empty() && self.pause.is_none()
+        self.future.is_empty() && self.pause.is_none() && !self.is_waiting
     }
 
     /// Returns whether the engine has lost track of the plan.

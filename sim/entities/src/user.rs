@@ -271,6 +271,10 @@ impl ApplicationTest {
             return Ok(None);
         };
         if self.is_old_fault(&found)? {
+            // Real entities may wait for a person, which neither version can help.
+            if outcome.history.past.has_rested {
+                return Ok(None);
+            }
             // The new version may have the same fault.
             return self.examine(deploy::without_rollouts(plan));
         }

@@ -43,6 +43,7 @@ impl Simulation<'_> {
         if lacks_call || !history.past.is_whole() {
             return Ok(());
         }
-        self.application.check_at_rest(history)
+        self.history.past.has_rested = !history.past.entities.is_empty();
+        self.application.check_at_rest(&self.history)
     }
 }

@@ -24,6 +24,7 @@ pub struct Backup {
     /// What the backup may lack.
     notes: Vec<String>,
     outline: Outline,
+    with_work: OnceLock<Vec<Address>>,
     next_batch: AtomicUsize,
     merger: Mutex<Merger>,
     survey: OnceLock<Result<Survey, String>>,
@@ -85,6 +86,7 @@ impl Backup {
             notes: manifest.notes.clone(),
             outline: Outline::of(&entities),
             entities,
+            with_work: OnceLock::new(),
             next_batch: AtomicUsize::new(0),
             merger: Mutex::default(),
             survey: OnceLock::new(),
@@ -150,6 +152,18 @@ impl Backup {
     pub(crate) fn is_excused(&self, kind: &str, key: &str) -> bool {
         self.surveyed()
             .is_some_and(|survey| survey.findings.is_excused(kind, key))
+    }
+
+    /// Returns the entities with pending work.
+    pub(super) fn with_work(&self) -> &[Address] {
+        self.with_work.get_or_init(|| {
+            let busy = self
+                .entities
+                .iter()
+                .filter(|entity| !entity.work().is_empty());
+            busy.map(|entity| super::past::address(entity.kind, entity.key))
+                .collect()
+        })
     }
 
     pub(super) fn get(&self, address: &Address) -> Option<SavedEntity<'_>> {

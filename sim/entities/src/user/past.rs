@@ -9,12 +9,12 @@ use crate::generate::sparse_faults;
 use crate::grid::HORIZON;
 use crate::message::Address;
 use crate::past::{self, Aim, DATE, Past};
-use crate::rollout::Code;
+use crate::rollout::{Code, Rollout};
 use crate::simulation::Outcome;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 /// The note that says how many other entities have failed in the survey as this plan's has.
@@ -27,6 +27,12 @@ const MAX_RERUNS: usize = 4;
 /// The bytes of a sample's lines. Since they slow each check, most runs add no large entity.
 const MAX_BYTES: usize = 24 << 20;
 const USUAL_BYTES: usize = 2 << 20;
+/// An entity that more busy ones name is a hub, which does not depend on any one of them.
+const MAX_MENTIONS: usize = 3;
+const DEPLOY: Directive = Directive::Rollout {
+    target: Code::New,
+    overlap: 0,
+};
 
 impl ApplicationTest {
     /// Keeps a Python worker from starting other programs, which could take real data to real
@@ -54,10 +60,7 @@ impl ApplicationTest {
         plan.hosts = 1;
         plan.events.clear();
         plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
-        let deploy = self.worker.has_old().then_some(Directive::Rollout {
-            target: Code::New,
-            overlap: 0,
-        });
+        let deploy = self.worker.has_old().then_some(DEPLOY);
         let call = suspect.call.clone().map(Directive::Call);
         for directive in deploy.into_iter().chain(call) {
             directive.add_to(&mut plan, 0, Host(0));
@@ -118,6 +121,10 @@ impl ApplicationTest {
                 }
                 Some(_) | None => plan.events.push(event),
             }
+        }
+        // Only a deploy has a control, which tells the faults of the data from those of the code.
+        if self.worker.has_old() && !Rollout::new(plan).has_old {
+            DEPLOY.add_to(plan, 0, Host(0));
         }
         self.add_entities(plan, called, false);
         plan.events.sort_by_key(|event| event.at);
@@ -184,14 +191,45 @@ impl ApplicationTest {
         mut plan: Plan,
     ) -> io::Result<(Plan, Outcome)> {
         let mut outcome = self.run(&plan)?;
+        let mut has_searched = false;
         for _ in 0..MAX_RERUNS {
-            let missed = outcome.history.past.missed.iter().cloned();
+            let past = &outcome.history.past;
+            let mut missed = Vec::from_iter(past.missed.iter().cloned());
+            if past.has_rested && outcome.verdict.violation.is_some() && !has_searched {
+                has_searched = true;
+                missed = self.possible_senders(past);
+            }
             if !self.add_entities(&mut plan, missed, false) {
                 break;
             }
             outcome = self.run(&plan)?;
         }
         Ok((plan, outcome))
+    }
+
+    /// Returns the busy entities that name one of the sample, which may wait for their call.
+    fn possible_senders(&self, past: &Past) -> Vec<Address> {
+        let Some(backup) = &self.backup else {
+            return Vec::new();
+        };
+        let keys = BTreeSet::from_iter(past.entities.keys().map(|entity| &*entity.key));
+        let mut senders = BTreeMap::<_, BTreeSet<_>>::new();
+        let others = backup.with_work().iter();
+        for other in others.filter(|other| !past.entities.contains_key(other)) {
+            let lines = backup
+                .get(other)
+                .map(|saved| export::lines(saved, backup.date()));
+            let lines = lines.unwrap_or_default();
+            let words = lines.iter().flat_map(|line| line.split(['"', '\t']));
+            // Entities of different types often share their key.
+            for key in words.chain([&*other.key]).filter_map(|word| keys.get(word)) {
+                senders.entry(key).or_default().insert(other);
+            }
+        }
+        let few = senders
+            .into_values()
+            .filter(|senders| senders.len() <= MAX_MENTIONS);
+        few.flatten().cloned().collect()
     }
 
     /// Warns if a run has passed without its entities being checked at rest.
@@ -219,7 +257,7 @@ pub(super) fn add_extent(story: &mut Story, plan: &Plan) {
     }
 }
 
-fn address(kind: &str, key: &str) -> Address {
+pub(super) fn address(kind: &str, key: &str) -> Address {
     Address {
         kind: kind.into(),
         key: key.into(),
