@@ -30,7 +30,7 @@ class Gate:
 
     @chatroom.internal
     def admit(self, ctx, order: str):
-        if self.passed != 140:
+        if self.passed != 1500:
             self.passed += 1
             ctx.send(Listing, "all").add(order)
 

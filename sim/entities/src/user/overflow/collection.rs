@@ -66,3 +66,14 @@ pub(super) fn gains(before: &Value, after: &Value, key: &str) -> Vec<String> {
     }
     pointers
 }
+
+/// Repeats the change of each integer since `before` so many `times`.
+pub(super) fn extrapolate(before: &Value, value: &mut Value, times: u32) {
+    if let (Some(old), Some(new)) = (before.as_i64(), value.as_i64()) {
+        let change = new.saturating_sub(old).saturating_mul(times.into());
+        *value = new.saturating_add(change).into();
+    }
+    for (name, member) in value.as_object_mut().into_iter().flatten() {
+        extrapolate(&before[name], member, times);
+    }
+}

@@ -6,9 +6,10 @@
 //!
 //! To keep the rounds cheap, it moves each item out of the state and onto a pile. At each size that a
 //! programmer might choose as a bound, the handler runs once more on the whole pile, and must still
-//! add to it.
+//! add to it. Once the pile is large, the rounds between those sizes are skipped: their items are
+//! copies, and counters advance as in the last round.
 
-use super::collection::{self, extend, filter, gains, len, len_at, mentions, parse};
+use super::collection::{self, extend, extrapolate, filter, gains, len, len_at, mentions, parse};
 use super::sandbox::{Cause, Sandbox, Step};
 use crate::directive::ClientCall;
 use crate::message::Address;
@@ -17,14 +18,16 @@ use crate::user::worker::Worker;
 use crate::{HOUR, SECOND};
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Long enough for code that drops old items to do so.
 const AGES: u64 = 400 * 24 * HOUR;
 /// Items that a timer removes within this time don't pile up.
 const MOMENT: u64 = 600 * SECOND;
-/// Up to this size every size is tried.
+/// Up to this size every size is tried, and no round is skipped.
 const SMALL: usize = 128;
+/// Up to this size no round is skipped if rounds change other things too, which may be a bound.
+const MANY: usize = 1_100;
 /// The size of a pile that counts as full. Near the limit, the next item would fail the handler.
 const FULL: usize = MAX_PAYLOAD / 100 * 97;
 /// How many rounds in a row may add nothing, as after a mock's failure, beyond one for each item.
@@ -210,32 +213,49 @@ impl Lead {
             let known = handlers.len();
             let calls = added.steps.iter().map(|step| &step.message.call);
             handlers.extend(calls.map(|call| call.target.handler.clone()));
-            // Once a round leaves nothing changed, each further one would add the same but for the key.
-            let is_last = added.is_steady && len(pile) >= SMALL;
-            let mut is_due = handlers.len() > known;
-            loop {
-                let count = len(pile);
-                let is_full = largest + bytes >= FULL;
-                is_due |= is_full || may_be_bound(count) || may_be_bound(count + 1);
-                if std::mem::take(&mut is_due) && count > 0 {
-                    self.adds_to(sandbox, pile, &added.steps)?;
+            let count = len(pile);
+            let is_full = largest + bytes >= FULL;
+            if count > 0 && (is_full || is_near_bound(count) || handlers.len() > known) {
+                self.adds_to(sandbox, pile, &added.steps)?;
+            }
+            if is_full {
+                return Some(Overflow {
+                    capacity: (count + 1) * MAX_PAYLOAD / (largest + bytes),
+                    small_limit,
+                });
+            }
+            extend(pile, added.item);
+            bytes += text.len() - 1;
+            if len(pile) == count {
+                return None;
+            }
+            if count
+                < if added.changed.is_empty() {
+                    SMALL
+                } else {
+                    MANY
                 }
-                if is_full {
-                    return Some(Overflow {
-                        capacity: (count + 1) * MAX_PAYLOAD / (largest + bytes),
-                        small_limit,
-                    });
-                }
-                let key = &added.key;
-                let stem = key.get(..key.len().saturating_sub(5))?;
-                let copy = || parse(&text.replace(key, &format!("{stem}{}", 50_000 + count)));
-                extend(pile, if is_last { copy() } else { added.item.clone() });
-                if len(pile) == count {
-                    return None;
-                }
-                bytes += text.len() - 1;
-                if !is_last {
+            {
+                continue;
+            }
+            let stem = added.key.get(..added.key.len().saturating_sub(5))?;
+            let mut skipped = 0;
+            for size in len(pile).. {
+                if is_near_bound(size) || is_near_bound(size + 1) || largest + bytes >= FULL {
                     break;
+                }
+                let key = format!("{stem}{}", 60_000 + size);
+                extend(pile, parse(&text.replace(&added.key, &key)));
+                bytes += text.len() - 1;
+                skipped += 1;
+            }
+            sandbox.round += u64::from(skipped);
+            for (address, before) in added.changed {
+                let state = &mut sandbox.entities.get_mut(&address)?.state;
+                let mut fields = parse(state);
+                if fields.is_object() {
+                    extrapolate(&parse(&before), &mut fields, skipped);
+                    *state = fields.to_string();
                 }
             }
         }
@@ -260,8 +280,6 @@ impl Lead {
             if sandbox.work > MAX_WORK {
                 break;
             }
-            let index = sandbox.entities.get(&self.index);
-            let start = index.map(|index| index.state.clone());
             let steps = sandbox.play(&self.round(sandbox.round), self.patience)?;
             let Some(index) = sandbox.entities.get_mut(&self.index) else {
                 continue;
@@ -274,11 +292,16 @@ impl Lead {
             index.state = state.to_string();
             let is_new = |entity: &Address| sandbox.entities[entity].born == sandbox.round;
             let is_own = |step: &Step| step.message.call.target.entity == self.index;
-            let is_steady = start == Some(state.to_string())
-                && steps.iter().all(|step| {
-                    let is_same = step.before == step.after || is_own(step);
-                    is_new(&step.message.call.target.entity) || (is_same && !step.changes_maps)
-                });
+            let mut starts = BTreeMap::new();
+            let mut changed = BTreeMap::new();
+            for step in &steps {
+                let entity = &step.message.call.target.entity;
+                let start = *starts.entry(entity).or_insert(&step.before);
+                let has_changed = step.changes_maps || *start != sandbox.entities[entity].state;
+                if has_changed && !is_new(entity) {
+                    changed.insert(entity.clone(), start.clone());
+                }
+            }
             let size = |state| len_at(state, &self.pointer);
             let additions = steps.iter().filter(|step| {
                 let is_send = step.message.cause == Cause::Send;
@@ -295,7 +318,7 @@ impl Lead {
                     steps: own,
                     key,
                     item,
-                    is_steady,
+                    changed,
                 });
             }
         }
@@ -310,13 +333,19 @@ struct Addition {
     /// The key of the new source, and a collection with what the index has kept of it.
     key: String,
     item: Value,
-    /// Whether the round has changed nothing else in the entities that were there before.
-    is_steady: bool,
+    /// The earlier states of the entities that were there before the round, and have changed in it.
+    changed: BTreeMap<Address, String>,
 }
 
-fn may_be_bound(count: usize) -> bool {
-    let step = if count <= 1_000 { 50 } else { 500 };
-    count <= SMALL || count.is_multiple_of(step) || count.is_power_of_two()
+/// Returns whether this size or the next is one that a programmer might choose as a bound.
+fn is_near_bound(count: usize) -> bool {
+    let step = match count {
+        ..=1_000 => 50,
+        1_001..=5_000 => 500,
+        _ => 1_000,
+    };
+    (count..=count + 1)
+        .any(|size| size <= SMALL || size.is_multiple_of(step) || size.is_power_of_two())
 }
 
 /// Returns a key of the same form, which ends in a number of five digits. One that has such a number,
