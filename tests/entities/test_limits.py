@@ -61,7 +61,7 @@ LIST = "list[str] = []"
 PUT = "self.rows[order] = ROW"
 SEND = 'ctx.send(Listing, "all").add(ctx.key)'
 HEARD = 'ctx.send(Listing, "all", then=self.listed).add(ctx.key)'
-LAST = "self.rows = [*self.rows, order + ROW][-150:]"
+LAST = "self.rows = [*self.rows, order + ROW][-40:]"
 ADVICE = "Listing.rows gains an item for each Order, and about 2300 of them fill a real state: make it a Map"
 
 
@@ -99,7 +99,7 @@ class Limits(unittest.TestCase):
         to_owner = 'if owner in ("ann", "bob"): ctx.send(Listing, owner).add(ctx.key)'
         applications = {
             "the last few": shop(rows=LIST, add=LAST),
-            "an exact size": shop(add=f"if len(self.rows) != 150:\n    {PUT}"),
+            "an exact size": shop(add=f"if len(self.rows) != 40:\n    {PUT}"),
             "a bound before the index": shop(send='ctx.send(Gate, "main").admit(ctx.key)'),
             "a sender that clears it": shop(send='ctx.send(Gate, "main").batch(ctx.key)'),
             "recent ones": shop(rows="dict[str, float] = {}", add=recent),
