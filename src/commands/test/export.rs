@@ -5,6 +5,7 @@
 
 use super::git::Git;
 use super::scratch::{self, Folder};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -143,15 +144,14 @@ fn select(files: Vec<Entry>, application: &Path) -> Vec<Entry> {
         (files.into_iter()).partition(|file| is_module(&file.path) || file.mode == LINK);
     let with_code = BTreeSet::from_iter(chosen.iter().map(|file| file.path.parent()));
     data.sort_by_cached_key(|file| {
-        let shared = file
-            .path
-            .iter()
-            .zip(application)
-            .take_while(|(one, other)| one == other);
-        let distance = file.path.iter().count() + application.iter().count() - 2 * shared.count();
+        let folders = file.path.iter().zip(application);
+        let shared = folders.take_while(|(one, other)| one == other).count();
+        // How far the way from the application leads down, after it has led up.
+        let down = file.path.iter().count() - shared;
         (
             !with_code.contains(&file.path.parent()),
-            distance,
+            down,
+            Reverse(shared),
             file.size,
         )
     });
