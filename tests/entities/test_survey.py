@@ -131,6 +131,10 @@ class Survey(unittest.TestCase):
         self.assertRegex(one, r"(?s)violates no_debts.*a77.*1 more entity")
         self.assertEqual(one, three)
 
+    def test_a_crash_is_blamed_on_its_state(self):
+        dies = NO_DEBTS.replace("assert account.points >= 0", "account.points >= 0 or os._exit(3)")
+        self.assertRegex(self.rehearse(f"import os\n{SHOP}{dies}", status=1), r"(?s)violates no-crash.*a77")
+
     def test_every_pending_call_is_tried(self):
         report = self.rehearse(SHOP.replace("self.parts = 0", "self.parts //= self.parts - 23"), status=1)
         self.assertRegex(report, r"(?s)ZeroDivisionError.*o22")

@@ -208,6 +208,7 @@ impl<'a> Surveyor<'a> {
             return Ok(failures);
         }
         let mut lost_workers = 0;
+        let mut is_pipelined = true;
         while failures.len() < entities.len() && lost_workers < findings::MAX_LOST_WORKERS {
             let mut requests = String::new();
             let mut is_sent = Vec::new();
@@ -218,7 +219,7 @@ impl<'a> Surveyor<'a> {
                 if has_state {
                     requests += &self.check_request(code, kind, key, &version_of(entity));
                 }
-                if requests.len() >= PIPELINE {
+                if !is_pipelined || requests.len() >= PIPELINE {
                     break;
                 }
             }
@@ -232,8 +233,13 @@ impl<'a> Surveyor<'a> {
                     None => failures.push(None),
                     Some(Ok(answer)) => failures.push(verdict(&answer)),
                     Some(Err(violation)) => {
-                        failures.push(Some(violation.into()));
-                        lost_workers += 1;
+                        // The worker may have lost earlier answers, so only a state that was sent
+                        // alone can be blamed.
+                        if !is_pipelined {
+                            failures.push(Some(violation.into()));
+                            lost_workers += 1;
+                        }
+                        is_pipelined = false;
                         self.worker.reset(0)?;
                         break;
                     }
