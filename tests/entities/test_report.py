@@ -132,10 +132,14 @@ class Backup(Command):
 
 class Jobs(Command):
     def test_the_output_does_not_depend_on_their_number(self):
-        handlers = "def act(self, ctx): self.count += 1; print(ctx.id)"
-        rest = ACT + "print('loading')\ntesting.at_rest(lambda world: len(world.calls(Thing)) < %d)"
-        for status, calls in [(0, 99), (1, 20)]:
-            self.write(handlers, rest % calls)
+        handlers = "def act(self, ctx, luck: int): print(ctx.id); assert luck"
+        rest = """
+            import random
+            print("loading")
+            testing.workload(lambda client: client.get(Thing, "ann").act(random.randrange(%d, 30)))
+            """
+        for status, least in [(0, 1), (1, 0)]:
+            self.write(handlers, rest % least)
             alone = self.shell("chatroom test app.py --seeds 4 --jobs 1", status)
             self.assertEqual(self.shell("chatroom test app.py --seeds 4 --jobs 3", status), alone)
             self.assertEqual(alone.count("loading"), 1)
