@@ -56,6 +56,8 @@ pub(crate) struct History {
     pub(crate) calendar: Calendar,
     pub(crate) past: Past,
     pub(crate) rounds: Rounds,
+    /// The length of each of the plan's pauses so far.
+    pub(crate) pauses: Vec<u64>,
     pub(crate) rollout: Rollout,
     /// The version of each run on the timeline, by its index, if there are two.
     versions: BTreeMap<usize, Code>,

@@ -66,11 +66,15 @@ impl Simulation<'_> {
             // The session may miss their effects.
             self.history.counts.hit(DROPPED_TIMER);
         }
-        let history = &self.history;
-        let horizon = self.horizon.unwrap_or(u64::MAX);
         let end = self.script.pause.as_mut().map(|pause| {
-            *(pause.until).get_or_insert_with(|| end_of(pause.span, history).min(horizon))
+            *pause.until.get_or_insert_with(|| {
+                let until = end_of(pause.span, &self.history).min(self.horizon.unwrap_or(u64::MAX));
+                let length = until.saturating_sub(self.history.clock());
+                self.history.pauses.push(length);
+                until
+            })
         });
+        let history = &self.history;
         let Some(until) = end.into_iter().chain(wake).min() else {
             return;
         };

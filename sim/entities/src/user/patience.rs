@@ -59,11 +59,15 @@ fn fails_unfinished(
 }
 
 fn rounds(Outcome { history, .. }: &Outcome) -> [u64; 2] {
-    if history.errands.len() < history.rounds.limit {
+    let limit = history.rounds.limit;
+    let wanted = if history.errands.len() < limit {
         TIMER_ROUNDS
     } else {
         ERRAND_ROUNDS
-    }
+    };
+    // Few rounds of a weekly schedule make it endless.
+    let enough = (ENDLESS / history.clock().max(1) + 1).saturating_mul(limit as u64);
+    wanted.map(|rounds| rounds.min(enough))
 }
 
 fn may_be_premature(outcome: &Outcome) -> bool {

@@ -5,17 +5,17 @@
 
 use super::process::{CRASH, HANG};
 use super::{ApplicationTest, Counterexample, Finding, deploy};
-use crate::directive::Directive;
+use crate::directive::{Directive, MAX_SPAN, Span};
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::message::fields;
-use crate::past;
+use crate::{SECOND, past};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::Plan;
+use chatroom_sim::plan::{Change, Plan};
 use std::collections::BTreeSet;
 use std::io;
 
 /// How many events all runs for one violation may simulate.
-const BUDGET: u64 = 500_000;
+const BUDGET: u64 = 1_500_000;
 /// How many bytes of a backup's entities cost as much as an event.
 const BYTES_FOR_EVENT: u64 = 500;
 
@@ -59,10 +59,24 @@ impl Shrinker<'_> {
             self.best.story.push(note.into());
             return Ok(());
         }
+        self.fix_pauses()?;
+        self.remove_entities()?;
+        self.remove_alike(|directive| {
+            let Directive::Fault(fault, _) = directive else {
+                return None;
+            };
+            Some(fault)
+        })?;
+        self.remove_alike(|directive| {
+            let Directive::Call(made) = directive else {
+                return None;
+            };
+            Some(made.call.target.entity)
+        })?;
         loop {
             let before = self.best.plan.clone();
-            self.remove_entities()?;
             self.remove_events()?;
+            self.remove_entities()?;
             self.cut_sessions()?;
             for simplify in [on_one_server, deploy::without_overlaps] {
                 let simple = simplify(&self.best.plan);
@@ -74,6 +88,37 @@ impl Shrinker<'_> {
                 return self.remove_data();
             }
         }
+    }
+
+    /// Gives each pause until a timer the length that it had, so that it stays when other timers go.
+    fn fix_pauses(&mut self) -> io::Result<()> {
+        let mut lengths = self.test.run(&self.best.plan)?.history.pauses.into_iter();
+        let mut plan = self.best.plan.clone();
+        for index in 0..plan.events.len() {
+            let at = plan.events[index].at.as_micros();
+            if let Some((host, Directive::Pass(span))) = Directive::of(&plan.events[index].change)
+                && let (Some(length), Span::Timer { lead, .. }) = (lengths.next(), span)
+            {
+                // The timer must still fire if the calls before it come a little later.
+                let length = length + if lead == 0 { SECOND } else { 0 };
+                Directive::Pass(Span::Time(length.min(MAX_SPAN))).add_to(&mut plan, at, host);
+                plan.events.swap_remove(index);
+            }
+        }
+        self.keep_if_failing(&plan).map(drop)
+    }
+
+    /// Removes all directives of which `group` says the same at once.
+    fn remove_alike<G: Ord>(&mut self, group: impl Fn(Directive) -> Option<G>) -> io::Result<()> {
+        let group = |change: &Change| group(Directive::of(change)?.1);
+        let events = self.best.plan.events.iter();
+        let groups = BTreeSet::from_iter(events.filter_map(|event| group(&event.change)));
+        self.remove_parts(Vec::from_iter(groups), |shrinker, block| {
+            let mut plan = shrinker.best.plan.clone();
+            (plan.events)
+                .retain(|event| group(&event.change).is_none_or(|own| !block.contains(&own)));
+            shrinker.keep_if_failing(&plan)
+        })
     }
 
     /// Removes blocks of halving size, the last ones first.
