@@ -38,6 +38,8 @@ pub(crate) struct Past {
     new: BTreeSet<Address>,
     /// The entities outside the sample on which the run has depended.
     pub(crate) missed: BTreeSet<Address>,
+    /// The entities that have called very many of those at once.
+    hubs: BTreeSet<Address>,
     /// Whether the run has come as far as the check of its sample at rest.
     pub(crate) has_rested: bool,
 }
@@ -57,6 +59,18 @@ pub(crate) fn lines(plan: &Plan) -> impl Iterator<Item = String> {
 /// Returns whether a line only says that the backup lacks its entity.
 pub(crate) fn is_new(line: &str) -> bool {
     matches!(fields(line), [_, _, "new"])
+}
+
+/// Returns the plan without the lines of these entities, and without the clients' calls to them.
+pub(crate) fn without(plan: &Plan, entities: &[Address]) -> Plan {
+    let mut plan = plan.clone();
+    plan.events
+        .retain(|event| match Directive::of(&event.change) {
+            Some((_, Directive::Past(line))) => !entities.contains(&subject(&line)),
+            Some((_, Directive::Call(made))) => !entities.contains(&made.call.target.entity),
+            Some(_) | None => true,
+        });
+    plan
 }
 
 impl Past {
@@ -141,6 +155,14 @@ impl Past {
     /// Returns whether the run has had all the work that its entities had.
     pub(crate) fn is_whole(&self) -> bool {
         self.missed.is_empty() && !self.entities.values().any(|saved| saved.is_incomplete)
+    }
+
+    /// Returns the entities with more work than a run can take.
+    pub(crate) fn oversized(&self) -> Vec<Address> {
+        let entities = self.entities.iter();
+        let oversized =
+            entities.filter(|(entity, saved)| saved.is_incomplete || self.hubs.contains(entity));
+        oversized.map(|(entity, _)| entity.clone()).collect()
     }
 
     /// Returns whether a client's call waited in a mailbox of the backup.

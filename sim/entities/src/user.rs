@@ -262,13 +262,19 @@ impl ApplicationTest {
     }
 
     /// Runs a plan, and returns its violation unless that is the old version's own.
-    fn examine(&mut self, plan: Plan) -> io::Result<Option<Finding>> {
-        let (plan, outcome) = self.run_patiently(plan)?;
+    fn examine(&mut self, first: Plan) -> io::Result<Option<Finding>> {
+        let (plan, outcome) = self.run_patiently(first.clone())?;
         self.count(&outcome);
         self.summary.growth.note(plan.seed, &outcome.history);
         let Some(found) = Counterexample::of(&plan, &outcome) else {
             self.warn_of_gaps(&outcome);
-            return Ok(None);
+            // The rest of a sample can come to rest without an entity that has too much work.
+            let rest = crate::past::without(&first, &outcome.history.past.oversized());
+            return if rest == first {
+                Ok(None)
+            } else {
+                self.examine(rest)
+            };
         };
         if self.is_old_fault(&found)? {
             // Real entities may wait for a person, which neither version can help.

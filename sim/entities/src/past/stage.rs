@@ -417,7 +417,8 @@ impl Stage {
         past: &mut Past,
         application: &dyn Application,
     ) {
-        let is_large = effects.len() > MANY_SENDS;
+        let count = effects.len();
+        let is_large = count > MANY_SENDS;
         effects.retain_mut(|effect| {
             if let Effect::Reply { id, .. } = effect {
                 match self.ids.get(&(entity.clone(), id.clone())) {
@@ -429,6 +430,9 @@ impl Stage {
             }
             true
         });
+        if effects.len() < count {
+            past.hubs.insert(entity.clone());
+        }
     }
 }
 

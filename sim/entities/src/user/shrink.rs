@@ -145,13 +145,7 @@ impl Shrinker<'_> {
         let lines = past::lines(&self.best.plan).filter(|line| !past::is_new(line));
         let entities = BTreeSet::from_iter(lines.map(|line| past::subject(&line)));
         self.remove_parts(Vec::from_iter(entities), |shrinker, block| {
-            let mut plan = shrinker.best.plan.clone();
-            plan.events
-                .retain(|event| match Directive::of(&event.change) {
-                    Some((_, Directive::Past(line))) => !block.contains(&past::subject(&line)),
-                    Some((_, Directive::Call(made))) => !block.contains(&made.call.target.entity),
-                    Some(_) | None => true,
-                });
+            let plan = past::without(&shrinker.best.plan, block);
             shrinker.keep_if_failing(&plan)
         })
     }
