@@ -224,6 +224,11 @@ impl ApplicationTest {
     /// # Errors
     /// As there.
     pub fn find(&mut self, seed: u64) -> io::Result<Option<Finding>> {
+        if let Some(plan) = self.undisturbed_sample(seed)
+            && let Some(finding) = self.examine(plan)?
+        {
+            return Ok(Some(finding));
+        }
         let mut plan = self.generate(seed)?;
         for limit in &self.limits {
             limit.add_to(&mut plan);

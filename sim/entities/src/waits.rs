@@ -1,11 +1,13 @@
 //! What the entities wait for that only time can bring. The simulation skips that time.
 
-use crate::SECOND;
 use crate::effect::{Due, ErrandKind};
 use crate::history::{Begun, History, LEASE, Timer};
+use crate::{DAY, SECOND};
 
 /// How often a schedule fires before the entities can be at rest.
 const FIRINGS: usize = 3;
+/// For how long it goes on beyond that while a reply is deferred.
+const PATIENCE: u64 = 92 * DAY;
 /// Waits up to this long are simulated. For longer ones all clocks are advanced.
 pub(crate) const SHORT_WAIT: u64 = SECOND;
 
@@ -44,7 +46,13 @@ pub(crate) fn awaited_timers(history: &History) -> impl Iterator<Item = &Timer> 
         .entities
         .values()
         .flat_map(|entity| entity.timers.values());
-    timers.filter(move |timer| timer.fired.len() < FIRINGS || history.awaits_deferred_reply())
+    let is_recent = move || {
+        let mut requests = history.requests.iter().map(|request| request.began_at);
+        history.clock() < requests.next_back().unwrap_or(0) + PATIENCE
+    };
+    timers.filter(move |timer| {
+        timer.fired.len() < FIRINGS || history.awaits_deferred_reply() && is_recent()
+    })
 }
 
 pub(crate) fn all(history: &History) -> impl Iterator<Item = Wait> {

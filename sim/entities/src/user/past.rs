@@ -56,14 +56,9 @@ impl ApplicationTest {
         else {
             return Ok(None);
         };
-        let mut plan = sparse_faults(0);
-        plan.hosts = 1;
-        plan.events.clear();
-        plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
-        let deploy = self.worker.has_old().then_some(DEPLOY);
-        let call = suspect.call.clone().map(Directive::Call);
-        for directive in deploy.into_iter().chain(call) {
-            directive.add_to(&mut plan, 0, Host(0));
+        let mut plan = self.calm_plan(0);
+        if let Some(call) = suspect.call.clone() {
+            Directive::Call(call).add_to(&mut plan, 0, Host(0));
         }
         self.begin_with_past(&mut plan, [suspect.entity.clone()]);
         plan.notes
@@ -83,6 +78,30 @@ impl ApplicationTest {
             },
             handler_faults: BTreeSet::new(),
         }))
+    }
+
+    /// Returns the plan in which a seed's sample is left to itself under the new code. A rare entity
+    /// may be in no other sample, and a call or a late deploy could hide what time alone does to it.
+    pub(super) fn undisturbed_sample(&self, seed: u64) -> Option<Plan> {
+        let sample = self.backup.as_ref()?.sample(seed).into_iter();
+        let mut plan = self.calm_plan(seed);
+        self.begin_with_past(
+            &mut plan,
+            sample.map(|entity| address(entity.kind, entity.key)),
+        );
+        Some(plan)
+    }
+
+    /// Returns a plan without calls and faults, in which any deploy comes at once.
+    fn calm_plan(&self, seed: u64) -> Plan {
+        let mut plan = sparse_faults(seed);
+        plan.hosts = 1;
+        plan.events.clear();
+        plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
+        if self.worker.has_old() {
+            DEPLOY.add_to(&mut plan, 0, Host(0));
+        }
+        plan
     }
 
     /// Lets a generated plan begin with its seed's sample, if there is a backup.
