@@ -160,6 +160,16 @@ class Deploys(Case):
     def test_clients_may_reach_a_version_without_their_handler(self):
         self.assertNotIn("warning", self.deploy([("def give_back(", "def hand_in(")], "--rollback", status=0))
 
+    def test_a_new_query_waits_for_the_new_code(self):
+        query = "@chatroom.query\n        def owed(self, ctx) -> int: return self.fines\n        @chatroom.internal"
+        self.write("old", LOANS, [])
+        self.write("new", LOANS, [("@chatroom.internal", query)])
+        calls = [f"call\\tBook\\t{key}\\towed\\t{{}}" for key in "abcdef"]
+        lines = [f'at 1000000 say 0/0 "{directive}"' for directive in ["deploy\\t60000", *calls]]
+        head = "chatroom-plan 1\nseed 0\nhosts 1\nwarm-up 0\ntrouble 0\nheal 0\nend 100000000"
+        (self.folder / "overlap.plan").write_text("\n".join([head, *lines, ""]))
+        self.command("test", "new/app.py", "--old", "old/app.py", "--replay", "overlap.plan", status=0)
+
     def test_a_deploy_may_fix_an_exception(self):
         self.assertRegex(self.deploy([], old=CRASHES, status=0), "warning: the old code .* Book.give_back")
         self.assertIn("violates no-exception", self.deploy(CRASHES, old=CRASHES, status=1))

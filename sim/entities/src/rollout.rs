@@ -4,6 +4,7 @@ use crate::directive::Directive;
 use crate::message::Call;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
+use std::collections::BTreeMap;
 
 /// A version of the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,8 @@ pub(crate) struct Rollout {
     pub(crate) overlap_until: Option<u64>,
     /// The version of the run of a handler that is under way, or has been the last.
     pub(crate) running: Code,
+    /// How often each query has run during an overlap.
+    queries: BTreeMap<Call, usize>,
 }
 
 impl Rollout {
@@ -40,6 +43,16 @@ impl Rollout {
             },
             ..Self::default()
         }
+    }
+
+    /// Chooses the version for a query, whose attempts have nothing in common but their call.
+    pub(crate) fn begin_query(&mut self, call: &Call) {
+        let mut attempt = 0;
+        if self.overlap_until.is_some() {
+            let count = self.queries.entry(call.clone()).or_default();
+            (attempt, *count) = (*count, *count + 1);
+        }
+        self.begin_run(call, attempt);
     }
 
     /// Chooses the version for a run of `call`. During an overlap the two take turns, so that each

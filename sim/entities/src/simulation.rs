@@ -485,7 +485,11 @@ impl Simulation<'_> {
         if let Some(attempt) = self.supervisors.runner.current(history) {
             return Some(Pending::Result(&attempt.task.call));
         }
-        if let Some(timer) = waits::awaited_timers(history).next() {
+        // While a message is overdue, no time passes for the timers.
+        let timer = waits::awaited_timers(history).next();
+        if let Some(timer) =
+            timer.filter(|_| history.is_quiet() || history.unanswered().next().is_none())
+        {
             return Some(Pending::Timer(&timer.call));
         }
         if let Some(request) = history.unanswered().next() {

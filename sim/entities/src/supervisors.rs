@@ -280,7 +280,7 @@ impl<'a> Supervisors<'a> {
         application: &mut dyn Application,
     ) -> Checked {
         let task = &queued.task;
-        history.rollout.begin_run(&task.call, 0);
+        history.rollout.begin_query(&task.call);
         let answer = queued.answer(0, history, application);
         history.record(Entry::Query(task.clone().into(), answer.clone().ok()));
         let answer = answer?;

@@ -9,7 +9,7 @@ use super::columns::wrap;
 use crate::history::{Entry, History};
 use crate::message::Origin;
 use crate::rollout::Code;
-use crate::{DAY, MS, SECOND};
+use crate::{DAY, HOUR, MS, SECOND};
 use fold::Passage;
 use phrase::Phrase;
 use std::fmt;
@@ -110,7 +110,7 @@ fn tell(history: &History, position: usize, reason: &str) -> (&'static str, Phra
 
 fn seconds(time: u64) -> String {
     match time / DAY {
-        0 => format!("{}.{:03}s", time / SECOND, time % SECOND / MS),
+        0 if time < HOUR => format!("{}.{:03}s", time / SECOND, time % SECOND / MS),
         days => {
             let minutes = time % DAY / (60 * SECOND);
             format!("{days}d {:02}:{:02}", minutes / 60, minutes % 60)

@@ -1,8 +1,8 @@
 //! Keeps a story short, by folding what repeats itself, such as polling and retries, into one line.
 
 use crate::effect::{Answer, Effect};
-use crate::history::{Entry, History};
-use crate::message::Task;
+use crate::history::{Entry, History, Run};
+use crate::message::{Origin, Task};
 use crate::rollout::Code;
 use std::collections::BTreeMap;
 
@@ -42,6 +42,12 @@ pub(super) fn passages(history: &History) -> Vec<Passage> {
             hide_repetitions(&entries, ignores_subject, &mut is_hidden);
         }
     }
+    if fold(&entries, &is_hidden).len() > TARGET {
+        // The last line is the violation itself.
+        for position in 0..entries.len() - 1 {
+            is_hidden[position] |= is_uneventful(history, &history.timeline[position].1);
+        }
+    }
     if fold(&entries, &is_hidden).len() > MAX_LINES {
         let shown = Vec::from_iter((0..entries.len()).filter(|position| !is_hidden[*position]));
         for &position in shown.iter().rev().skip(TARGET / 2).rev().skip(TARGET / 2) {
@@ -49,6 +55,28 @@ pub(super) fn passages(history: &History) -> Vec<Passage> {
         }
     }
     fold(&entries, &is_hidden)
+}
+
+/// Returns whether a timer has at most planned its entity's next one.
+fn is_uneventful(history: &History, entry: &Entry) -> bool {
+    let Entry::Run { delivery, run } = entry else {
+        return false;
+    };
+    let delivery = &history.deliveries[*delivery];
+    let is_idle = |run: &Run| {
+        run.answer.effects().iter().all(|effect| {
+            matches!(
+                effect,
+                Effect::Return(_) | Effect::Timer { .. } | Effect::Trace(_)
+            )
+        })
+    };
+    let is_timer = matches!(delivery.task.origin, Origin::Timer { .. });
+    is_timer
+        && delivery
+            .runs
+            .get(*run)
+            .is_some_and(|run| run.may_commit() && is_idle(run))
 }
 
 fn is_rollout(entry: &Entry) -> bool {
