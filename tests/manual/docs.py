@@ -39,6 +39,7 @@ SESSIONS = [
     "docs/entities/TUTORIAL.md", "docs/entities/ENTITIES.md", "docs/entities/ENTITIES-HTTP.md",
     "docs/entities/ENTITIES-OPERATIONS.md", "docs/entities/ENTITIES-REPAIR.md", "docs/entities/ENTITIES-RUST.md",
     "docs/entities/ENTITIES-TESTING.md", "docs/entities/ENTITIES-WORK.md", "docs/entities/ENTITIES-DATA.md",
+    "docs/entities/ENTITIES-REHEARSAL.md",
 ]
 # The name of a file in the first line of a block.
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
@@ -53,7 +54,7 @@ MARK = "-- the output of a command ends --"
 # Lock tokens count from the time of day.
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
 # The times, call ids and repeats in a report of `chatroom test` change with every detail of the servers.
-DETAILS = re.compile(r" +[\d.]+s(?=  [a-z]+  )|(?<=\"caller\":)\"[\w…-]+\""
+DETAILS = re.compile(r" +([\d.]+s|\d+d \d\d:\d\d)(?=  [a-z]+  )|(?<=\"caller\":)\"[\w…-]+\""
                      r"|\(\d+ refused.* repeated\)|(?<=evaluated )\(\d+ times?\)|(?<=old code had )\d+ .*")
 
 
