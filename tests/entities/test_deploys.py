@@ -95,6 +95,28 @@ PERSISTS = """
         assert len(world.states(Letter)) == len({call.key for call in world.calls(Letter)})
         assert all(letter.is_sent for letter in world.states(Letter).values())
 """
+TWO_BUGS = """
+    import chatroom
+    from chatroom import testing
+
+    @chatroom.entity
+    class Jar:
+        coins: int = 0
+
+        def add(self, ctx) -> None:
+            self.coins += 1
+
+        def share(self, ctx) -> float:
+            if self.coins > 1:
+                raise KeyError(self.coins)
+            return 1 / (self.coins // 2)
+
+    @testing.workload
+    def fills_first(client):
+        for _ in range(9):
+            client.get(Jar, "a").add()
+        client.get(Jar, "a").share()
+"""
 RENAMED_TIMER = [(".fine(5)", ".charge(5)"), ("def fine(", "def charge(")]
 IN_CENTS = [(".fine(5)", ".fine(500)"), ("== 5 *", "== 500 *")]
 UPGRADE = "@chatroom.entity(version=2, upgrade=lambda old, _: {**old, 'late': old['overdue']})"
@@ -188,6 +210,12 @@ class LongTimes(Case):
     def test_a_call_comes_after_a_timer_of_a_year(self):
         forgives = [("14 * DAY", "365 * DAY"), ('ctx.cancel("due")', 'ctx.cancel("due"); self.fines = 0')]
         self.assertRegex(self.simulate(LOANS, forgives, 100, status=1), r"365d.*give_back")
+
+    def test_a_timer_of_decades_fires(self):
+        self.simulate(POLLS, [("after(60).poll(1)", "after(90 * 365 * 24 * 3600).poll(70)")], 2, status=0)
+
+    def test_shrinking_keeps_to_the_exception_that_was_found(self):
+        self.assertIn("KeyError", self.simulate(TWO_BUGS, [], 1, status=1).splitlines()[0])
 
     def test_a_poll_may_give_up_after_many_rounds(self):
         self.simulate(POLLS, [], 3, status=0)

@@ -66,8 +66,8 @@ impl Fault {
     }
 }
 
-/// The longest [`Span::Time`].
-pub(crate) const MAX_SPAN: u64 = 10 * 366 * DAY;
+/// The longest [`Span::Time`], which is more than any delay that servers accept.
+pub(crate) const MAX_SPAN: u64 = 100 * 366 * DAY;
 
 /// For how long a plan pauses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

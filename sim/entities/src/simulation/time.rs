@@ -6,13 +6,15 @@ use crate::endless::DROPPED_TIMER;
 use crate::history::History;
 use crate::network::Network;
 use crate::waits::{self, SHORT_WAIT, Wait};
-use crate::{HOUR, clients};
+use crate::{DAY, HOUR, clients};
 use chatroom_machine::Duration;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, MAX_MOMENT};
 
 /// The longest skip while a client waits: servers may forget a client that is silent for a day.
 const MAX_SKIP_WITH_CLIENTS: u64 = 6 * HOUR;
+/// What is further away is not worth that many skips. No pause goes there, and no client waits for it.
+const FAR: u64 = 10 * 366 * DAY;
 
 impl Simulation<'_> {
     /// Advances all clocks, whatever is due meanwhile.
@@ -106,6 +108,9 @@ impl Simulation<'_> {
         }
         let has_clients = history.unanswered().next().is_some();
         if has_clients {
+            if left > FAR {
+                return;
+            }
             time = time.min(MAX_SKIP_WITH_CLIENTS);
         }
         // Gives what is due the time to happen, and clients the time to repeat their calls.
@@ -140,7 +145,8 @@ fn end_of(span: Span, history: &History) -> u64 {
         Span::Time(time) => clock + time,
         Span::Timer { index, lead } => {
             let dues = waits::in_order(history).map(|wait| wait.due);
-            let mut dues = Vec::from_iter(dues.filter(|due| *due > clock));
+            let mut dues =
+                Vec::from_iter(dues.filter(|due| (clock + 1..clock + FAR).contains(due)));
             dues.sort_unstable();
             let due = index.checked_rem(dues.len()).map(|index| dues[index]);
             due.map_or(clock, |due| due.saturating_sub(lead))

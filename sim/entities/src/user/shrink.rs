@@ -4,6 +4,7 @@
 //! can't see, and its budget counts work instead of time. So a seed always gives the same report.
 
 use super::process::{CRASH, HANG};
+use super::worker::NO_EXCEPTION;
 use super::{ApplicationTest, Counterexample, Finding, deploy};
 use crate::directive::{Directive, MAX_SPAN, Span};
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
@@ -238,12 +239,20 @@ impl Shrinker<'_> {
             CRASH => BUDGET / 30,
             _ => 0,
         };
-        let is_same = found.property == self.best.property;
+        let is_same = identity(&found) == identity(&self.best);
         if is_same {
             self.best = found;
         }
         Ok(is_same)
     }
+}
+
+/// Returns what must stay the same, so that shrinking does not slip to another bug: the property
+/// and, for an exception, the place in the code with which its reason ends.
+fn identity(found: &Counterexample) -> (&str, Option<&str>) {
+    let place = (found.reason.rsplit_once(" ("))
+        .filter(|(_, place)| found.property == NO_EXCEPTION && place.ends_with(')'));
+    (&found.property, place.map(|(_, place)| place))
 }
 
 /// Returns the plan for one server that never fails, whose runs are the cheapest.
