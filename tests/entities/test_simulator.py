@@ -80,6 +80,24 @@ class Simulator(unittest.TestCase):
         self.write("def renamed(self, ctx): ...")
         self.assertIn('the test calls Thing("ann").act()', self.expect(2, *replay))
 
+    def test_a_failure_does_not_shrink_to_a_poll_that_only_needs_more_rounds(self):
+        handlers = """
+            def act(self, ctx): self.count = 1; ctx.after(60, name="poll").poll(70)
+            def abort(self, ctx): ctx.cancel("poll")
+            def tick(self, ctx): ctx.after(7 * 24 * 3600, name="tick").tick()
+            def poll(self, ctx, left: int):
+                self.count = min(left, 1)
+                if left:
+                    ctx.after(60, name="poll").poll(left - 1)
+            """
+        invariant = "testing.at_rest(lambda world: not any(thing.count for thing in world.states(Thing).values()))"
+        for endless in ("", 'client.get(Thing, "bob").tick(), '):
+            self.write(handlers, invariant)
+            file = self.folder / "app.py"
+            calls = f'({endless}client.get(Thing, "ann").act(), client.get(Thing, "ann").abort())'
+            file.write_text(file.read_text().replace('client.get(Thing, "ann").act()', calls))
+            self.assertIn("abort()", self.expect(1, "--seeds", "3", "--jobs", "1"))
+
     def test_seeds_are_a_count_or_a_range(self):
         self.write("def act(self, ctx): self.count += 1")
         self.assertEqual(self.expect(0, "--seeds", "2"), self.expect(0, "--seeds", "0..2", "--hang-after", "1m"))

@@ -84,6 +84,8 @@ pub struct Counterexample {
     pub property: String,
     reason: String,
     story: Story,
+    /// Whether the run had timers left, which might have put things right.
+    is_unfinished: bool,
 }
 
 /// A violation that has yet to be [shrunk](ApplicationTest::shrink).
@@ -116,6 +118,7 @@ impl Counterexample {
             property: property.into(),
             reason: reason.into(),
             story,
+            is_unfinished: patience::fails_unfinished(outcome),
         })
     }
 }
@@ -246,7 +249,14 @@ impl ApplicationTest {
         if finding.found.story.is_empty() {
             return Ok(Some(finding.found));
         }
-        let found = shrink::shrink(self, finding)?;
+        let first = finding.found.plan.clone();
+        let mut found = shrink::shrink(self, finding)?;
+        if let Some(longer) = self.with_enough_rounds(&first, &found)? {
+            let Some(finding) = self.examine(longer)? else {
+                return Ok(None);
+            };
+            found = shrink::shrink(self, finding)?;
+        }
         let is_void = self.is_old_fault(&found)? || self.passes_in_the_long_run(&found.plan)?;
         Ok((!is_void).then_some(found))
     }

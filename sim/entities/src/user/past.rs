@@ -75,6 +75,7 @@ impl ApplicationTest {
                 property: suspect.property.clone(),
                 reason: suspect.reason.clone(),
                 story,
+                is_unfinished: false,
             },
             handler_faults: BTreeSet::new(),
         }))

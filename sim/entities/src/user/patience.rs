@@ -1,7 +1,7 @@
 //! Gives a run more time if it has violated a property after some of its timers were dropped, or
 //! were left at the horizon. Those might have put things right, as a poll that gives up in the end.
 
-use super::ApplicationTest;
+use super::{ApplicationTest, Counterexample};
 use crate::directive::{Directive, Span};
 use crate::endless::{CUT_AT_HORIZON, DROPPED_TIMER};
 use crate::grid::{HORIZON, ROUNDS};
@@ -33,6 +33,29 @@ impl ApplicationTest {
         })
     }
 
+    /// Returns `first` with more rounds, if those make its `shrunk` form pass. Shrinking has then
+    /// swapped its failure for a premature one.
+    pub(super) fn with_enough_rounds(
+        &mut self,
+        first: &Plan,
+        shrunk: &Counterexample,
+    ) -> io::Result<Option<Plan>> {
+        if !shrunk.is_unfinished {
+            return Ok(None);
+        }
+        let outcome = self.run(&shrunk.plan)?;
+        if !may_be_premature(&outcome) {
+            return Ok(None);
+        }
+        let [rounds, _] = rounds(&outcome);
+        let (_, later) = self.run_with_all_it_reaches(extended(&shrunk.plan, rounds))?;
+        Ok(later
+            .verdict
+            .violation
+            .is_none()
+            .then(|| extended(first, rounds)))
+    }
+
     /// Returns whether a plan that fails does so only because its timers need very many rounds.
     pub(super) fn passes_in_the_long_run(&mut self, plan: &Plan) -> io::Result<bool> {
         let mut outcome = self.run(plan)?;
@@ -49,7 +72,7 @@ impl ApplicationTest {
     }
 }
 
-fn fails_unfinished(
+pub(super) fn fails_unfinished(
     Outcome {
         verdict, history, ..
     }: &Outcome,

@@ -239,7 +239,9 @@ impl Shrinker<'_> {
             CRASH => BUDGET / 30,
             _ => 0,
         };
-        let is_same = identity(&found) == identity(&self.best);
+        // Without the call that has ended its timers, a run may fail only for lack of time.
+        let is_weaker = found.is_unfinished && !self.best.is_unfinished;
+        let is_same = identity(&found) == identity(&self.best) && !is_weaker;
         if is_same {
             self.best = found;
         }
