@@ -2,8 +2,8 @@
 //! versions, which run in worker processes.
 
 use super::limits::Limits;
-use super::process::{Greeting, Process, SETUP_TIMEOUT, Spawn, setup_error, unexpected};
-use super::workload::{Begun, MAX_STEPS, parse_calls};
+use super::process::{Greeting, Process, Spawn, unexpected};
+use super::workload::{Begun, MAX_STEPS, generate};
 use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
 use crate::directive::{ClientCall, Directive, Session};
@@ -32,6 +32,8 @@ pub(super) const SERVABLE: &str = "servable";
 const MAX_EVENTS: usize = 100_000;
 /// An entity of a backup with more items is checked once in a run, and not after each call.
 const MAX_CHECKED_ITEMS: usize = 5_000;
+/// A workload with this many calls has a session, if its worker has any.
+const CALLS_TO_SHOW_SESSIONS: u64 = 500;
 
 /// Where the old version runs.
 enum Home {
@@ -62,6 +64,8 @@ pub(super) struct Worker {
     process: Process,
     new: Greeting,
     old: Option<(Greeting, Home)>,
+    /// Whether the old version may be asked for a session. A released executable would exit.
+    pub(super) old_has_sessions: bool,
     /// The messages that each process gets first, each with what it does then.
     setup: Vec<(String, String)>,
     /// What the worker has said of this run's invariants.
@@ -86,6 +90,7 @@ impl Worker {
             process,
             new,
             old: None,
+            old_has_sessions: true,
             setup: Vec::new(),
             coverage: None,
             warnings: BTreeSet::new(),
@@ -106,6 +111,13 @@ impl Worker {
     pub(super) fn spawn_old(&mut self, mut spawn: Spawn) -> io::Result<()> {
         let (process, greeting) = Process::start(&mut spawn)?;
         self.old = Some((greeting, Home::Own(spawn, process)));
+        // Only the old process gets this, since the new one may yet have to load its tests.
+        let process = self.process(Code::Old);
+        process.reset(0)?;
+        let calls = generate(process, 0, CALLS_TO_SHOW_SESSIONS)?;
+        self.old_has_sessions = calls
+            .iter()
+            .any(|call| matches!(call, Directive::Session(_)));
         Ok(())
     }
 
@@ -205,13 +217,7 @@ impl Worker {
         count: u64,
     ) -> io::Result<Vec<Directive>> {
         self.reset(seed)?;
-        let request = format!("workload\t{seed}\t{count}\n");
-        let answer = self
-            .process(code)
-            .exchange(&request, SETUP_TIMEOUT, "generating calls")
-            .map_err(setup_error)?;
-        let expected = "`calls` and an array of objects with type, key, handler and arguments, without control characters";
-        parse_calls(&answer, seed).ok_or_else(|| io::Error::other(unexpected(&answer, expected)))
+        generate(self.process(code), seed, count)
     }
 
     /// Has a task run by the version whose turn it is, and returns the events that it has emitted

@@ -1,6 +1,6 @@
 //! What a worker's workloads ask for: the calls of a plan, and the steps of its sessions.
 
-use super::process::unexpected;
+use super::process::{Process, SETUP_TIMEOUT, setup_error, unexpected};
 use super::worker::{INVARIANT, Worker};
 use crate::application::Steps;
 use crate::directive::{ClientCall, Directive, MAX_SPAN, Session, Span};
@@ -12,6 +12,7 @@ use crate::{Checked, MS, violated};
 use chatroom_sim::random::Choice;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
+use std::io;
 
 /// How many steps a generated session may take, so that an endless one ends.
 pub(super) const MAX_STEPS: u64 = 100;
@@ -40,6 +41,9 @@ impl Worker {
         let Session { name, seed, .. } = session;
         let message = format!("session\t{name}\t{seed}\t{}\n", history.date() / MS);
         for code in [self.serving, Code::New, Code::Old] {
+            if code == Code::Old && !self.old_has_sessions {
+                continue;
+            }
             let answer = self.ask_session(code, &message)?;
             if answer != "unknown" {
                 let is_mixed = !history.past.entities.is_empty();
@@ -88,8 +92,18 @@ impl Worker {
     }
 }
 
+/// Has a worker generate about `count` calls.
+pub(super) fn generate(process: &mut Process, seed: u64, count: u64) -> io::Result<Vec<Directive>> {
+    let request = format!("workload\t{seed}\t{count}\n");
+    let answer = process
+        .exchange(&request, SETUP_TIMEOUT, "generating calls")
+        .map_err(setup_error)?;
+    let expected = "`calls` and an array of objects with type, key, handler and arguments, without control characters";
+    parse_calls(&answer, seed).ok_or_else(|| io::Error::other(unexpected(&answer, expected)))
+}
+
 /// Parses the answer to `workload SEED`.
-pub(super) fn parse_calls(answer: &str, seed: u64) -> Option<Vec<Directive>> {
+fn parse_calls(answer: &str, seed: u64) -> Option<Vec<Directive>> {
     let parse = |(index, element): (u64, Element<'_>)| match element.text("session") {
         Some(name) => Some(Directive::Session(Session {
             name,
