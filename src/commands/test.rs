@@ -81,7 +81,7 @@ pub(crate) struct Test {
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
     /// How far a run from a backup looks ahead. The default is 30d.
-    #[arg(long, value_parser = timeout, value_name = "TIME")]
+    #[arg(long, value_parser = horizon, value_name = "TIME", requires = "from")]
     horizon: Option<Duration>,
     /// A further Python file with invariants, workloads or mocks. May be repeated.
     #[arg(long, value_name = "FILE")]
@@ -119,6 +119,14 @@ fn timeout(text: &str) -> Result<Duration, String> {
         return Err("expected a time above zero, such as 30s".into());
     }
     Ok(timeout)
+}
+
+fn horizon(text: &str) -> Result<Duration, String> {
+    const MAX_DAYS: u64 = 3_650;
+    match timeout(text)? {
+        time if time.as_secs() <= MAX_DAYS * 24 * 3_600 => Ok(time),
+        _ => Err(format!("expected at most {MAX_DAYS}d")),
+    }
 }
 
 fn limit(text: &str) -> Result<Limit, String> {

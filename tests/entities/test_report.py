@@ -129,6 +129,17 @@ class Backup(Command):
         self.assertIn('Box("k82")', self.shell(hint, 1))
         self.assertIn("is not a backup", self.shell("chatroom test post.py --from post.py", 2))
 
+    def test_a_session_that_cannot_judge_real_entities_gets_a_warning(self):
+        shutil.copytree(ROOT / "tests/released/2b7bf95/entities-backup", self.folder, dirs_exist_ok=True)
+        tests = "from chatroom import testing\n@testing.workload\nasync def wrong(client): assert False"
+        (self.folder / "test_post.py").write_text(tests)
+        said = self.shell("chatroom test post.py --from post.backup --seeds 2 --horizon 1m")
+        self.assertIn("warning: the session wrong failed and was set aside", said)
+
+    def test_a_horizon_needs_a_backup_and_has_a_limit(self):
+        self.assertIn("--from", self.shell("chatroom test app.py --horizon 2d", 2))
+        self.assertIn("at most 3650d", self.shell("chatroom test app.py --from app.backup --horizon 3651d", 2))
+
 
 class Jobs(Command):
     def test_the_output_does_not_depend_on_their_number(self):

@@ -258,7 +258,10 @@ impl ApplicationTest {
         let reason = if past.entities.values().any(|saved| saved.is_incomplete) {
             "an entity waits for an agent, or has more work or data than they have taken"
         } else if past.missed.is_empty() {
-            return;
+            if !past.is_from_backup() || history.unanswered().next().is_none() {
+                return;
+            }
+            "a client still waits for a deferred reply"
         } else if self.backup.is_none() {
             "they reach entities that the saved failure lacks: add --from"
         } else {

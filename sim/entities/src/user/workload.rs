@@ -75,11 +75,19 @@ impl Worker {
             .exchange(message, timeout, "running a session")
     }
 
-    fn read_steps(&self, session: usize, answer: &str) -> Checked<Steps> {
+    fn read_steps(&mut self, session: usize, answer: &str) -> Checked<Steps> {
         let Begun { code, is_mixed } = self.run.sessions[session];
         match (fields(answer), parse_steps(answer)) {
             (_, Some(steps)) => Ok(steps),
-            (["violated", _, _], _) if is_mixed || self.run.judge != Some(code) => Ok(Vec::new()),
+            (["violated", name, _], _) if is_mixed || self.run.judge != Some(code) => {
+                // In a deploy, some seeds begin empty and judge it.
+                if !self.has_old() {
+                    self.warnings.insert(format!(
+                        "the session {name} failed and was set aside, since the backup's entities have a past: also test without --from"
+                    ));
+                }
+                Ok(Vec::new())
+            }
             (["violated", name, reason], _) => violated(INVARIANT, format!("{name}\t{reason}")),
             _ => violated(
                 "protocol",
