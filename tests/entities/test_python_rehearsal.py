@@ -412,6 +412,15 @@ class Checks(unittest.TestCase):
             worker.run()
             self.assertRegex(" ".join(worker.rest()), "^violated no-network .*'true'")
 
+    def test_a_new_interpreter_counts_as_a_program(self):
+        worker = Worker(self, {"app.py": app("""
+            import multiprocessing
+            def act(): multiprocessing.get_context("spawn").Process(target=int).start()
+            """)})
+        worker.ask("isolate")
+        worker.run()
+        self.assertRegex(" ".join(worker.rest()), "^violated no-network .*python")
+
 
 class Deadlines(unittest.TestCase):
     def test_a_handler_is_given_up_when_servers_would(self):

@@ -6,6 +6,7 @@ import ctypes
 import datetime
 import functools
 import gc
+import importlib
 import os
 import random
 import selectors
@@ -109,6 +110,8 @@ def isolate() -> None:
 def block_programs() -> None:
     """From now on, starting another program counts as a use of the network, which that program could reach."""
     sys.addaudithook(_block_program)
+    # With this, and without an audit event, `multiprocessing` starts a new interpreter, which has no mocks.
+    vars(importlib.import_module("_posixsubprocess"))["fork_exec"] = lambda words, *_: _block_program("os.exec", words)
 
 
 def _seed_new_generators() -> None:
