@@ -212,7 +212,13 @@ impl Test {
         let columns = columns(&io::stdout());
         match verdict?.map_err(|error| self.unusable(hide(error.to_string())))? {
             Verdict::Violated(found) => {
-                print_line(hide(format!("{found:columns$}")))?;
+                // A Python test may search the exception for the reason.
+                let report = if is_under_simulate() {
+                    format!("{found:#columns$}")
+                } else {
+                    format!("{found:columns$}")
+                };
+                print_line(hide(report))?;
                 if plan.is_none() {
                     let hint = hint::replay(self, old.as_ref(), &self.save(&found)?);
                     print_line(format_args!("replay: {hint}"))?;

@@ -546,6 +546,11 @@ class Simulate(Project):
         self.assertRegex(said, r"(?s)no violation in 2 seeds.*old code.*Violation: seed 3 violates stuck")
         self.assertRegex(said, r"PYTHONPATH=\S*lib .*--call-timeout")
 
+    def test_a_long_reason_stays_in_one_piece(self):
+        check = "from chatroom import testing; testing.simulate('app.py', jobs=1)"
+        said = self.run_in({"app.py": app("def act(): assert False, 25 * 'word '")}, sys.executable, "-c", check, status=1)
+        self.assertIn(24 * "word ", said)
+
     def test_a_backup_that_is_missing_is_named(self):
         check = "from chatroom import testing; testing.simulate('app.py', backup='-lost', horizon=60)"
         said = self.run_in({"app.py": app("")}, sys.executable, "-c", check, status=1)

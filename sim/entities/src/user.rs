@@ -75,6 +75,7 @@ pub struct Totals {
 
 /// A run that violates a property. It is displayed as the violation, followed by the handler runs
 /// and faults that led to it, in lines of 100 columns or of the format's width, as in `{:80}`.
+/// With `{:#}`, the violation stays on one line.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Counterexample {
@@ -127,7 +128,8 @@ impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = f.width().unwrap_or(columns::DEFAULT_WIDTH);
         let label = format!("seed {} violates {}: ", self.plan.seed, self.property);
-        f.write_str(&columns::wrap(&label, &self.reason, width))?;
+        let room = if f.alternate() { usize::MAX } else { width };
+        f.write_str(&columns::wrap(&label, &self.reason, room))?;
         self.story.write(f, width)
     }
 }
