@@ -17,6 +17,7 @@ mod summary;
 mod survey;
 mod worker;
 mod workload;
+mod world;
 
 pub use backup::Backup;
 pub use coverage::Coverage;
@@ -333,12 +334,6 @@ impl ApplicationTest {
     #[must_use]
     pub const fn coverage(&self) -> Option<&Coverage> {
         self.summary.coverage.as_ref()
-    }
-
-    /// Returns sentences about what the runs so far could not judge.
-    #[must_use]
-    pub const fn warnings(&self) -> &BTreeSet<String> {
-        &self.worker.warnings
     }
 
     fn warn(&mut self, warning: String) {

@@ -266,8 +266,8 @@ impl Simulation {
         let report = json!({
             "invariants": Vec::from_iter(of_entities.chain(of_world)),
             "warnings": warnings,
-        "handlers": handlers,
-        "mocks": Vec::from_iter(self.mocks.usages()),
+            "handlers": handlers,
+            "mocks": Vec::from_iter(self.mocks.usages()),
         });
         Answer::Holds(Some(&report.to_string())).to_string()
     }

@@ -101,8 +101,7 @@ impl Backup {
     }
 
     /// Returns when it was taken, in milliseconds since 1970.
-    #[must_use]
-    pub const fn date(&self) -> u64 {
+    pub(super) const fn date(&self) -> u64 {
         self.date
     }
 

@@ -68,7 +68,9 @@ impl ApplicationTest {
     pub fn summary(&self) -> Summary {
         let mut summary = self.summary.clone();
         summary.declared = declared(&self.worker.greeting(Code::New).manifest);
-        summary.warnings.extend(self.warnings().iter().cloned());
+        summary
+            .warnings
+            .extend(self.worker.warnings.iter().cloned());
         summary.backup = self.backup.clone().map(|backup| (backup, self.horizon));
         if self.worker.has_old() {
             summary.old_runs.get_or_insert(0);

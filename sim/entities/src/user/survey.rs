@@ -191,11 +191,6 @@ impl<'a> Surveyor<'a> {
         self.worker.timeout.saturating_mul(factor as u32)
     }
 
-    fn check_request(&self, code: Code, kind: &str, key: &str, version: &Version) -> String {
-        let state = self.worker.whole_state(code, kind, version);
-        format!("check\t{kind}\t{key}\t{state}\n")
-    }
-
     /// Has a version check the stored states, and returns how each has failed. The list ends early
     /// with a worker that crashes or hangs again and again.
     fn check_states(
@@ -217,7 +212,9 @@ impl<'a> Surveyor<'a> {
                 let has_state = !entity.state.is_empty() && self.has_type(code, kind);
                 is_sent.push(has_state);
                 if has_state {
-                    requests += &self.check_request(code, kind, key, &version_of(entity));
+                    requests += &self
+                        .worker
+                        .check_request(code, kind, key, &version_of(entity));
                 }
                 if !is_pipelined || requests.len() >= PIPELINE {
                     break;

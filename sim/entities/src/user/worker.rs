@@ -6,16 +6,14 @@ use super::process::{Greeting, Process, Spawn, unexpected};
 use super::workload::{Begun, MAX_STEPS, generate};
 use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
-use crate::directive::{ClientCall, Directive, Session};
+use crate::directive::{Directive, Session};
 use crate::effect::{Answer, Effect};
-use crate::history::{Attempt, History, Request, Version};
+use crate::history::{Attempt, History, Version};
 use crate::message::{Address, Origin, Reply, Target, Task, fields};
 use crate::read;
 use crate::rollout::Code;
 use crate::{Checked, violated};
 use chatroom_sim::observer::Violation;
-use serde_json::Value;
-use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -292,29 +290,6 @@ impl Worker {
         }
     }
 
-    /// Returns a state with each of its maps as an object.
-    pub(super) fn whole_state(&self, code: Code, kind: &str, version: &Version) -> String {
-        let maps = self.maps(code, kind);
-        let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(&version.state);
-        let (Ok(members), false) = (members, maps.is_empty()) else {
-            return version.state.clone();
-        };
-        let mut fields = BTreeMap::from_iter(
-            members
-                .iter()
-                .map(|(name, json)| (&**name, json.get().into())),
-        );
-        for name in maps {
-            let items = version.maps.get(name).into_iter().flatten();
-            let items = Vec::from_iter(items.map(|(key, json)| (&**key, json.clone())));
-            // A field that an earlier version has stored keeps its items until a call moves them.
-            if !items.is_empty() || !fields.contains_key(&**name) {
-                fields.insert(name, object(items));
-            }
-        }
-        object(fields)
-    }
-
     pub(super) fn maps(&self, code: Code, kind: &str) -> &[String] {
         let declared = self.greeting(code).manifest.types.get(kind);
         declared.map_or(&[], |declared| &declared.maps)
@@ -364,47 +339,10 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the members `entities` and `events` of a world. The application's JSON is passed on
-    /// as text, since parsing it would round large numbers.
-    fn world<'a>(
-        &self,
-        code: Code,
-        entities: impl Iterator<Item = (&'a Address, Version, &'a [String])>,
-    ) -> Vec<(&'static str, String)> {
-        let entities = Vec::from_iter(entities);
-        let mut states = Vec::new();
-        let mut events = Vec::new();
-        for kind in &self.greeting(code).kinds {
-            let own = entities.iter().filter(|(entity, ..)| entity.kind == *kind);
-            let stored = (own
-                .clone()
-                .filter(|(_, version, _)| !version.state.is_empty()))
-            .map(|(entity, version, _)| (&*entity.key, self.whole_state(code, kind, version)));
-            states.push((&**kind, object(stored)));
-            let published = (own.filter(|(.., events)| !events.is_empty()))
-                .map(|(entity, _, events)| (&*entity.key, array(events)));
-            events.push((&**kind, object(published)));
-        }
-        vec![("entities", object(states)), ("events", object(events))]
-    }
-
     fn check_world(&mut self, code: Code, history: &History) -> Checked {
-        let end = (history.entities.iter())
-            .map(|(address, entity)| (address, entity.versions.latest().clone(), &*entity.events));
-        let mut world = self.world(code, end);
-        let calls = Vec::from_iter(history.requests.iter().filter_map(answered_call));
-        world.push(("calls", array(&calls)));
-        if !history.past.entities.is_empty() {
-            let start = (history.past.entities.iter())
-                .map(|(address, saved)| (address, saved.version(), &*saved.events));
-            world.push(("start", object(self.world(code, start))));
-            world.push(("sample", "true".into()));
-        }
         let is_apart = matches!(self.old, Some((_, Home::Own(..))));
-        if is_apart && self.run.have_run.iter().any(|other| *other != code) {
-            world.push(("own_mocks", "true".into()));
-        }
-        self.check(code, &format!("rest\t{}\n", object(world)))
+        let own_mocks = is_apart && self.run.have_run.iter().any(|other| *other != code);
+        self.check(code, &self.rest_request(code, history, own_mocks))
     }
 }
 
@@ -544,45 +482,10 @@ impl Application for Worker {
         if is_huge && !self.run.huge.insert((code, entity.clone())) {
             return Ok(());
         }
-        let state = self.whole_state(code, kind, version);
-        self.check(code, &format!("check\t{kind}\t{key}\t{state}\n"))
+        self.check(code, &self.check_request(code, kind, key, version))
     }
 
     fn check_at_rest(&mut self, history: &History) -> Checked {
         self.check_world(self.run.judge.unwrap_or_default(), history)
     }
-}
-
-fn answered_call(Request { made, reply, .. }: &Request) -> Option<String> {
-    let reply = reply.as_ref()?;
-    let ClientCall { call, lineage, .. } = made;
-    let caller = (!lineage.caller.is_empty()).then(|| ("caller", string(&lineage.caller)));
-    let members = [
-        ("type", string(&call.target.entity.kind)),
-        ("key", string(&call.target.entity.key)),
-        ("handler", string(&call.target.handler)),
-        ("arguments", call.arguments.clone()),
-        ("code", string(&reply.code)),
-        if reply.is_ok() {
-            ("value", reply.value.clone())
-        } else {
-            ("reason", string(&reply.value))
-        },
-    ];
-    Some(object(members.into_iter().chain(caller)))
-}
-
-fn string(text: &str) -> String {
-    Value::from(text).to_string()
-}
-
-fn array(items: &[String]) -> String {
-    format!("[{}]", items.join(","))
-}
-
-fn object<'a>(members: impl IntoIterator<Item = (&'a str, String)>) -> String {
-    let members = members
-        .into_iter()
-        .map(|(name, json)| format!("{}:{json}", string(name)));
-    format!("{{{}}}", Vec::from_iter(members).join(","))
 }

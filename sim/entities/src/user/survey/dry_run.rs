@@ -3,8 +3,8 @@
 use super::findings::{Concern, Failure};
 use super::{Surveyor, verdict, version_of};
 use crate::MS;
-use crate::effect::{Answer, Edit, Effect};
-use crate::history::Version;
+use crate::effect::{Answer, Effect};
+use crate::history::{Version, maps_after};
 use crate::message::{Reply, Task, tagged};
 use crate::read::Read;
 use crate::rollout::Code;
@@ -19,7 +19,6 @@ use chatroom_sim::random::Choice;
 use std::cell::LazyCell;
 use std::io;
 use std::mem::discriminant;
-use std::rc::Rc;
 
 /// How often a run is tried that a failing mock may have spoilt.
 const TRIES: usize = 3;
@@ -112,18 +111,7 @@ fn version_after(entity: Option<SavedEntity<'_>>, answer: &Answer) -> Option<Ver
     }
     let mut version = entity.map(version_of).unwrap_or_default();
     version.state = answer.state_after(&version.state).into();
-    for effect in answer.effects() {
-        if let Effect::Map { map, edit } = effect {
-            let items = Rc::make_mut(&mut version.maps)
-                .entry(map.clone())
-                .or_default();
-            match edit {
-                Edit::Put { key, value } => drop(items.insert(key.clone(), value.clone())),
-                Edit::Remove { key } => drop(items.remove(key)),
-                Edit::Clear => items.clear(),
-            }
-        }
-    }
+    version.maps = maps_after(&version.maps, answer.effects());
     Some(version).filter(|version| !version.state.is_empty())
 }
 
@@ -392,7 +380,9 @@ impl Surveyor<'_> {
             Err(violation) => return Ending::Failed(violation.into()),
         };
         let request = match (version_after(entity, &answer), answer.effects()) {
-            (Some(version), _) => self.check_request(code, trial.kind, trial.key, &version),
+            (Some(version), _) => self
+                .worker
+                .check_request(code, trial.kind, trial.key, &version),
             (None, [Effect::Return(reply)]) if reply.code == "failed" => CHECK_NOTHING.into(),
             (None, []) => CHECK_NOTHING.into(),
             (None, _) => return Ending::Done(answer),

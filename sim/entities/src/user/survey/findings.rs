@@ -2,6 +2,7 @@
 
 use crate::directive::ClientCall;
 use crate::message::{Address, excerpt};
+use crate::user::past::address;
 use crate::user::samples::Census;
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
@@ -132,13 +133,6 @@ pub(in crate::user) struct Findings {
     pub(super) lost_workers: usize,
 }
 
-fn address_of(entity: SavedEntity<'_>) -> Address {
-    Address {
-        kind: entity.kind.into(),
-        key: entity.key.into(),
-    }
-}
-
 impl Findings {
     /// Returns whether the rest of the survey would only cost time.
     pub(in crate::user) const fn is_conclusive(&self) -> bool {
@@ -175,7 +169,7 @@ impl Findings {
             wording: wording(&failure.reason),
         };
         let suspect = Suspect {
-            entity: address_of(entity),
+            entity: address(entity.kind, entity.key),
             property: failure.property,
             reason: failure.reason,
             is_certain: handler.is_none() && !failure.ends_worker,
@@ -201,7 +195,7 @@ impl Findings {
         let tally = self.concerns.entry((entity.kind.into(), concern));
         let tally = tally.or_insert_with(|| Tally {
             count: 0,
-            first: address_of(entity),
+            first: address(entity.kind, entity.key),
             detail: excerpt(detail),
             last: String::new(),
         });
