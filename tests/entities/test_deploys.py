@@ -199,7 +199,7 @@ class Deploys(Case):
     def test_a_deploy_may_fix_what_breaks_an_invariant(self):
         report = self.deploy([], old=FINES_BOB, status=0)
         self.assertIn("warning: the old code violates fines_add_up by itself", report)
-        self.assertIn("violates fines_add_up", self.deploy(FINES_BOB, old=FINES_TWICE, status=1))
+        self.assertIn("violates fines_add_up", self.deploy(FINES_BOB, old=FINES_BOB, status=1))
 
 
 class LongTimes(Case):

@@ -44,8 +44,9 @@ pub(super) fn passages(history: &History) -> Vec<Passage> {
     }
     if fold(&entries, &is_hidden).len() > TARGET {
         // The last line is the violation itself.
-        for position in 0..entries.len() - 1 {
-            is_hidden[position] |= is_uneventful(history, &history.timeline[position].1);
+        let earlier = is_hidden[..entries.len() - 1].iter_mut();
+        for (is_hidden, (_, entry)) in earlier.zip(&history.timeline) {
+            *is_hidden |= is_uneventful(history, entry);
         }
     }
     if fold(&entries, &is_hidden).len() > MAX_LINES {
