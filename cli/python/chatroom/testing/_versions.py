@@ -1,6 +1,7 @@
 """Keeps the old and the new version of an application apart, although they run in one process.
 
-One version is *active*: `sys.modules` has its modules, and the process has its settings. Libraries are shared.
+One version is *active*: `sys.modules` has its modules, and the process has its settings. Libraries are shared,
+except for those that can't serve two imports of the application.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ import contextvars
 import decimal
 import functools
 import json
+import locale
 import os
 import sys
 import time
+import traceback
 import typing
 from collections.abc import Callable, Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -21,12 +24,13 @@ from types import ModuleType
 from typing import Any, ClassVar, NamedTuple, TypeVar
 
 from .._entities import hook, jobs
-from .._entities.application import load
+from .._entities.application import format_failure, load
 from .._entities.host import Code
 from ._discovery import test_files
 from ._isolation import seed
 from ._mocks import Mocks
 from ._modules import file_of, import_file, is_library, loaded_from, package_root
+from ._overrides import Overrides
 from ._suite import SUITE, Suite
 
 T = TypeVar("T")
@@ -35,6 +39,10 @@ T = TypeVar("T")
 _EXPORT = "_ENTITY_TEST_EXPORT"
 _DECIMAL_SETTINGS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
 _EXTENSIONS = tuple(EXTENSION_SUFFIXES)
+_SHARING = (
+    "If the old version loads alone: it is imported after the new one, in the same process. Let the new version "
+    "do on first use, and not on import, what a process can do only once."
+)
 
 
 class Settings(NamedTuple):
@@ -46,10 +54,12 @@ class Settings(NamedTuple):
     environment: dict[str, str]
     # Each call's context of `decimal` is a copy of this one.
     arithmetic: decimal.Context
+    locale: str
 
     @classmethod
     def now(cls) -> Settings:
-        return cls(sys.path[:], sys.argv[:], os.getcwd(), dict(os.environ), decimal.DefaultContext.copy())
+        arithmetic = decimal.DefaultContext.copy()
+        return cls(sys.path[:], sys.argv[:], os.getcwd(), dict(os.environ), arithmetic, locale.setlocale(locale.LC_ALL))
 
     def replace(self, present: Settings) -> None:
         """Puts these settings in the place of the present ones."""
@@ -62,6 +72,8 @@ class Settings(NamedTuple):
                 del os.environ[name]
             os.environ.update(self.environment.items() - present.environment.items())
             time.tzset()
+        if self.locale != present.locale:
+            locale.setlocale(locale.LC_ALL, self.locale)
         for name in _DECIMAL_SETTINGS:
             setattr(decimal.DefaultContext, name, getattr(self.arithmetic, name))
 
@@ -73,6 +85,9 @@ class Version:
     # The process before any application was loaded, and the names of the modules that belong to no version.
     _initial: ClassVar[Settings]
     _shared: ClassVar[set[str]]
+    # The installed packages of which each version has a copy.
+    _copied: ClassVar[set[str]] = set()
+    _overrides: ClassVar[Overrides] = Overrides()
 
     code: Code
     # The module of the application's file.
@@ -111,17 +126,35 @@ class Version:
         """Loads an earlier version with its tests, as a process of its own would."""
         path = Path(os.path.abspath(os.path.join(self._initial.folder, file)))
         settings = self._initial._replace(path=_old_search_path(self._initial.path, self.file, path), argv=[file])
-        old = Version(path, Suite(), settings)
+        while True:
+            old = Version(path, Suite(), settings)
+            # What `activate` would swap is left from an attempt that has failed.
+            Version._overrides = Overrides()
+            old.activate()
+            try:
+                with self._overrides.recording():
+                    old.run(old._load_beside, self)
+                return old
+            except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
+                failure = format_failure(error, file)
+                # A package may refuse to register a name twice, as that of a metric.
+                packages = _libraries_in(error) - self._copied - _compiled(set(sys.modules))
+            self.activate()
+            if not packages:
+                sys.exit(f"{failure}\n{_SHARING}")
+            self._copied.update(packages)
+            self._shared.difference_update([name for name in self._shared if name.partition(".")[0] in packages])
+
+    def _load_beside(self, new: Version) -> None:
         jobs._DEFINED.clear()
         hook._DEFINED.clear()
         seed("import")
-        old.code = old.run(lambda: Code(load(str(path)), jobs.defined(), hook.defined()))
-        old.module = loaded_from(path)[0]
-        if path.parent == self.file.parent:
+        self.code = Code(load(str(self.file)), jobs.defined(), hook.defined())
+        self.module = loaded_from(self.file)[0]
+        if self.file.parent == new.file.parent:
             # This copy stands for the file whose name its neighbours know.
-            sys.modules.setdefault(self.module.__name__, old.module)
-        old.run(old._load_tests)
-        return old
+            sys.modules.setdefault(new.module.__name__, self.module)
+        self._load_tests()
 
     def _load_tests(self) -> None:
         # Tests name a module of a package by its full name.
@@ -152,6 +185,7 @@ class Version:
         Version.active = self
         sys.modules.update(self.modules)
         self._settings.replace(other._settings)
+        self._overrides.swap()
         SUITE.__dict__ = vars(self.suite)
         # `Optional["Item"]` is cached, and remembers the class that it has found.
         for clear in getattr(typing, "_cleanups", ()):
@@ -193,12 +227,26 @@ class Version:
         top = root / self.file.relative_to(root).parts[0]
         places = {name: _places(sys.modules[name]) for name in names}
         # An extension can't be loaded twice, so its package is a library wherever it lies.
-        compiled = {name.partition(".")[0] for name in names if file_of(sys.modules[name]).endswith(_EXTENSIONS)}
+        compiled = _compiled(names)
 
         def is_own(name: str, place: str) -> bool:
-            return Path(place).is_relative_to(top) or not (is_library(place) or name.partition(".")[0] in compiled)
+            package = name.partition(".")[0]
+            is_shared = package not in self._copied and (is_library(place) or package in compiled)
+            return Path(place).is_relative_to(top) or not is_shared
 
         return {name for name in names if places[name] and all(is_own(name, place) for place in places[name])}
+
+
+def _compiled(names: set[str]) -> set[str]:
+    """Returns the packages that have an extension among these modules."""
+    return {name.partition(".")[0] for name in names if file_of(sys.modules.get(name)).endswith(_EXTENSIONS)}
+
+
+def _libraries_in(error: BaseException) -> set[str]:
+    """Returns the installed packages that an exception has passed through, apart from this one."""
+    modules = [frame.f_globals for frame, _ in traceback.walk_tb(error.__traceback__)]
+    installed = [module for module in modules if "-packages/" in (module.get("__file__") or "")]
+    return {module["__name__"].partition(".")[0] for module in installed} - {"chatroom"}
 
 
 def _places(module: object) -> list[str]:
