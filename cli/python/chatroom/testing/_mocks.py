@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import functools
 import inspect
+import itertools
 import pkgutil
 import sys
 import types
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from .._entities.definition import is_entity
@@ -21,6 +22,9 @@ Place = tuple[object, str]
 
 # Equal values of these types may be one object without being one thing.
 _PLAIN = (type(None), bool, int, float, str, bytes, tuple, frozenset)
+# How far below a global a real thing is looked for, and in how many items of a collection.
+_MAX_DEPTH = 3
+_MAX_ITEMS = 200
 
 
 class Mocks:
@@ -38,6 +42,7 @@ class Mocks:
         self._current: Mapping[object, Any] = {}
         self._places: list[tuple[object, str, Function]] = []
         self._borrowed: list[tuple[object, str, Function]] = []
+        self._caches: list[Any] = []
         self.warnings: list[str] = []
         functions: dict[types.FunctionType, Function] = {}
         for owner, name, mock in named:
@@ -48,7 +53,11 @@ class Mocks:
                 functions[real] = mock
             else:
                 self._places += [(module, alias, mock) for module, alias in _aliases(real, mock)]
-                self.warnings += _instances(real, named)
+                if cached := _cached_function(real):
+                    functions[cached] = mock
+                    self._caches.append(real)
+                else:
+                    self.warnings += _instances(real, named) + _holders(real, name, mock, named)
         for function, mock in functions.items():
             self._divert(function, mock)
         # A name that a mock gives has precedence over another mock's alias. `ctx.start` needs a task's own function.
@@ -60,6 +69,8 @@ class Mocks:
         """Puts what stands in for each mock in its places."""
         self.suspend()
         self._current = stand_ins
+        for cache in self._caches:
+            cache.cache_clear()
         for owner, name, mock in self._places:
             setattr(owner, name, stand_ins[mock])
         self.resume()
@@ -161,13 +172,59 @@ def _aliases(real: object, mock: Function) -> list[tuple[object, str]]:
     """Returns the global names that the user's modules have for a class, an object or a built-in function."""
     return [
         (module, alias)
-        for module in filter(is_users, _modules())
-        # The mock's own file keeps the real thing, which the mock may use, unless it also has handlers.
-        if module.__name__ != mock.__module__ or _has_handlers(module)
+        for module in _served_by(mock)
         for alias, value in vars(module).items()
         # Each look-up of a method makes a new object.
         if value is real or (type(value) is type(real) and inspect.isroutine(real) and value == real)
     ]
+
+
+def _served_by(mock: Function) -> list[types.ModuleType]:
+    # The mock's own file keeps the real thing, which the mock may use, unless it also has handlers.
+    return [each for each in filter(is_users, _modules()) if each.__name__ != mock.__module__ or _has_handlers(each)]
+
+
+def _cached_function(real: Any) -> types.FunctionType | None:
+    """Returns the function below `@functools.lru_cache`, unless that has a name of its own."""
+    inner = real.__wrapped__ if isinstance(real, functools._lru_cache_wrapper) else None
+    if not isinstance(inner, types.FunctionType):
+        return None
+    return inner if getattr(sys.modules.get(inner.__module__), inner.__name__, None) is real else None
+
+
+def _holders(real: object, target: str, mock: Function, named: Sequence[tuple[object, str, Function]]) -> list[str]:
+    """Warns of each global through which the real thing can still be called."""
+    mocked = {id(getattr(owner, name)) for owner, name, _ in named}
+
+    def holds(value: object, depth: int) -> bool:
+        if depth == 0 or id(value) in mocked:
+            return value is real
+        return any(holds(part, depth - 1) for part in itertools.islice(_parts(value), _MAX_ITEMS))
+
+    return [
+        f"{module.__name__}.{name} holds the real {target}, which its mock does not replace there: "
+        f"mock this name too, or look {target} up at each call"
+        for module in _served_by(mock)
+        for name, value in vars(module).items()
+        if not name.startswith("__") and value is not real and holds(value, _MAX_DEPTH)
+    ]
+
+
+def _parts(value: Any) -> Iterable[object]:
+    """Returns what a value has captured. This runs none of its code."""
+    kind = type(value)
+    if kind in (dict, list, tuple, set):
+        return itertools.chain(value.values() if kind is dict else value)
+    if kind is types.FunctionType:
+        return [*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()]
+    if kind is types.MethodType:
+        return [value.__self__]
+    if kind is functools.partial:
+        return [value.func, *value.args, *value.keywords.values()]
+    if issubclass(kind, type):
+        return [*value.__bases__, *vars(value).values()] if is_users(sys.modules.get(value.__module__)) else ()
+    has_attributes = kind.__dictoffset__ and is_users(sys.modules.get(kind.__module__))
+    return list(object.__getattribute__(value, "__dict__").values()) if has_attributes else ()
 
 
 def _instances(real: object, named: Sequence[tuple[object, str, Function]]) -> list[str]:
