@@ -92,6 +92,7 @@ class WallClock(Case):
             lambda: time.time(),
             lambda: imported_time(),
             lambda: time.time_ns() / 1e9,
+            lambda: time.clock_gettime(time.CLOCK_REALTIME),
             lambda: datetime.now().timestamp(),
             lambda: datetime.now(tz=timezone.utc).timestamp(),
             lambda: datetime.utcnow().replace(tzinfo=timezone.utc).timestamp(),

@@ -12,6 +12,7 @@ import uuid
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Generic, Literal, Optional, TypeVar, Union
+from unittest import mock
 
 import chatroom
 from chatroom._entities.codec import codec_for
@@ -234,6 +235,13 @@ class Models(unittest.TestCase):
         for model, is_generated in [(Item, False), (Ticket, True)]:
             members = {"__annotations__": {"n": model}, "n": dataclasses.field(default_factory=model)}
             self.assertEqual(type_of(chatroom.entity(type("New", (), members))).has_generated_default, is_generated)
+
+    def test_a_harness_with_a_date_names_a_default_that_keeps_the_real_clock(self):
+        class Note(BaseModel):
+            at: datetime = Field(default_factory=datetime.now)
+
+        with mock.patch.dict(globals(), Note=Note), self.assertWarnsRegex(UserWarning, r"Note.at .* datetime.now\(\)"):
+            chatroom.Harness(Cart, date=datetime(2040, 1, 1, tzinfo=timezone.utc))
 
     def test_generated_calls_meet_the_constraints_and_the_schemas(self):
         random.seed(0)

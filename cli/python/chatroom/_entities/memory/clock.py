@@ -186,6 +186,10 @@ def _with_sleeps(name: str) -> Callable[[Stopwatch], object]:
     return lambda run: REAL[name]() + run.clock.skipped
 
 
+def _by_number(name: str, read: Callable[[Stopwatch], object]) -> Callable[..., object]:
+    return lambda run, number: read(run) if number == REAL["CLOCK_REALTIME"] else REAL[name](number)
+
+
 def _method(owner: type, name: str, simulated: Callable[..., object]) -> tuple[type, str, object, object]:
     real = vars(owner)[name]
 
@@ -206,6 +210,11 @@ _SIMULATED: dict[Callable[..., object], Callable[..., object]] = {
     time.asctime: lambda run, moment=None: REAL["asctime"](moment or REAL["localtime"](run.time())),
     datetime.datetime.now: _now,
     datetime.datetime.utcnow: _utcnow,
+    **{
+        REAL[name]: _by_number(name, read)
+        for name, read in (("clock_gettime", Stopwatch.time), ("clock_gettime_ns", Stopwatch.time_ns))
+        if name in REAL
+    },
     **{REAL[name]: _from_now(name) for name in ("gmtime", "localtime", "ctime")},
     **{REAL[name]: _with_sleeps(name) for name in ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")},
 }

@@ -15,6 +15,7 @@ import operator
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from types import BuiltinFunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -127,3 +128,17 @@ class Patches:
 
 
 PATCHES = Patches()
+
+
+def warn_of_models(kinds: Iterable[EntityType]) -> None:
+    """Names the defaults of these types' pydantic models that read the clock. Native code keeps those functions."""
+    pydantic = sys.modules.get("pydantic.main")
+    modules = {kind.cls.__module__ for kind in kinds}
+    values = [value for name in modules for value in getattr(sys.modules.get(name), "__dict__", {}).values()]
+    for model in values if pydantic else ():
+        if issubclass(type(model), type) and issubclass(model, getattr(pydantic, "BaseModel", ())):
+            for name, field in getattr(model, "model_fields", {}).items():
+                if _is_clock(field.default_factory):
+                    call = f"{field.default_factory.__qualname__}()"
+                    problem = f"the default of {model.__name__}.{name} reads the real clock, not that of the Harness"
+                    warnings.warn(f"{problem}: expected default_factory=lambda: {call}", stacklevel=4)

@@ -20,7 +20,7 @@ from .agenda import Agenda
 from .clock import Overdue, Stopwatch, current
 from .entity import Address, Call, Entity, Errand, Listener, Timer
 from .loop import complete
-from .patches import PATCHES
+from .patches import PATCHES, warn_of_models
 from .queues import AGAIN, Job, Queue
 
 # The numbers of the tasks that were defined while a handler or task ran, in any `Harness`.
@@ -55,6 +55,8 @@ class Servers(Host):
         # How many tasks were defined when the latest run began.
         self._defined = 0
         PATCHES.search(code.types.values())
+        if agenda.is_fixed:
+            warn_of_models(code.types.values())
 
     def report(self, task: Task, error: BaseException) -> None:
         # What a run raises once it is given up is only a consequence.
