@@ -13,6 +13,7 @@ from ._explain import explain
 from ._isolation import NetworkUse
 from ._outside import Outside
 from ._services import TRAFFIC
+from ._session import SESSIONS
 from ._suite import Function
 from ._versions import Version
 from ._world import Reads, World, read_state
@@ -53,7 +54,7 @@ class Invariants:
         version = Version.active
         rest = json.loads(text)
         has_two_versions = TRAFFIC.has_two_versions or bool(rest.get("own_mocks"))
-        warnings = list(self._warnings)
+        warnings = self._warnings + SESSIONS.warnings()
         for function in version.suite.at_rest:
             reads = Reads()
             TRAFFIC.inspected.clear()

@@ -5,6 +5,7 @@ What a session waits for is a *step*. The simulator takes the steps, and resumes
 
 from __future__ import annotations
 
+import contextvars
 import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     import asyncio
 
     from ._steps import StepLoop
+
+# The number of the session to which a task belongs.
+_OWNER: contextvars.ContextVar[int] = contextvars.ContextVar("chatroom.session")
 
 
 class Session:
@@ -68,16 +72,21 @@ class Sessions:
     """The sessions of the current run. `begin` and `resume` return the answer to the message of that name."""
 
     def __init__(self) -> None:
+        # One loop serves all runs, since the tests' locks and queues remember it.
         self._loop: StepLoop | None = None
         self.reset()
 
     def reset(self) -> None:
         """Ends the sessions that the last run has left."""
-        loop, self._loop = self._loop, None
-        if loop is not None:
-            loop.abandon()
-        # The loop keeps only weak references to its tasks.
-        self._tasks: list[asyncio.Task[None]] = []
+        self._has_ended = True
+        if self._loop is not None:
+            self._loop.abandon()
+        self._has_ended = False
+        # Each session with its workload's name, and the tasks that they have started, each with its session's number.
+        self._sessions: list[tuple[str, asyncio.Task[None]]] = []
+        self._children: list[tuple[int, asyncio.Task[Any]]] = []
+        # The date at which the sessions' `time.monotonic` was 0.
+        self._epoch: float | None = None
         self._numbers = itertools.count()
         # The seeds of the session that runs now, one for each time that it is resumed.
         self._seeds: Iterator[str] = iter(())
@@ -95,9 +104,10 @@ class Sessions:
             # Importing asyncio would double the start-up time of an application that does not need it.
             from ._steps import StepLoop
 
-            self._loop = StepLoop(self._take)
+            self._loop = StepLoop(self._take, self._adopt)
         self._seeds = (f"session {own_seed} {turn}" for turn in itertools.count())
-        self._tasks.append(self._loop.create_task(self._supervise(name, workload, Session(types, self))))
+        session = self._supervise(len(self._sessions), name, workload, Session(types, self))
+        self._sessions.append((name, self._loop.create_task(session)))
         return self._run(date)
 
     def resume(self, step: str, date: str, code: str, *text: str) -> str:
@@ -114,8 +124,20 @@ class Sessions:
             raise self._errors[-1]
         return text
 
+    def warnings(self) -> list[str]:
+        """Names the sessions that nothing can wake. One that waits for another's step may still be woken."""
+        stuck = [] if self._waiting else [name for name, task in self._sessions if not task.done()]
+        return [
+            f"a session of {name} waits for something that no call or sleep will end, so the rest of it never ran"
+            for name in dict.fromkeys(stuck)
+        ]
+
+    def _adopt(self, task: asyncio.Task[Any]) -> None:
+        if (owner := _OWNER.get(None)) is not None:
+            self._children.append((owner, task))
+
     def _take(self, step: dict[str, Any]) -> asyncio.Future[tuple[str, str]]:
-        if self._loop is None:
+        if self._loop is None or self._has_ended:
             import asyncio
 
             raise asyncio.CancelledError("the run has ended")
@@ -127,19 +149,32 @@ class Sessions:
     def _run(self, date: str) -> str:
         assert self._loop is not None
         seed(next(self._seeds))
-        CLOCK.elapsed = int(date) / 1000 - CLOCK.epoch
+        epoch = CLOCK.epoch
+        CLOCK.epoch = epoch if self._epoch is None else self._epoch
+        began = CLOCK.elapsed = int(date) / 1000 - CLOCK.epoch
         self._loop.run_forever()
+        # The simulator knows nothing of a `time.sleep`, and yet `time.monotonic` must not go back.
+        self._epoch, CLOCK.epoch = CLOCK.epoch - (CLOCK.elapsed - began), epoch
+        for owner, child in self._children:
+            name, session = self._sessions[owner]
+            # Only this attribute tells that nobody has asked for a task's exception.
+            if getattr(child, "_log_traceback", False) and (session.done() or not self._waiting):
+                self._judge(name, child.exception())
         steps, self._new_steps = self._new_steps, []
         verdict, self._verdict = self._verdict, None
         return verdict or "steps\t" + json.dumps(steps, ensure_ascii=False, separators=(",", ":"))
 
-    async def _supervise(self, name: str, workload: Callable[..., Any], client: Session) -> None:
+    async def _supervise(self, number: int, name: str, workload: Callable[..., Any], client: Session) -> None:
+        _OWNER.set(number)
         try:
             await workload(client)
         except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
-            for cause in _causes(error):
-                if not any(cause is sent for sent in self._errors):
-                    self._verdict = f"violated\t{name}\t{wire.reason(explain(cause))}"
+            self._judge(name, error)
+
+    def _judge(self, name: str, error: BaseException | None) -> None:
+        for cause in [] if error is None else _causes(error):
+            if not any(cause is sent for sent in self._errors):
+                self._verdict = self._verdict or f"violated\t{name}\t{wire.reason(explain(cause))}"
 
 
 SESSIONS = Sessions()

@@ -9,12 +9,16 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from .._entities import wire
+from .._entities.loops import unbind_from_loop
 from .._entities.protocol import MAX_DELAY
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
 
     Ts = TypeVarTuple("Ts")
+
+# How often a task is cancelled that goes on waiting.
+_MAX_CANCELLATIONS = 10
 
 
 class _Selector(selectors.SelectSelector):
@@ -28,9 +32,22 @@ class _Selector(selectors.SelectSelector):
 class StepLoop(asyncio.SelectorEventLoop):
     """`run_forever` returns once every task waits. Each timer is a step, which `take` has the simulator take."""
 
-    def __init__(self, take: Callable[[dict[str, Any]], asyncio.Future[Any]]) -> None:
+    def __init__(
+        self, take: Callable[[dict[str, Any]], asyncio.Future[Any]], adopt: Callable[[asyncio.Task[Any]], None]
+    ) -> None:
         super().__init__(_Selector())
-        self._take = take
+        self._take, self._adopt = take, adopt
+        unbind_from_loop()
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        task = super().create_task(coro, **options)
+        self._adopt(task)
+        return task
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        # The exceptions of tasks are judged when their session ends.
+        if "handle" in context:
+            super().default_exception_handler(context)
 
     def call_at(
         self, when: float, callback: Callable[[Unpack[Ts]], object], *args: Unpack[Ts], context: Context | None = None
@@ -49,9 +66,10 @@ class StepLoop(asyncio.SelectorEventLoop):
         raise TypeError("a session can't wait for a thread: expected it to call the function itself")
 
     def abandon(self) -> None:
-        """Cancels all tasks, lets them unwind, and closes the loop."""
-        self.set_exception_handler(lambda *_: None)
-        for task in asyncio.all_tasks(self):
-            task.cancel()
-        self.run_forever()
-        self.close()
+        """Cancels all tasks, and lets them unwind."""
+        for _ in range(_MAX_CANCELLATIONS):
+            if not (left := asyncio.all_tasks(self)):
+                break
+            for task in left:
+                task.cancel()
+            self.run_forever()
