@@ -129,5 +129,46 @@ class Sessions(unittest.TestCase):
             self.assertEqual(self.worker.summary()["warnings"], [])
 
 
+class Time(unittest.TestCase):
+    def test_programs_and_threads_get_real_time(self):
+        worker = Worker(self, {"app.py": app("""
+            import concurrent.futures, subprocess, threading
+            threading.Thread(target=threading.Event().wait, daemon=True).start()
+            NAP = ["sleep", "0.02"]
+
+            def poll():
+                program = subprocess.Popen(NAP)
+                while program.poll() is None:
+                    time.sleep(1)
+
+            async def supervise():
+                program = await asyncio.create_subprocess_exec(*NAP)
+                while program.returncode is None:
+                    await asyncio.sleep(1)
+
+            WAYS = [
+                lambda: subprocess.run(NAP, timeout=60).check_returncode(),
+                poll,
+                supervise,
+                lambda: asyncio.run(asyncio.sleep(20)),
+                lambda: concurrent.futures.ThreadPoolExecutor().submit(asyncio.run, asyncio.sleep(0.02)).result(),
+            ]
+            def act(): return WAYS.pop()()
+            """)})
+        self.assertEqual([worker.act() for _ in range(5)], [None] * 5)
+
+    def test_each_clock_is_simulated(self):
+        worker = Worker(self, {"app.py": app("""
+            def act():
+                time.sleep(20)
+                return [
+                    time.asctime()[:16] == time.ctime()[:16],
+                    round(time.clock_gettime(time.CLOCK_REALTIME) - time.time()),
+                    round(time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - time.monotonic()),
+                ]
+            """)})
+        self.assertEqual(worker.act(), [True, 0, 0])
+
+
 if __name__ == "__main__":
     unittest.main()

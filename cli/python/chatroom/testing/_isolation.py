@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import datetime
 import functools
@@ -10,10 +11,12 @@ import importlib
 import os
 import random
 import selectors
+import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from ._deadline import DEADLINE
@@ -22,6 +25,9 @@ from ._deadline import DEADLINE
 _EPOCH = 1_893_456_000
 # Each reading advances the clock by this many seconds, so that a loop that waits for it ends.
 _TICK = 1e-5
+# For how many real seconds a sleep waits at most for a program that the handler has started, or for a thread.
+_PROGRAM_PATIENCE = 2
+_THREAD_PATIENCE = 0.01
 # The audit events of reaching another program, each with the position of the address among its arguments.
 _NETWORK_EVENTS = {
     "socket.connect": 1,
@@ -50,6 +56,8 @@ class Clock:
         self.elapsed = 0.0
         # The date at which `elapsed` is 0.
         self.epoch: float = _EPOCH
+        # The programs that the present handler has started. They need real time.
+        self.programs: list[subprocess.Popen[Any]] = []
 
     def monotonic(self) -> float:
         self.elapsed += _TICK
@@ -61,8 +69,19 @@ class Clock:
     def sleep(self, seconds: float) -> None:
         if seconds < 0:
             raise ValueError(f"sleep({seconds}): expected at least 0 seconds")
+        if running := [program for program in self.programs if program.returncode is None]:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                running[-1].wait(self.patience(seconds))
+        self.skip(seconds)
+
+    def skip(self, seconds: float) -> None:
         self.elapsed += seconds
         DEADLINE.spend(seconds)
+
+    def patience(self, seconds: float) -> float:
+        """Returns how much of a wait must be real."""
+        is_running = any(program.returncode is None for program in self.programs)
+        return min(seconds, _PROGRAM_PATIENCE) if is_running else 0
 
 
 CLOCK = Clock()
@@ -71,14 +90,27 @@ _ENTROPY = random.Random()
 
 
 class _Selector(selectors.DefaultSelector):
-    """Lets time pass for an event loop of the application's own, as in `asyncio.run`, that has only timers left."""
+    """Lets time pass for an event loop of the application's own, as in `asyncio.run`."""
+
+    # The seconds that have passed for this loop alone.
+    _waited = 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         loop = sys.modules["asyncio"]._get_running_loop() if "asyncio" in sys.modules else None
-        if not timeout or getattr(loop, "_selector", None) is not self or not is_alone(self):
+        if not timeout or getattr(loop, "_selector", None) is not self:
             return super().select(timeout)
-        if not (ready := super().select(0)):
-            CLOCK.sleep(timeout)
+        if threading.current_thread() is not threading.main_thread():
+            # It may run in the background, where it must not move the handlers' clock.
+            if not (ready := super().select(timeout)):
+                self._waited += timeout
+                vars(loop)["time"] = lambda: CLOCK.elapsed + self._waited
+            return ready
+        # Any timer but that of a sleep may be the timeout of a thread's work.
+        wake = vars(sys.modules["asyncio"].futures).get("_set_result_unless_cancelled")
+        is_sleep = any(timer._callback is wake for timer in vars(loop).get("_scheduled", ())[:1])
+        patience = 0 if is_alone(self) else min(timeout, _THREAD_PATIENCE) if is_sleep else timeout
+        if not (ready := super().select(max(patience, CLOCK.patience(timeout)))):
+            CLOCK.skip(timeout)
         return ready
 
 
@@ -100,6 +132,7 @@ def isolate() -> None:
     # `uuid.uuid4` reads the first, `secrets` and `random.SystemRandom` the second.
     vars(os)["urandom"] = vars(random)["_urandom"] = _ENTROPY.randbytes
     _seed_new_generators()
+    _watch_programs()
     _replace_time()
     _replace_datetime()
     vars(selectors)["DefaultSelector"] = _Selector
@@ -123,6 +156,19 @@ def _seed_new_generators() -> None:
     random.Random.__init__ = construct_seeded  # type: ignore[method-assign]
 
 
+def _watch_programs() -> None:
+    # `Popen.wait` keeps the real clock.
+    vars(subprocess).update(time=SimpleNamespace(**vars(time)), _time=time.monotonic)
+    start = subprocess.Popen.__init__
+
+    @functools.wraps(start)
+    def start_watched(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        start(self, *args, **kwargs)
+        CLOCK.programs.append(self)
+
+    type.__setattr__(subprocess.Popen, "__init__", start_watched)
+
+
 def _replace_time() -> None:
     def in_nanoseconds(read: Callable[[], float]) -> Callable[[], int]:
         return lambda: int(read() * 1e9)
@@ -135,7 +181,15 @@ def _replace_time() -> None:
         def __call__(self, seconds: float | None = None) -> object:
             return self._convert(CLOCK.time() if seconds is None else seconds)
 
-    module, strftime = vars(time), time.strftime
+    module, strftime, asctime, gettime = vars(time), time.strftime, time.asctime, time.clock_gettime
+    clocks = {
+        number: CLOCK.time if "REALTIME" in name or "TAI" in name else CLOCK.monotonic
+        for name, number in module.items()
+        if name.startswith("CLOCK_") and "CPUTIME" not in name
+    }
+    module["clock_gettime"] = lambda clock: clocks[clock]() if clock in clocks else gettime(clock)
+    module["clock_gettime_ns"] = lambda clock: int(time.clock_gettime(clock) * 1e9)
+    module["asctime"] = lambda moment=None: asctime(moment or time.localtime())
     for name, read in (("time", CLOCK.time), ("monotonic", CLOCK.monotonic), ("perf_counter", CLOCK.monotonic)):
         module[name], module[f"{name}_ns"] = read, in_nanoseconds(read)
     for name in ("gmtime", "localtime", "ctime"):

@@ -265,6 +265,7 @@ class _Run(Host):
         seed(attempt)
         # As on real servers, a repeated call reads a later time, even in whole seconds.
         CLOCK.elapsed = int(task.time) / 1000 + self._attempts[call] + random.random()
+        CLOCK.programs.clear()
         if task.date:
             CLOCK.epoch = (int(task.date) - int(task.time)) / 1000
         luck = random.Random(f"luck {attempt}")
