@@ -26,8 +26,10 @@ use interrupt::Interrupt;
 use old::Old;
 use progress::Progress;
 use search::{Search, Verdict};
-use std::io::IsTerminal;
+use std::fs::{File, Permissions};
+use std::io::{IsTerminal, Write};
 use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -268,7 +270,7 @@ impl Test {
     fn unusable(&self, error: impl std::fmt::Display) -> Failure {
         Failure::usage(
             format!("cannot test {}: {error}", self.application.display()),
-            "docs/entities/ENTITIES.md in Chatroom's source describes applications and their tests",
+            "docs/entities/ENTITIES-TESTING.md and ENTITIES-REHEARSAL.md in Chatroom's source describe tests",
         )
     }
 
@@ -279,7 +281,14 @@ impl Test {
             .failures
             .join(format!("{stem}-seed-{}.plan", found.plan.seed));
         fs::create_dir_all(&self.failures)
-            .and_then(|()| fs::write(&path, found.plan.to_string()))
+            .and_then(|()| {
+                let mut file = File::create(&path)?;
+                // It holds real data.
+                if self.from.is_some() {
+                    file.set_permissions(Permissions::from_mode(0o600))?;
+                }
+                file.write_all(found.plan.to_string().as_bytes())
+            })
             .map_err(|error| {
                 Failure::denied(
                     format!("cannot write {}: {error}", path.display()),

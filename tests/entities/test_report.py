@@ -108,6 +108,15 @@ class Old(Command):
         self.assertRegex(said, r"the old code had [1-9]\d* of these runs, and the new code [1-9]")
         self.assertIn("never ran in the new code: Thing.extra\n", said)
 
+    def test_the_same_code_excuses_nothing(self):
+        self.write(REMINDER)
+        self.commit()
+        for old in ("HEAD", "app.py"):
+            self.assertIn("warning: --old names the same code", self.shell(f"chatroom test app.py --old {old} --seeds 1"))
+        self.assertNotIn("old code", self.shell("chatroom test app.py --old HEAD --seeds 2"))
+        self.write(REMINDER + "def extra(self, ctx): ...")
+        self.assertNotIn("the same code", self.shell("chatroom test app.py --old HEAD --seeds 1"))
+
     def test_an_executable_has_no_revisions(self):
         self.assertIn("build the old revision", self.shell("chatroom test /bin/sh --old HEAD", 2))
 
@@ -125,6 +134,7 @@ class Backup(Command):
         tests.write_text(tests.read_text() + "testing.invariant(Box)(lambda box: box.coins != 83)")
         report, _, hint = self.shell(command, 1).partition("replay: ")
         self.assertIn('backup  Box("k82") has state {"coins":83,', report)
+        self.assertEqual([plan.stat().st_mode & 0o077 for plan in self.folder.glob("sim-failures/*")], [0])
         (self.folder / "post.backup").unlink()
         self.assertIn('Box("k82")', self.shell(hint, 1))
         self.assertIn("is not a backup", self.shell("chatroom test post.py --from post.py", 2))

@@ -59,6 +59,11 @@ impl Export {
         self.folder.path().join(&self.file)
     }
 
+    /// Returns the exported folder, and the one for which it stands.
+    pub(super) fn folders(&self) -> (&Path, &Path) {
+        (self.folder.path(), &self.repository)
+    }
+
     pub(super) fn write(&self, observe: Observer<'_>) -> io::Result<()> {
         let folder = self.folder.path();
         write_commit(&self.repository, &self.commit, folder, &self.file, observe)

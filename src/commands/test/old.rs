@@ -91,12 +91,51 @@ impl Old {
         }
     }
 
+    /// Returns whether the Python application is this very version, as `HEAD` is after a commit. A
+    /// revision must have been exported.
+    pub(super) fn is_same_as(&self, application: &Path) -> bool {
+        let files = [&self.application(), application].map(fs::canonicalize);
+        let [Ok(old), Ok(new)] = files else {
+            return false;
+        };
+        let folders = match self {
+            Self::File(_) => package_root(&old).zip(package_root(&new)),
+            Self::Revision(export, _) => Some(export.folders()),
+        };
+        let has_same_main = old.file_name() == new.file_name() && is_contained(&old, &new);
+        is_python(application)
+            && has_same_main
+            && folders.is_some_and(|(old, new)| old == new || is_contained(old, new))
+    }
+
     pub(super) const fn export(&self) -> Option<&Arc<Export>> {
         match self {
             Self::File(_) => None,
             Self::Revision(export, _) => Some(export),
         }
     }
+}
+
+fn package_root(file: &Path) -> Option<&Path> {
+    let mut folders = file.ancestors().skip(1);
+    folders.find(|folder| !folder.join("__init__.py").exists())
+}
+
+/// Returns whether `new` has the file `old`, or each file of that folder, with the same contents.
+fn is_contained(old: &Path, new: &Path) -> bool {
+    if old.is_symlink() {
+        return fs::read_link(old).ok() == fs::read_link(new).ok();
+    }
+    let Ok(mut entries) = fs::read_dir(old) else {
+        let size = |file: &Path| file.metadata().ok().map(|metadata| metadata.len());
+        return size(old) == size(new) && fs::read(old).ok() == fs::read(new).ok();
+    };
+    entries.all(|entry| {
+        entry.is_ok_and(|entry| {
+            let name = entry.file_name();
+            name == "__pycache__" || is_contained(&entry.path(), &new.join(name))
+        })
+    })
 }
 
 /// Resolves `REVISION` or `REVISION:PATH`. A revision may have colons of its own.

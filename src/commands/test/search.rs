@@ -79,6 +79,9 @@ impl Search<'_> {
             }
         }
         let mut summary = test.summary();
+        if (self.old).is_some_and(|old| old.is_same_as(&self.options.application)) {
+            summary.warn("--old names the same code, so no change was rehearsed: name the version that runs now".into());
+        }
         for warning in self
             .backup
             .iter()
@@ -127,7 +130,15 @@ impl Search<'_> {
         let options = self.options;
         let spawn = self.workers.spawner(&self.program, capture);
         let mut test = ApplicationTest::new(spawn, self.agents.clone(), options.hang_after)?;
-        if let Some(old) = self.old.map(Old::application) {
+        // `--old HEAD` after a commit must not excuse each fault as one that the old code has too.
+        let is_mistaken = |old: &&Old| {
+            self.plan.is_none() && old.export().is_some() && old.is_same_as(&options.application)
+        };
+        if let Some(old) = self
+            .old
+            .filter(|old| !is_mistaken(old))
+            .map(Old::application)
+        {
             let loaded = if is_python(&old) && is_python(&options.application) {
                 test.load_old(&old)
             } else {
