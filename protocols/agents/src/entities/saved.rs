@@ -1,7 +1,7 @@
 //! The entities in a backup, for a program that reads them without a grid.
 //!
 //! Buckets stay packed as in a server, and an entity is decoded when it is asked for. Opening a
-//! backup [delivers](delivery) the messages that were in flight, so that each piece of [`Work`] has
+//! backup delivers the messages that were in flight, so that each piece of [`Work`] has
 //! one place, whatever instant the backup has caught.
 
 mod delivery;
@@ -10,6 +10,7 @@ mod reader;
 mod view;
 mod work;
 
+pub(crate) use reader::Streams;
 pub use view::SavedEntity;
 pub use work::{Ask, Call, Callback, Deferred, DelayedSend, Due, Job, Timer, Waiter, Work};
 
@@ -115,14 +116,10 @@ impl SavedBucket {
 }
 
 impl SavedEntities {
-    /// Decodes a backup from its manifest and its parts.
-    ///
-    /// # Errors
-    /// The backup is damaged, comes from a later release or has no entities. The text continues a
-    /// sentence that begins with the name of the file.
-    pub fn read(
+    pub(crate) fn read_with(
         manifest: &Manifest,
         parts: impl IntoIterator<Item = Vec<u8>>,
+        read_streams: reader::ReadStreams,
     ) -> Result<Self, String> {
         let mut saved = Self {
             types: reader::entity_types(manifest)?,
@@ -130,7 +127,7 @@ impl SavedEntities {
             former_ids: BTreeMap::new(),
             first_id: manifest.first_id,
         };
-        let in_flight = saved.load(manifest, parts)?;
+        let in_flight = saved.load(manifest, parts, read_streams)?;
         let undelivered = saved.deliver(in_flight);
         saved.end_hopeless_jobs();
         saved.link(undelivered);

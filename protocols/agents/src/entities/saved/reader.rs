@@ -7,8 +7,7 @@ use crate::backup_format::{Manifest, Record, Section};
 use crate::codec::Read;
 use crate::entities::{Entities, entity_type};
 use crate::format::Format;
-use crate::message::{Endpoint, OutboxEntry};
-use crate::state::Bucket;
+use crate::message::{Endpoint, OutboxEntry, Position};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
@@ -87,16 +86,19 @@ fn skip_header(from: &mut &[u8]) -> Option<()> {
     from.numbers::<u64>().map(drop)
 }
 
-/// Returns the log time and the message streams of a [`Packed`](crate::state::Packed) bucket. This
-/// needs none of its agent's code, which the program may lack.
-fn read_streams(mut packed: &[u8]) -> Option<(u64, Bucket)> {
-    let from = &mut packed;
-    let _kind = from.text()?;
-    let now = from.number()?;
-    let _timers = from.list(|from| Some((from.number()?, from.bytes()?)))?;
-    let _blank_state = from.bytes()?;
-    Some((now, Bucket::read(&entity_type(), from)?))
+/// What a backup has of any agent's bucket, beside the agent's own state.
+pub(crate) struct Streams {
+    /// Its log time in microseconds.
+    pub(crate) now: u64,
+    pub(crate) epoch: u64,
+    pub(crate) former_ids: Vec<u64>,
+    pub(crate) inbox: BTreeMap<Endpoint, Vec<Position>>,
+    /// Each receiver, with the position of the last entry for it and the unacknowledged entries.
+    pub(crate) outbox: Vec<(Endpoint, Position, VecDeque<OutboxEntry>)>,
 }
+
+/// Decodes the section `Packed`, whose format belongs to the layer that hosts agents.
+pub(crate) type ReadStreams = fn(&[u8]) -> Option<Streams>;
 
 impl SavedEntities {
     /// Loads the buckets, and returns the messages that their receivers have not had.
@@ -104,6 +106,7 @@ impl SavedEntities {
         &mut self,
         manifest: &Manifest,
         parts: impl IntoIterator<Item = Vec<u8>>,
+        read_streams: ReadStreams,
     ) -> Result<VecDeque<Message>, String> {
         let mut streams = BTreeMap::new();
         let mut partial = Partial::default();
@@ -111,7 +114,10 @@ impl SavedEntities {
             let mut records = &*part;
             while !records.is_empty() {
                 let record = Record::read(&mut records).ok_or("is damaged: a record is invalid")?;
-                if self.add(record, &mut partial, &mut streams).is_none() {
+                if self
+                    .add(record, &mut partial, &mut streams, read_streams)
+                    .is_none()
+                {
                     return Err(damaged(manifest, record.address, "invalid"));
                 }
             }
@@ -132,7 +138,8 @@ impl SavedEntities {
         &mut self,
         record: Record<'_>,
         partial: &mut Partial,
-        streams: &mut BTreeMap<BucketAddress, Bucket>,
+        streams: &mut BTreeMap<BucketAddress, Streams>,
+        read_streams: ReadStreams,
     ) -> Option<()> {
         let address = record.address;
         let has_entities = self.types.iter().any(|kind| kind.id == address.agent);
@@ -142,16 +149,16 @@ impl SavedEntities {
             Section::Snapshot | Section::Sent => {}
             Section::End => {
                 let whole = core::mem::take(partial);
-                let (now, bucket) = read_streams(&whole.packed)?;
+                let bucket = read_streams(&whole.packed)?;
                 if has_entities {
                     let saved = SavedBucket {
                         entities: whole.entities.filter(|_| whole.rest.is_empty())?,
-                        now,
+                        now: bucket.now,
                         epoch: bucket.epoch,
                         ..SavedBucket::default()
                     };
                     self.buckets.insert(address, saved);
-                    let former_ids = bucket.former_ids().map(|id| (id, address.agent));
+                    let former_ids = bucket.former_ids.iter().map(|id| (*id, address.agent));
                     self.former_ids.extend(former_ids);
                 }
                 streams.insert(address, bucket);
@@ -170,20 +177,20 @@ fn damaged(manifest: &Manifest, address: BucketAddress, fault: &str) -> String {
 
 /// Returns the entries of all outboxes that their receivers have not applied. The others wait only
 /// for an acknowledgement.
-fn in_flight(streams: &BTreeMap<BucketAddress, Bucket>) -> VecDeque<Message> {
+fn in_flight(streams: &BTreeMap<BucketAddress, Streams>) -> VecDeque<Message> {
     let mut messages = VecDeque::new();
     for (&from, sender) in streams {
-        for (to, stream) in &sender.outbox {
+        for (to, last, waiting) in &sender.outbox {
             let Endpoint::Agent(to) = *to else {
                 continue;
             };
             let inbox = streams.get(&to).map(|receiver| &receiver.inbox);
             let positions = inbox.and_then(|inbox| inbox.get(&Endpoint::Agent(from)));
             let mut positions = positions.into_iter().flatten();
-            let applied = positions.find(|position| position.epoch == stream.last.epoch);
+            let applied = positions.find(|position| position.epoch == last.epoch);
             let applied = applied.map_or(0, |position| position.number);
-            let acknowledged = stream.last.number - stream.waiting.len() as u64;
-            let numbered = (acknowledged + 1..).zip(&stream.waiting);
+            let acknowledged = last.number - waiting.len() as u64;
+            let numbered = (acknowledged + 1..).zip(waiting);
             for (_, entry) in numbered.filter(|(number, _)| *number > applied) {
                 if let OutboxEntry::Message {
                     port,
