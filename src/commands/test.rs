@@ -222,7 +222,7 @@ impl Test {
                 };
                 print_line(hide(report))?;
                 if plan.is_none() {
-                    let hint = hint::replay(self, old.as_ref(), &self.save(&found)?);
+                    let hint = hint::replay(self, old.as_ref(), &found, &self.save(&found)?);
                     print_line(format_args!("replay: {hint}"))?;
                 }
                 Ok(ExitCode::FAILURE)

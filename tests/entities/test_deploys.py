@@ -175,6 +175,18 @@ class Deploys(Case):
     def test_a_renamed_class_leaves_its_entities_behind(self):
         self.assert_story(self.deploy([("Book", "Volume")], status=1), "violates servable: .*no type Book")
 
+    def test_a_renamed_class_gets_calls_although_only_the_new_code_has_a_workload(self):
+        workload = '    testing.workload(lambda client: client.get(Book, "a").lend("ann"))\n    @testing.invariant'
+        new = [("    @testing.invariant", workload), ("Book", "Volume")]
+        self.assertRegex(self.deploy(new, status=1), "violates servable: .*no type Book")
+
+    def test_a_task_whose_function_is_gone_ends_the_story(self):
+        self.write("old", PERSISTS, [('name="mail", then', 'name="mail", delay=3600, then')])
+        self.write("new", PERSISTS, [("def mail(", "def send("), ("start(mail", "start(send")])
+        lines = self.command("test", "new/app.py", "--old", "old/app.py", status=1).splitlines()
+        self.assertRegex(lines[0], r"violates stuck: the task mail\(\) of .* can't run: the code has no task 'mail'")
+        self.assertRegex(lines[-2], "new attempt . of mail.* again: the code has no task")
+
     def test_an_upgrade_is_safe_but_for_its_rollback(self):
         self.assertNotIn("warning", self.deploy(UPGRADED, status=0))
         self.assert_story(self.deploy(UPGRADED, "--rollback", status=1), "new +Book", "rollback")

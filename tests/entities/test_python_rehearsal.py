@@ -159,6 +159,31 @@ class Versions(unittest.TestCase):
             worker.ask("reset", 1)
             self.assertEqual(worker.use("old").act()[1:], [1, 2])
 
+    def test_a_field_that_this_deploy_may_have_renamed_gets_one_warning_at_any_depth(self):
+        source = app("""
+            @dataclasses.dataclass
+            class Terms:
+                price: int = 0
+
+            @chatroom.entity
+            class Loan:
+                terms: list[Terms] = dataclasses.field(default_factory=list)
+                offers: chatroom.Map[Terms] = chatroom.Map()
+            """)
+        worker = Worker(self, {"app.py": source.replace("price", "cost"), "old.py": source}, old="old.py")
+
+        def check(**state):
+            verdict, *warnings = worker.ask("check", "Loan", "k", json.dumps(state))
+            self.assertEqual(verdict, "holds")
+            return "".join(warnings)
+
+        for harmless in [{"price": 5, "cost": 5}, {"price": 0}, {}, {"given_up_long_ago": 5}]:
+            self.assertEqual(check(terms=[harmless]), "")
+        self.assertRegex(check(terms=[{"price": 5}]), "data in Terms.price, .* lacks Terms.cost: .* write an `upgrade`")
+        self.assertEqual(check(terms=[{"price": 6}]), "")
+        worker.ask("reset", 1)
+        self.assertRegex(check(offers={"a": {"price": 5}}), "Terms.price, .* Terms.cost: .* items of a map")
+
     def test_each_has_its_own_invariants_and_workloads_or_else_the_new_workloads(self):
         def declarations(amount):
             return tests(f"""

@@ -216,6 +216,17 @@ class Report(Command):
             "  1 invariant evaluated (2 times)",
         ])
 
+    def test_a_mock_that_may_fail_and_a_replay_get_no_advice_that_does_not_apply(self):
+        rest = 'def pay(): ...\ntesting.mock("app.pay", fails=TimeoutError)(lambda: None)' + ACT
+        # A mock fails only for a handler.
+        rest += "testing.at_rest(lambda world: pay())"
+        self.write("def act(self, ctx): assert False\ndef idle(self, ctx): ...", rest)
+        hint = self.shell("chatroom test app.py --jobs 1", 1).partition("replay: ")[2]
+        self.write("def act(self, ctx): ...\ndef idle(self, ctx): ...", rest)
+        self.assertNotIn("never", self.shell(hint))
+        self.write("def act(self, ctx):\n    try: pay()\n    except TimeoutError: ...", rest)
+        self.assertNotIn("declare", self.shell("chatroom test app.py --seeds 1"))
+
     def test_polling_is_folded_and_long_values_give_way_to_the_result(self):
         self.write("""
             def act(self, ctx, text: str): self.note = text; ctx.after(60).poll(text)

@@ -120,11 +120,18 @@ class Survey(unittest.TestCase):
             'left out Account("a77") and 1 more, where the old code violates no_debts too',
             'archive of Order("far") is due after the horizon',
             'the code has no type Setup, so it can\'t reach Setup("setup")',
-            'Account("a3") has data in the field note, which the code does not know, and no stored state has remark',
+            "a stored Account has data in note, which the code does not know, and lacks remark",
             'the state of Account("a3") is above half of the limit of 256 KiB, with 136 KiB',
             "entities that stand for the shapes of the backup's data: use --seeds",
         ]:
             self.assertIn(warning, report)
+        self.assertEqual(report.count("was renamed"), 1)
+
+    def test_a_renamed_field_is_inferred_if_the_worker_does_not_tell(self):
+        like_rust = "import chatroom.testing._renames as renames\nrenames.Renames.warnings = lambda *_: []\n"
+        self.assertIn(
+            'Account("a3") has data in the field note, which the code does not know, and no stored state has remark',
+            self.rehearse(SHOP.replace("note", "remark") + like_rust, status=0))
 
     def test_every_state_is_checked_alike_by_any_number_of_jobs(self):
         one, three = (self.rehearse(SHOP + NO_DEBTS, "--jobs", jobs, old=SHOP, status=1) for jobs in "13")
@@ -151,10 +158,23 @@ class Survey(unittest.TestCase):
         report = self.rehearse(SHOP.replace("@chatroom.entity\nclass Order", "class Order"), status=1)
         self.assertRegex(report, r"violates servable: .*has no type Order")
 
+    def test_the_hint_of_a_failure_that_no_run_shows_fails_again(self):
+        once = "import itertools\nn = itertools.count()\ntesting.invariant(Account)(lambda account: next(n) != 100)\n"
+        report, _, hint = self.rehearse(SHOP + once, status=1).partition("replay: chatroom ")
+        for words, status, text in [(hint, 1, report), (hint.replace("--from shop.backup", ""), 2, "expected --from")]:
+            done = subprocess.run([PROGRAM, *words.split()], cwd=self.folder, env={**ENVIRONMENT, "COLUMNS": "1000"},
+                                  text=True, capture_output=True, timeout=4 * TIMEOUT, check=False)
+            self.assertEqual(done.returncode, status, done.stderr)
+            self.assertIn(text, done.stdout + done.stderr)
+
     def test_a_released_backup_opens(self):
         report = self.rehearse((RELEASED / "post.py").read_text() + POST_TESTS, status=1,
                                backup=RELEASED / "entities-backup/post.backup")
         self.assertRegex(report, r'(?s)violates is_poor.*Box\("k34"\).*1 more entity')
+
+    def test_the_backup_of_another_application_is_refused(self):
+        report = self.rehearse(SHOP, old=SHOP, backup=RELEASED / "entities-backup/post.backup", status=2)
+        self.assertIn("which neither version knows", report)
 
     def test_another_file_is_refused(self):
         whole = (self.folder / "shop.backup").read_bytes()

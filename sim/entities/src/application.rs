@@ -36,6 +36,12 @@ pub(crate) trait Application {
     /// Runs the function of a job. Returns its events, and the code and text for `end`.
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)>;
 
+    /// Returns whether the job that has just answered `again` with this reason will always do so,
+    /// since the code lacks its function or can't read its arguments.
+    fn is_unservable(&mut self, _reason: &str) -> Checked<bool> {
+        Ok(false)
+    }
+
     /// Learns that the servers have accepted these events of the attempt with that index.
     fn emitted(&mut self, _: &mut History, _attempt: usize, _events: Range<usize>) -> Checked {
         Ok(())

@@ -307,20 +307,23 @@ impl Live {
         let (events, answer) = application.run_job(attempt, history)?;
         let earlier = history.attempts_with(&attempt.task.id);
         let retries = earlier.filter(|other| other.has_code("again")).count();
-        if answer.code == "again" && retries + 1 >= MAX_RETRIES {
-            let reason = &answer.value;
-            let task = format!(
-                "the task {} of {:?}",
-                attempt.task.call.brief(),
-                attempt.offer.owner
-            );
-            let text = format!("{task} can't run: {reason} (still after {MAX_RETRIES} tries)");
-            return violated("stuck", text);
-        }
         let attempt = &mut history.attempts[self.index];
         attempt.events = events;
-        attempt.answer = Some(answer);
-        Ok(())
+        let answer = attempt.answer.insert(answer);
+        if answer.code != "again" {
+            return Ok(());
+        }
+        let reason = &answer.value;
+        let tries = if retries + 1 >= MAX_RETRIES {
+            format!(" (still after {MAX_RETRIES} tries)")
+        } else if application.is_unservable(reason)? {
+            String::new()
+        } else {
+            return Ok(());
+        };
+        let (task, owner) = (attempt.task.call.brief(), &attempt.offer.owner);
+        let text = format!("the task {task} of {owner:?} can't run: {reason}{tries}");
+        violated("stuck", text)
     }
 
     /// Ends the attempt without its function's answer.

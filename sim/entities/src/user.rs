@@ -99,6 +99,12 @@ pub struct Finding {
 }
 
 impl Counterexample {
+    /// Returns whether only the survey of the backup shows it, so that its replay needs the backup.
+    #[must_use]
+    pub fn needs_backup(&self) -> bool {
+        self.plan.notes.contains_key(past::SURVEYED)
+    }
+
     fn of(plan: &Plan, outcome: &Outcome) -> Option<Self> {
         let violation = outcome.verdict.violation.as_ref()?;
         let (property, reason) = match violation.text.split_once('\t') {
@@ -230,6 +236,7 @@ impl ApplicationTest {
     /// # Errors
     /// As there.
     pub fn find(&mut self, seed: u64) -> io::Result<Option<Finding>> {
+        self.summary.has_seeds = true;
         if let Some(plan) = self.undisturbed_sample(seed)
             && let Some(finding) = self.examine(plan)?
         {
@@ -316,6 +323,9 @@ impl ApplicationTest {
         if let Some(index) = plan.notes.get(limits::INDEX) {
             return self.replay_overflow(plan, index);
         }
+        if let Some(found) = self.replay_survey(plan)? {
+            return Ok(Some(found));
+        }
         match self.examine(plan.clone())? {
             Some(Finding { found, .. }) if !self.passes_in_the_long_run(&found.plan)? => {
                 Ok(Some(found))
@@ -398,6 +408,7 @@ impl ApplicationTest {
 
     fn count(&mut self, Outcome { history, .. }: &Outcome) {
         self.summary.count(history, self.worker.coverage.take());
+        self.summary.has_rested = (self.summary.has_rested).max(Some(self.worker.run.has_rested));
     }
 }
 

@@ -3,6 +3,7 @@
 use super::old::Old;
 use super::{HANG_AFTER, Test, is_under_simulate};
 use chatroom_serve::output::{shell_path, shell_word};
+use chatroom_sim_entities::Counterexample;
 use std::path::{self, Path};
 use std::time::Duration;
 use std::{env, fs};
@@ -11,7 +12,12 @@ use std::{env, fs};
 const SEARCH_PATH: &str = "_ENTITY_TEST_SEARCH_PATH";
 
 /// Returns the command with each option that the plan does not replace.
-pub(super) fn replay(test: &Test, old: Option<&Old>, plan: &Path) -> String {
+pub(super) fn replay(
+    test: &Test,
+    old: Option<&Old>,
+    found: &Counterexample,
+    plan: &Path,
+) -> String {
     let mut words = Vec::new();
     if let Some(folders) = env::var_os(SEARCH_PATH).filter(|folders| !folders.is_empty()) {
         words.push(format!("PYTHONPATH={}", shell_word(folders)));
@@ -22,6 +28,9 @@ pub(super) fn replay(test: &Test, old: Option<&Old>, plan: &Path) -> String {
         Some(Old::File(old)) => add("old", file(old)),
         Some(Old::Revision(_, pinned)) => add("old", shell_word(pinned)),
         None => {}
+    }
+    if let Some(backup) = test.from.as_ref().filter(|_| found.needs_backup()) {
+        add("from", file(backup));
     }
     for tests in &test.tests {
         add("tests", file(tests));

@@ -176,6 +176,9 @@ impl Search<'_> {
         let Some(backup) = &self.backup else {
             return Ok(());
         };
+        if self.old.is_some() {
+            test.check_owns(backup)?;
+        }
         let report = |done: usize, all: usize| {
             self.progress.set(
                 "checking the backup's entities",

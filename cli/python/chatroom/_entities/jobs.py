@@ -237,7 +237,7 @@ def start(host: Host, task: protocol.Task, cancellation: Cancellation) -> run.An
     try:
         function = host.code.tasks.get(task.handler)
         if function is None:
-            raise wire.expected(" or ".join(host.code.tasks) or "none", task.handler, "task")
+            raise Mismatch(f"the code has no task {task.handler!r}: expected {' or '.join(host.code.tasks) or 'none'}")
         arguments = function.signature.load_arguments(task.arguments)
     except Mismatch as error:
         # Newer code may have started it.

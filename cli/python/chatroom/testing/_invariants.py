@@ -9,9 +9,11 @@ from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
 from typing import Any
 
 from .._entities import wire
+from .._entities.codec import Unknown
 from ._explain import explain
 from ._isolation import NetworkUse
 from ._outside import Outside
+from ._renames import Renames
 from ._services import TRAFFIC
 from ._session import SESSIONS
 from ._suite import Function
@@ -22,9 +24,10 @@ from ._world import Reads, World, read_state
 class Invariants:
     """Evaluates the invariants of one run, and counts how often."""
 
-    def __init__(self, outside: Outside, warnings: list[str]) -> None:
+    def __init__(self, outside: Outside, warnings: list[str], old: Version | None) -> None:
         self._outside = outside
         self._warnings = warnings
+        self._renames = Renames(old)
         self._evaluations: collections.Counter[Function] = collections.Counter()
 
     def check_entity(self, type_name: str, key: str, state: str) -> str:
@@ -33,11 +36,13 @@ class Invariants:
         kind = version.code.types.get(type_name)
         if kind is None:
             return "holds"
+        unknown: Unknown = {}
         try:
-            instance = read_state(kind, state)
+            instance = read_state(kind, state, unknown)
         except BaseException as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
             name = "no-network" if isinstance(error, NetworkUse) else "servable"
             return violated(name, f"the state of {type_name}({key!r}) is unreadable: {explain(error)}")
+        warnings = self._renames.warnings(kind, state, instance, unknown) if unknown or kind.maps else []
         for name, function, count in version.suite.invariants:
             if name == type_name:
                 self._evaluations[function] += 1
@@ -47,7 +52,7 @@ class Invariants:
                     return violated(function.__name__, problem)
                 # An invariant may have changed it.
                 instance = None
-        return "holds"
+        return "holds\t" + json.dumps(warnings) if warnings else "holds"
 
     def check_world(self, text: str) -> str:
         """Checks the invariants over all entities, and sums up the run."""
@@ -72,6 +77,7 @@ class Invariants:
             "warnings": warnings,
             "handlers": [*handlers, *(f"task {name}" for name in version.code.tasks)],
             "mocks": self._outside.usage(),
+            "fallible": [target for target, mock in version.suite.mocks.items() if version.suite.failures.get(mock)],
         }
         return "holds\t" + json.dumps(summary)
 

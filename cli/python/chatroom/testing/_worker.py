@@ -32,7 +32,7 @@ from ._outside import Outside
 from ._services import TRAFFIC
 from ._session import SESSIONS
 from ._versions import Version
-from ._workload import make_calls
+from ._workload import add_generated, make_calls
 
 # The most bytes that are read at once, and the most answers that wait for those to further `check` messages.
 _CHUNK = 64 << 10
@@ -208,7 +208,7 @@ class _Run(Host):
         self._version = new
         self._simulator = simulator
         self._seed = run_seed
-        self._invariants = Invariants(outside, warnings)
+        self._invariants = Invariants(outside, warnings, old)
         self._attempts: collections.Counter[str] = collections.Counter()
         # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
         self._violation: str | None = None
@@ -241,6 +241,8 @@ class _Run(Host):
         if kind == "workload":
             seed(f"workload {fields[0]}")
             calls = author.run(make_calls, author.code.types, author.suite.workloads, int(fields[1]))
+            if author is not self._version:
+                calls = self._version.run(add_generated, calls, self.code.types, author.code.types)
             return "calls\t" + json.dumps(calls, ensure_ascii=False, separators=(",", ":"))
         if _configure(line):
             return "ready"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import json
 import random
@@ -62,6 +63,19 @@ def make_calls(types: Types, workloads: Sequence[Callable[..., object]], count: 
         idle = idle + 1 if client._count == before else 0
         if idle == _MAX_TRIES:
             raise ValueError(f"the workload {workload.__name__} makes no call: expected client.get(...).HANDLER(...)")
+    return client._steps
+
+
+def add_generated(steps: list[dict[str, Any]], types: Types, known: Types) -> list[dict[str, Any]]:
+    """Mixes calls to the other `types` into the steps of workloads that know only some."""
+    others = [kind.cls for name, kind in types.items() if name not in known]
+    client = Client(types)
+    for step in steps:
+        if "wait" not in step and random.random() < len(others) / len(types):
+            # Nobody can add a workload to an old version whose handlers are internal, or take unusual arguments.
+            with contextlib.suppress(TypeError, ValueError):
+                client.generate(*others)
+        client._steps.append(step)
     return client._steps
 
 

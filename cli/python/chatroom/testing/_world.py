@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
+from .._entities.codec import Unknown
 from .._entities.definition import EntityType, Handler, type_of
 from .._entities.protocol import INVALID, NOT_FOUND, OK
 from .._entities.wire import Mismatch, expected
@@ -131,11 +132,11 @@ class World(Snapshot):
         return cast(T, instance)
 
 
-def read_state(kind: EntityType, state: str) -> Any:
+def read_state(kind: EntityType, state: str, unknown: Unknown = None) -> Any:
     """Reads a state as a call would, but leaves no trace on the mocks that an `upgrade` or a default calls."""
     TRAFFIC.activity = Activity.READING
     try:
-        return contextvars.Context().run(kind.load, state)
+        return contextvars.Context().run(kind.load, state, unknown)
     finally:
         TRAFFIC.activity = Activity.TESTS
 

@@ -224,6 +224,23 @@ impl Drop for Unwinding<'_> {
 }
 
 impl ApplicationTest {
+    /// Checks that a backup belongs to this application. That can be told only in a deploy, since
+    /// without the old version a class may have been renamed.
+    ///
+    /// # Errors
+    /// Neither version has a type of the backup.
+    pub fn check_owns(&self, backup: &Backup) -> io::Result<()> {
+        let kinds = self.worker.all_kinds();
+        let stored = Vec::from_iter(backup.entities.types());
+        if kinds.iter().any(|kind| stored.contains(&&**kind)) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the backup has only {}, which neither version knows: expected a backup of this application",
+            stored.join(" and ")
+        )))
+    }
+
     /// Has the application read each state of a backup and try each pending call, and lets the later
     /// runs begin with samples of it. Call it once the versions, their tests and the horizon are set.
     ///

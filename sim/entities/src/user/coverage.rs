@@ -15,6 +15,16 @@ pub struct Coverage {
     pub(super) handlers: Option<Vec<String>>,
     /// How often each mock that may fail was called, and how often it failed.
     pub(super) mocks: BTreeMap<String, (u64, u64)>,
+    /// The mocks that are declared to fail now and then.
+    pub(super) fallible: Vec<String>,
+}
+
+/// Reads the warnings in the field after `holds`, when that answers a `check`.
+pub(super) fn state_warnings(report: &str) -> Vec<String> {
+    if report.is_empty() {
+        return Vec::new();
+    }
+    serde_json::from_str(report).unwrap_or_default()
 }
 
 impl Coverage {
@@ -27,6 +37,7 @@ impl Coverage {
             warnings: serde_json::from_value(field("warnings")).ok()?,
             handlers: serde_json::from_value(field("handlers")).ok(),
             mocks: BTreeMap::new(),
+            fallible: serde_json::from_value(field("fallible")).unwrap_or_default(),
         };
         let mocks: Vec<_> = serde_json::from_value(field("mocks")).unwrap_or_default();
         for (name, calls, failures) in mocks {
@@ -42,6 +53,7 @@ impl Coverage {
         }
         self.invariants = other.invariants;
         self.handlers = other.handlers;
+        self.fallible = other.fallible;
         for (name, counts) in other.mocks {
             self.count_mock(name, counts);
         }

@@ -19,6 +19,8 @@ use std::io;
 
 /// The note that says how many other entities have failed in the survey as this plan's has.
 const EXTENT: &str = "extent";
+/// The note with the property that fails in the survey, although the plan's run passes.
+pub(super) const SURVEYED: &str = "surveyed";
 /// The size of a sample, and how many of its entities may join it before a run has reached them.
 const MAX_ENTITIES: usize = 60;
 const MAX_LINKED: usize = 24;
@@ -67,6 +69,7 @@ impl ApplicationTest {
         if finding.is_some() || !suspect.is_certain {
             return Ok(finding);
         }
+        plan.notes.insert(SURVEYED.into(), suspect.property.clone());
         let mut story = Story::default();
         add_extent(&mut story, &plan);
         Ok(Some(Finding {
@@ -79,6 +82,23 @@ impl ApplicationTest {
             },
             handler_faults: BTreeSet::new(),
         }))
+    }
+
+    /// Repeats a failure that only the survey has shown, if `plan` is that of one.
+    pub(super) fn replay_survey(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {
+        let Some(property) = plan.notes.get(SURVEYED) else {
+            return Ok(None);
+        };
+        let Some(backup) = &self.backup else {
+            return Err(io::Error::other(
+                "the plan's failure shows only in the survey of a backup: expected --from with that backup",
+            ));
+        };
+        let mut suspects = backup.suspects().iter();
+        match suspects.position(|suspect| suspect.is_certain && suspect.property == *property) {
+            Some(index) => Ok(self.find_suspect(index)?.map(|finding| finding.found)),
+            None => Ok(None),
+        }
     }
 
     /// Returns the plan in which a seed's sample is left to itself under the new code. A rare entity

@@ -19,6 +19,10 @@ pub struct Summary {
     pub(super) totals: Totals,
     pub(super) coverage: Option<Coverage>,
     refusals: usize,
+    /// Whether any seed has run. A replay is not meant to reach all the code.
+    pub(super) has_seeds: bool,
+    /// Whether the new version has checked any run at rest, or `None` before the first run.
+    pub(super) has_rested: Option<bool>,
     /// How many runs the old version has had, if there is one.
     old_runs: Option<usize>,
     /// How the runs of each handler and task of the new version have ended.
@@ -133,6 +137,8 @@ impl Summary {
         self.totals.runs += other.totals.runs;
         self.totals.repeats += other.totals.repeats;
         self.refusals += other.refusals;
+        self.has_seeds |= other.has_seeds;
+        self.has_rested = self.has_rested.max(other.has_rested);
         if let Some(runs) = other.old_runs {
             *self.old_runs.get_or_insert(0) += runs;
         }
@@ -174,8 +180,22 @@ impl Summary {
             }
             warnings.extend_from_slice(&coverage.warnings);
         }
+        if self.has_rested == Some(false) {
+            warnings.push(format!(
+                "no run was checked at rest{}, so no invariant over all entities was evaluated",
+                self.place()
+            ));
+        }
         warnings.extend(self.warnings.iter().cloned());
         warnings
+    }
+
+    const fn place(&self) -> &'static str {
+        if self.old_runs.is_some() {
+            " in the new code"
+        } else {
+            ""
+        }
     }
 
     /// Returns the report of a test that has found no violation in `scope`, such as `100 seeds`, in
@@ -252,12 +272,9 @@ impl Summary {
             .iter()
             .map(String::as_str);
         let idle = handlers.filter(|name| !self.endings.contains_key(*name));
-        let place = if self.old_runs.is_some() {
-            " in the new code"
-        } else {
-            ""
-        };
-        list(&format!("never ran{place}"), idle.collect(), "");
+        if self.has_seeds {
+            list(&format!("never ran{}", self.place()), idle.collect(), "");
+        }
         let ended = |is_so: fn(&BTreeSet<Ending>) -> bool| {
             let handlers = self.endings.iter().filter(|(_, endings)| is_so(endings));
             Vec::from_iter(handlers.map(|(name, _)| &**name))
@@ -273,19 +290,30 @@ impl Summary {
             let mocks = mocks.filter(|(_, (calls, failures))| is_so(*calls, *failures));
             Vec::from_iter(mocks.map(|(name, _)| &**name))
         };
-        list(
-            "mocks that were never called",
-            mocks(|calls, _| calls == 0),
-            "",
-        );
+        if self.has_seeds {
+            let unused = mocks(|calls, _| calls == 0);
+            list("mocks that were never called", unused, "");
+        }
         let hint = if is_python {
             " (declare fails=TimeoutError, or fails=False)"
         } else {
             " (return an error now and then)"
         };
         let flawless = mocks(|calls, failures| calls > 0 && failures == 0);
+        let fallible = coverage.map_or(&[][..], |coverage| &coverage.fallible);
+        let (lucky, flawless) =
+            (flawless.into_iter()).partition(|name| fallible.iter().any(|own| own == name));
         list("mocks that never failed", flawless, hint);
-        facts.push(coverage.map_or("invariants not reported by this worker".into(), evaluated));
+        if self.has_seeds {
+            list("mocks that never failed", lucky, " (run more seeds)");
+        }
+        match coverage {
+            Some(coverage) => facts.push(evaluated(coverage)),
+            None if self.has_rested == Some(true) => {
+                facts.push("invariants not reported by this worker".into());
+            }
+            None => {}
+        }
         facts
     }
 }

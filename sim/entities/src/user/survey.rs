@@ -13,6 +13,7 @@ pub(super) use findings::Findings;
 pub(crate) use findings::Suspect;
 
 use super::backup::Backup;
+use super::coverage::state_warnings;
 use super::process::unexpected;
 use super::worker::{SERVABLE, Worker};
 use crate::history::Version;
@@ -228,7 +229,11 @@ impl<'a> Surveyor<'a> {
             for is_sent in is_sent {
                 match is_sent.then(|| answers.next()).flatten() {
                     None => failures.push(None),
-                    Some(Ok(answer)) => failures.push(verdict(&answer)),
+                    Some(Ok(answer)) => {
+                        let report = answer.strip_prefix("holds\t").unwrap_or_default();
+                        self.findings.reported.extend(state_warnings(report));
+                        failures.push(verdict(&answer));
+                    }
                     Some(Err(violation)) => {
                         // The worker may have lost earlier answers, so only a state that was sent
                         // alone can be blamed.

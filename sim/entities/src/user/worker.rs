@@ -1,6 +1,7 @@
 //! The application as the simulation sees it: the handlers and invariants of its one or two
 //! versions, which run in worker processes.
 
+use super::coverage::state_warnings;
 use super::limits::Limits;
 use super::process::{Greeting, Process, Spawn, unexpected};
 use super::workload::{Begun, MAX_STEPS, generate};
@@ -25,6 +26,8 @@ pub(super) const INVARIANT: &str = "invariant";
 pub(super) const NO_EXCEPTION: &str = "no-exception";
 pub(super) const NO_NETWORK: &str = "no-network";
 pub(super) const SERVABLE: &str = "servable";
+/// A `check` of no type, which tells only whether a handler has raised an exception.
+pub(super) const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
 
 /// How many events an attempt of a job may have, so that one which emits for ever is noticed.
 const MAX_EVENTS: usize = 100_000;
@@ -47,6 +50,8 @@ pub(super) struct Run {
     pub(super) judge: Option<Code>,
     /// Whether the old version runs throughout, to show what it does by itself.
     is_control: bool,
+    /// Whether the new version has checked it at rest.
+    pub(super) has_rested: bool,
     /// The version of the last handler or task, and all that have had one.
     running: Code,
     have_run: BTreeSet<Code>,
@@ -303,6 +308,7 @@ impl Worker {
         match fields(&answer) {
             ["holds", report, _] => {
                 self.coverage = Coverage::parse(report).filter(|_| code == Code::New);
+                self.warnings.extend(state_warnings(report));
                 Ok(())
             }
             ["violated", name, reason] => violated(INVARIANT, format!("{name}\t{reason}")),
@@ -383,6 +389,18 @@ impl Application for Worker {
                 "protocol",
                 format!("the worker answered {attempt} with {answer:?}: expected only `return`"),
             ),
+        }
+    }
+
+    fn is_unservable(&mut self, reason: &str) -> Checked<bool> {
+        // Only another version can have started such a job, and the old one may wait for the new.
+        if self.run.running == Code::Old || !self.has_old() && self.backup.is_none() {
+            return Ok(false);
+        }
+        match self.check(Code::New, CHECK_NOTHING) {
+            Ok(()) => Ok(false),
+            Err(violation) if violation.text.contains(reason) => Ok(true),
+            Err(earlier) => Err(earlier),
         }
     }
 
@@ -486,6 +504,8 @@ impl Application for Worker {
     }
 
     fn check_at_rest(&mut self, history: &History) -> Checked {
-        self.check_world(self.run.judge.unwrap_or_default(), history)
+        let code = self.run.judge.unwrap_or_default();
+        self.run.has_rested = code == Code::New;
+        self.check_world(code, history)
     }
 }

@@ -4,7 +4,7 @@ Both directions validate, and `decode` accepts whatever `encode` returns. So a w
 call that produced it, and never reaches a later call.
 """
 
-from .base import Codec, Schemas, Unknown
+from .base import Codec, Extra, Schemas, Unknown
 from .builder import ANY, INFERRED, Builder, codec_for
 from .records import Fields, default_of
 from .scalars import NONE, STRING, loads_exactly
@@ -16,6 +16,7 @@ __all__ = [
     "STRING",
     "Builder",
     "Codec",
+    "Extra",
     "Fields",
     "Schemas",
     "Unknown",

@@ -8,10 +8,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any, Optional
 
+
+class Extra(dict[str, Any]):
+    """The unknown fields of an object."""
+
+    # The declared fields that its data lacked.
+    missing: tuple[str, ...] = ()
+
+
 # The fields that `decode` found in no annotation, by the `id` of the object that they belong to, for
 # `encode` to write back. An entry holds the object so that its id is not reused. With `None` in place
 # of this table, an unknown field is an error.
-Unknown = Optional[dict[int, tuple[object, dict[str, Any]]]]
+Unknown = Optional[dict[int, tuple[object, Extra]]]
 Convert = Callable[[Any, Unknown], Any]
 Schema = dict[str, Any]
 

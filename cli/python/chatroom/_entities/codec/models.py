@@ -13,7 +13,7 @@ from typing import Annotated, Any
 
 from ..hints import title_of
 from ..wire import Mismatch, expected, message
-from .base import REFERENCE, Codec, Schema, Schemas, Unknown
+from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown
 from .containers import in_order
 from .scalars import Number
 
@@ -127,8 +127,11 @@ class Model(Codec):
 
         def keep_unknown(part: Any, data: Any) -> Any:
             if unknown is not None and type(data) is dict and (known := _parts(part, data)) is not None:
-                extra = {key: item for key, item in data.items() if key not in known}
+                extra = Extra({key: item for key, item in data.items() if key not in known})
                 if extra:
+                    # A model also counts what an alias or a validator has filled.
+                    filled = getattr(part, "model_fields_set", data)
+                    extra.missing = tuple(name for name in _fields(part) or known if name not in filled)
                     unknown[id(part)] = part, extra
             return data
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
-from .base import Codec, Schema, Schemas, Unknown
+from .base import Codec, Extra, Schema, Schemas, Unknown
 from .containers import each, tuple_schema
 from .scalars import SCALARS
 
@@ -31,9 +31,10 @@ class Fields:
         if type(data) is not dict:
             raise expected("an object", data)
         if not data.keys() <= self.codecs.keys():
-            extra = {name: item for name, item in data.items() if name not in self.codecs}
+            extra = Extra({name: item for name, item in data.items() if name not in self.codecs})
             if unknown is None:
                 raise self.unknown_field(next(iter(extra)))
+            extra.missing = tuple(name for name in self.codecs if name not in data)
             unknown[id(owner)] = owner, extra
         values = {}
         try:
@@ -186,7 +187,7 @@ class NamedTuple(Record):
         items += [copy.deepcopy(self.kind._field_defaults[name]) for name in self.kind._fields[len(items) :]]
         value = self.kind._make(items)
         if unknown is not None and len(data) > len(codecs):
-            unknown[id(value)] = value, {str(at): data[at] for at in range(len(codecs), len(data))}
+            unknown[id(value)] = value, Extra({str(at): data[at] for at in range(len(codecs), len(data))})
         return value
 
     def encode(self, value: Any, unknown: Unknown) -> Any:

@@ -9,7 +9,7 @@ use crate::message::{Reply, Task, tagged};
 use crate::read::Read;
 use crate::rollout::Code;
 use crate::user::shapes::Shape;
-use crate::user::worker::SERVABLE;
+use crate::user::worker::{CHECK_NOTHING, SERVABLE};
 use chatroom_agents::backup::saved::{Due, SavedEntity, Waiter, Work};
 use chatroom_entity_protocol::job::{Attempt, JOB_TYPE_PREFIX};
 use chatroom_entity_protocol::{
@@ -23,8 +23,6 @@ use std::mem::discriminant;
 /// How often a run is tried that a failing mock may have spoilt.
 const TRIES: usize = 3;
 const TASK: u64 = 1;
-/// A `check` of no type, which tells only whether a handler has raised an exception.
-const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
 /// Stands for a result that can't be foreseen, to show whether its callback exists.
 const UNFORESEEN: Outcome<'_> = Outcome::Error(protocol::Code::Failed, "the result is not known");
 

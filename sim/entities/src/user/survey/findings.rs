@@ -127,6 +127,8 @@ pub(in crate::user) struct Findings {
     groups: BTreeMap<Likeness, Group>,
     /// By the type, and what is the matter.
     concerns: BTreeMap<(String, Concern), Tally>,
+    /// The worker's own warnings about states.
+    pub(super) reported: BTreeSet<String>,
     /// The keys that would fail without the deploy, by type.
     excused: BTreeMap<String, BTreeSet<Box<str>>>,
     convictions: usize,
@@ -216,6 +218,7 @@ impl Findings {
         self.census.merge(later.census);
         self.surveyed += later.surveyed;
         self.work += later.work;
+        self.reported.extend(later.reported);
         self.convictions += later.convictions;
         self.lost_workers += later.lost_workers;
         for (likeness, group) in later.groups {
@@ -253,6 +256,7 @@ impl Findings {
         let concerns = self.concerns.iter();
         let mut warnings =
             Vec::from_iter(concerns.map(|((_, concern), tally)| concern.tell(tally)));
+        warnings.extend(self.reported.iter().cloned());
         if self.surveyed < total {
             let surveyed = self.surveyed;
             warnings.push(format!(

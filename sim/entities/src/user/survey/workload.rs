@@ -137,6 +137,10 @@ impl Surveyor<'_> {
     /// Warns if a field may have been renamed. A worker keeps a field that it does not know, so the
     /// sign is a field that a call leaves in a stored state, and does not write into a new one.
     fn compare_fields(&mut self, entity: SavedEntity<'_>, own: &Calls, ending: &Ending) {
+        // Python's worker tells by itself, and at any depth.
+        if !self.findings.reported.is_empty() {
+            return;
+        }
         let is_added = |field: &&String| {
             *field != VERSION_FIELD
                 && !own.old_fields.contains(*field)
