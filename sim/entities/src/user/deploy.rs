@@ -68,17 +68,18 @@ pub(super) fn without_rollouts(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Returns the plan in which each version replaces the other at once.
-pub(super) fn without_overlaps(plan: &Plan) -> Plan {
+/// Returns the plan in which each version replaces the other at once. Where they have overlapped,
+/// that is at `earliest` or later.
+pub(super) fn without_overlaps(plan: &Plan, earliest: u64) -> Plan {
     let mut simple = Plan {
         events: Vec::new(),
         ..plan.clone()
     };
     for event in &plan.events {
         match Directive::of(&event.change) {
-            Some((host, Directive::Rollout { target, .. })) => {
+            Some((host, Directive::Rollout { target, overlap })) if overlap > 0 => {
                 let at_once = Directive::Rollout { target, overlap: 0 };
-                at_once.add_to(&mut simple, event.at.as_micros(), host);
+                at_once.add_to(&mut simple, event.at.as_micros().max(earliest), host);
             }
             Some(_) | None => simple.events.push(event.clone()),
         }

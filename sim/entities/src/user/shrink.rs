@@ -79,16 +79,29 @@ impl Shrinker<'_> {
             self.remove_events()?;
             self.remove_entities()?;
             self.cut_sessions()?;
-            for simplify in [on_one_server, deploy::without_overlaps] {
-                let simple = simplify(&self.best.plan);
-                if simple != self.best.plan {
-                    self.keep_if_failing(&simple)?;
-                }
+            let simple = on_one_server(&self.best.plan);
+            if simple != self.best.plan {
+                self.keep_if_failing(&simple)?;
             }
+            self.remove_overlaps()?;
             if self.best.plan == before {
                 return self.remove_data();
             }
         }
+    }
+
+    /// Lets the versions change at once: when they began to, or else soon after one of the events.
+    /// So a story shows an overlap only if the violation needs it.
+    fn remove_overlaps(&mut self) -> io::Result<()> {
+        let ends = (self.best.plan.events.iter()).map(|event| event.at.as_micros() + SECOND / 10);
+        for earliest in BTreeSet::from_iter(ends.chain([0])) {
+            let simple = deploy::without_overlaps(&self.best.plan, earliest);
+            if simple == self.best.plan || self.spent >= BUDGET && earliest > 0 {
+                break;
+            }
+            self.keep_if_failing(&simple)?;
+        }
+        Ok(())
     }
 
     /// Gives each pause until a timer the length that it had, so that it stays when other timers go.
