@@ -25,7 +25,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Runs `chatroom test` on an application's executable, with this number of seeds.
+/// Runs `chatroom test` on an application's executable, with this number of seeds. It prints
+/// nothing; [`Rehearsal::run`] shows the summary.
 ///
 /// In a file under `tests/`, `env!("CARGO_BIN_EXE_name")` gives the executable. The program
 /// `chatroom` is taken from the variable `CHATROOM_TEST_BINARY`, or else from `PATH`.
@@ -34,7 +35,7 @@ use std::time::Duration;
 /// Panics with the simulator's report if it finds a violation or can't run.
 #[track_caller]
 pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
-    Rehearsal::new(executable).run(seeds);
+    Rehearsal::new(executable).summary(seeds);
 }
 
 /// [`simulate`] with the options that rehearse a deploy.
@@ -83,6 +84,11 @@ impl Rehearsal {
     /// Panics with the simulator's report if it finds a violation or can't run.
     #[track_caller]
     pub fn run(self, seeds: u64) {
+        print!("{}", self.summary(seeds));
+    }
+
+    #[track_caller]
+    fn summary(self, seeds: u64) -> String {
         let Self(mut command) = self.with("--seeds").with(seeds.to_string());
         let output = match command.output() {
             Ok(output) => output,
@@ -97,7 +103,7 @@ impl Rehearsal {
             status.success(),
             "{command:?} ended with {status}\n{report}"
         );
-        print!("{report}");
+        report.into_owned()
     }
 
     fn with(mut self, argument: impl AsRef<OsStr>) -> Self {

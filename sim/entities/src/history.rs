@@ -15,7 +15,9 @@ mod versions;
 
 pub(crate) use errands::{Attempt, Begun, LEASE};
 pub(crate) use timers::Timer;
-pub(crate) use versions::{Reading, Version, maps_after};
+#[cfg(unix)]
+pub(crate) use versions::maps_after;
+pub(crate) use versions::{Reading, Version};
 
 use crate::calendar::Calendar;
 use crate::directive::ClientCall;
