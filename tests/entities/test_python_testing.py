@@ -201,6 +201,35 @@ class Isolation(unittest.TestCase):
                 self.assertRegex(" ".join(worker.rest()), r"violated no-network .*127.0.0.1.*mock.*\(app.py:18\)$")
                 self.assertRaises(BlockingIOError, listener.accept)
 
+    def test_a_type_without_io_violates_no_io_even_if_its_handler_catches_the_exception(self):
+        worker = Worker(self, """
+            import contextlib, logging, socket, time, zoneinfo
+
+            def charge(): ...
+
+            @testing.mock("app.charge")
+            def fake(): ...
+
+            @chatroom.entity(io=False)
+            class Pure:
+                def act(self, ctx, how: str):
+                    with contextlib.suppress(BaseException):
+                        eval(how)
+            """)
+        self.assertIn('"Pure":{"upgrades_to":null,"io":false', worker.manifest)
+        deeds = {
+            "charge()": "calls the mock of app.charge",
+            "time.sleep(1)": "sleeps",
+            "open('app.py').close()": "opens the file 'app.py'",
+            "socket.getaddrinfo('127.0.0.1', 1)": "uses the network for '127.0.0.1'",
+            "logging.error(zoneinfo.ZoneInfo('Asia/Tokyo')), time.time(), __import__('colorsys')": None,
+        }
+        for how, deed in deeds.items():
+            answer = worker.ask("task", 1, "Pure", "ann", "id", 5000, 0, "client", "act", json.dumps({"how": how}))
+            self.assertEqual(answer[:4], ["done", "1", "return", "ok"])
+            expected = rf"^violated no-io Pure\('ann'\).act {deed}, .*@chatroom.task.*\(app.py:25\)$"
+            self.assertRegex(" ".join(worker.rest()), expected if deed else "^holds")
+
     def test_each_run_has_new_mocks(self):
         worker = Worker(self, """
             act = None

@@ -73,7 +73,7 @@ def authorize(request):
     return stop(verb, rest)
 
 
-@chatroom.entity
+@chatroom.entity(io=False)
 class Puppet:
     value: Any = None
     notes: chatroom.Map[Any] = chatroom.Map()

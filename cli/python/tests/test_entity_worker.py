@@ -206,6 +206,28 @@ class Worker(unittest.TestCase):
             self.socket.sendall("\n".join([*lines, ""]).encode())
         return self.lines.readline().rstrip("\n").replace("\t", " ")
 
+    def test_a_batch_ends_after_the_call_that_has_used_up_its_time(self):
+        self.start("""
+import time, chatroom
+
+@chatroom.entity(io=False)
+class T:
+    n: int = 0
+
+    def add(self, ctx, seconds: float = 0) -> int:
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            pass
+        self.n += 1
+        return self.n
+""")
+        then = "\t" * 7 + "then\tid2\t0\tclient\tadd"
+        first = 'done 1 return ok 1 state {"n":1}'
+        self.assertEqual(self.ask(task("add", '{"seconds":0.011}') + then), first)
+        # A busy machine may stop any one batch.
+        answers = {self.ask(task("add") + then) for _ in range(100)}
+        self.assertEqual(answers - {first}, {first + ' then id2 return ok 2 state {"n":2}'})
+
     def test_answers(self):
         self.start()
         long = '"' + "é\u2028" * 50_000 + '"'

@@ -37,10 +37,16 @@ _ORDERED = "str, int, float, bool, an Enum, Literal, UUID, date, datetime or Dec
 def entity(cls: type[E], /) -> type[E]: ...
 @overload
 def entity(
-    *, version: int = 1, upgrade: Upgrade | None = None, index: Sequence[str] = ()
+    *, version: int = 1, upgrade: Upgrade | None = None, index: Sequence[str] = (), io: bool = True
 ) -> Callable[[type[E]], type[E]]: ...
 def entity(
-    cls: type[E] | None = None, /, *, version: int = 1, upgrade: Upgrade | None = None, index: Sequence[str] = ()
+    cls: type[E] | None = None,
+    /,
+    *,
+    version: int = 1,
+    upgrade: Upgrade | None = None,
+    index: Sequence[str] = (),
+    io: bool = True,
 ) -> Any:
     """Makes a class an entity type, with one durable instance for each key.
 
@@ -51,10 +57,13 @@ def entity(
     gets the JSON object and the version of an older state, and returns the object for this version.
 
     `index` names the fields by which clients can `find` keys.
+
+    `io=False` declares that the handlers leave no trace but their effects: they use no file, socket or program, and
+    don't sleep. Servers then run a key's calls in batches and ahead of the log, and may discard any run.
     """
 
     def define(cls: type[E]) -> type[E]:
-        kind = EntityType(cls, version, upgrade, index)
+        kind = EntityType(cls, version, upgrade, index, io=io)
         # An annotation may name a class further down in its file. Then the first use checks it.
         with contextlib.suppress(NameError):
             kind.check()
@@ -182,7 +191,9 @@ def _guard_record(record: Any) -> None:
 class EntityType:
     """The state and the handlers of an entity class."""
 
-    def __init__(self, cls: type[Any], version: int, upgrade: Upgrade | None, index: Sequence[str] = ()) -> None:
+    def __init__(
+        self, cls: type[Any], version: int, upgrade: Upgrade | None, index: Sequence[str] = (), *, io: bool = True
+    ) -> None:
         if not isinstance(cls, type):
             raise TypeError(f"@chatroom.entity on {cls!r}: expected a class")
         self.cls, self.name, self.version, self._upgrade = cls, cls.__name__, version, upgrade
@@ -194,7 +205,9 @@ class EntityType:
             raise TypeError(f"{self.name}: version {version!r}: expected an integer, at least {lowest}")
         if not isinstance(index, (list, tuple)) or len(index) > protocol.MAX_INDEXES:
             raise TypeError(f"{self.name}: index={index!r}: expected a list of at most {protocol.MAX_INDEXES} fields")
-        self._index = index
+        if type(io) is not bool:
+            raise TypeError(f"{self.name}: io={io!r}: expected True or False")
+        self._index, self.io = index, io
         # The version to which older states are converted, if any are.
         self.upgrades_to = None if upgrade is None else version
         self._members = {
@@ -213,6 +226,13 @@ class EntityType:
         for name in (constructor, "__slots__"):
             if self._members.get(name):
                 raise TypeError(f"{self.name} has {name}: expected only fields with defaults, such as `count: int = 0`")
+        for name, member in self._members.items():
+            if not io and not name.startswith("_") and inspect.iscoroutinefunction(member):
+                raise self.awaiting(name)
+
+    def awaiting(self, handler: str) -> TypeError:
+        """Returns the error for a coroutine among the handlers of a type without I/O."""
+        return TypeError(f"{self.name}.{handler} is an `async def`: expected a plain `def`, or a type without io=False")
 
     def check(self) -> None:
         """Raises `TypeError` for a mistake in the class, or `NameError` for an undefined annotation."""

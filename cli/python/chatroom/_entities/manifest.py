@@ -30,7 +30,13 @@ def _type(kind: EntityType, schemas: Schemas) -> dict[str, Any]:
         {"field": name, "collation": codec.collation, "default": defaults[name], "schema": codec.schema(schemas)}
         for name, codec in kind.indexes.items()
     ]
-    return {"upgrades_to": kind.upgrades_to, "maps": list(kind.maps), "indexes": indexes, "handlers": handlers}
+    return {
+        "upgrades_to": kind.upgrades_to,
+        "io": kind.io,
+        "maps": list(kind.maps),
+        "indexes": indexes,
+        "handlers": handlers,
+    }
 
 
 def _handler(handler: Handler, schemas: Schemas) -> dict[str, Any]:

@@ -36,7 +36,7 @@ class Source(Protocol):
         """Leaves the call to code that can read the stored data."""
 
 
-class _Range(NamedTuple):
+class Range(NamedTuple):
     """Two bounds as a `read` has them: `[KEY` with that key, `(KEY` without it, or empty."""
 
     low: str = ""
@@ -68,7 +68,7 @@ class Map(MutableMapping[str, V]):
         self._source: Source | None = None
         self._unknown: Unknown = {}
         # What has been fetched: each page with its range's count, and each item's JSON, or None if it is missing.
-        self._pages: dict[tuple[_Range, bool, int], tuple[int, list[str]]] = {}
+        self._pages: dict[tuple[Range, bool, int], tuple[int, list[str]]] = {}
         self._stored: dict[str, str | None] = {}
         # The values that the call has read, and may change in place.
         self._read: dict[str, V] = {}
@@ -114,8 +114,8 @@ class Map(MutableMapping[str, V]):
 
     def __len__(self) -> int:
         if self._length is None:
-            self._length = self._page(_Range(), False, 0)[0]
-        has_stored = self._page(_Range(), False, 0)[0] > 0
+            self._length = self._page(Range(), False, 0)[0]
+        has_stored = self._page(Range(), False, 0)[0] > 0
         for key, was_counted in list(self._uncounted.items()):
             if was_counted is None:
                 was_counted = has_stored and self._is_stored(key)
@@ -124,10 +124,10 @@ class Map(MutableMapping[str, V]):
         return self._length
 
     def __iter__(self) -> Iterator[str]:
-        return self._keys(_Range(), False, None)
+        return self._keys(Range(), False, None)
 
     def __reversed__(self) -> Iterator[str]:
-        return self._keys(_Range(), True, None)
+        return self._keys(Range(), True, None)
 
     def __repr__(self) -> str:
         return f"Map({dict(self)!r})" if self._source is None else f"<the Map {self._place}>"
@@ -175,7 +175,7 @@ class Map(MutableMapping[str, V]):
     ) -> Iterator[str]:
         if limit is not None:
             wire.count(limit, f"{self._place}: limit", 0)
-        bounds = _Range(self._bound(start, "start", "[", "("), self._bound(stop, "stop", "(", "["))
+        bounds = Range(self._bound(start, "start", "[", "("), self._bound(stop, "stop", "(", "["))
         return itertools.islice(self._keys(bounds, reverse, limit), limit)
 
     def _bound(self, key: str | None, name: str, bracket: str, bracket_if_cut: str) -> str:
@@ -187,13 +187,13 @@ class Map(MutableMapping[str, V]):
         prefix = wire.bounded(_CONTROL.split(key)[0], 2 * protocol.MAX_NAME, place)
         return (bracket if prefix == key else bracket_if_cut) + prefix
 
-    def _keys(self, bounds: _Range, reverse: bool, limit: int | None) -> Iterator[str]:
+    def _keys(self, bounds: Range, reverse: bool, limit: int | None) -> Iterator[str]:
         """Skips the keys that are removed meanwhile, and those that are added."""
         assigned = sorted(filter(bounds.has, self._assigned), reverse=reverse)
         merged = heapq.merge(self._stored_keys(bounds, reverse, limit or _FIRST_PAGE), assigned, reverse=reverse)
         return (key for key, _ in itertools.groupby(merged) if key in self)
 
-    def _stored_keys(self, bounds: _Range, reverse: bool, size: int) -> Iterator[str]:
+    def _stored_keys(self, bounds: Range, reverse: bool, size: int) -> Iterator[str]:
         while not bounds.is_empty():
             size = min(size, protocol.MAX_PAGE)
             count, keys = self._page(bounds, reverse, size)
@@ -203,7 +203,7 @@ class Map(MutableMapping[str, V]):
             bounds = bounds._replace(high=f"({keys[-1]}") if reverse else bounds._replace(low=f"({keys[-1]}")
             size *= 2
 
-    def _page(self, bounds: _Range, reverse: bool, size: int) -> tuple[int, list[str]]:
+    def _page(self, bounds: Range, reverse: bool, size: int) -> tuple[int, list[str]]:
         """Returns how many stored keys a range has, and the first of them."""
         if self._source is None or self._is_cleared:
             return 0, []
@@ -219,7 +219,7 @@ class Map(MutableMapping[str, V]):
         if self._is_cleared:
             return False
         if key not in self._stored and wire.is_name(key):
-            self._page(_Range(f"[{key}", f"[{key}"), False, 1)
+            self._page(Range(f"[{key}", f"[{key}"), False, 1)
         return self._stored.setdefault(key, None) is not None
 
     def _check_change(self) -> None:

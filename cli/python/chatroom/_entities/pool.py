@@ -1,6 +1,6 @@
 """Runs a worker's tasks so that fast handlers are cheap and blocked ones delay nobody.
 
-Handing a task to another thread costs more than a trivial handler. So one thread, the *leader*, reads a batch of
+Handing a task to another thread costs more than a trivial handler. So one thread, the *leader*, reads several
 tasks, runs them itself, and writes their answers together. The main thread is the *monitor*: while the leader is
 busy, it sends the finished answers every few milliseconds, and looks at what the leader does.
 
@@ -38,7 +38,7 @@ from collections.abc import Callable, Sequence
 from socket import socket as Socket
 from typing import NoReturn
 
-from . import protocol
+from . import batch, protocol
 from .activity import Activity
 from .coroutines import Coroutines
 from .host import Code, Host, Types
@@ -60,6 +60,8 @@ _MAX_SILENCE = 1.0
 _MAX_STARTING = 8
 # How long a coroutine may hold up the event loop for the answer to a read. Then its call is tried again.
 _MAX_LOOP_WAIT = 1.0
+# After this long, a batch begins no further call.
+_BATCH_TIME = 0.01
 
 _CANCEL = f"{protocol.CANCEL}\t"
 
@@ -238,7 +240,8 @@ class Pool(Host):
     def _run(self, task: Task, cancellation: Cancellation | None = None) -> None:
         began = time.monotonic()
         cpu_before = time.thread_time()
-        answer = start(self, task, cancellation)
+        is_batch = batch.is_batch(self, task)
+        answer = batch.run(self, task, start, _BATCH_TIME) if is_batch else start(self, task, cancellation)
         exit_if_forked()
         ended = time.monotonic()
         self._scores.note_end(task, ended - began, cpu_before)

@@ -6,7 +6,7 @@ docs/entities/ENTITY-PROTOCOL.md describes it. cli/entity/tests/cases.txt binds 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, Union, get_args
 
 VERSION = 1
@@ -75,6 +75,8 @@ TASK = "task"
 MANIFEST = "manifest"
 DATA = "data"
 CANCEL = "cancel"
+# Precedes each further call of a batch, and its effects.
+THEN = "then"
 
 
 def hello(types: Iterable[str]) -> str:
@@ -106,6 +108,14 @@ class Task(NamedTuple):
     attempt: str = ""
     timeout: str = ""
     owner: str = ""
+    # The fields of a batch from its first `then` on.
+    further: Sequence[str] = ()
+
+
+# How many fields the task of a call has, that of a job, and a further call with its `then`.
+_OF_CALL = Task._fields.index("epoch")
+_OF_JOB = Task._fields.index("further")
+_OF_FURTHER = 11
 
 
 def parse_task(line: str) -> Task:
@@ -113,7 +123,21 @@ def parse_task(line: str) -> Task:
     verb, *fields = line.split("\t")
     if verb != TASK:
         raise ValueError(f"the supervisor sent {line[:40]!r}: expected `{TASK}` or `{PING}`")
-    return Task(*fields[: len(Task._fields)])
+    if len(fields) <= _OF_CALL or fields[_OF_CALL] != THEN:
+        return Task(*fields[:_OF_JOB])
+    return Task._make([*fields[:_OF_CALL], *[""] * (_OF_JOB - _OF_CALL), fields[_OF_CALL:]])
+
+
+def further_calls(task: Task) -> Iterator[list[str]]:
+    """Yields the fields after each `then` of a batch."""
+    fields = [*task.further, *[""] * (-len(task.further) % _OF_FURTHER)]
+    return (fields[at + 1 : at + _OF_FURTHER] for at in range(0, len(fields), _OF_FURTHER))
+
+
+def further_task(first: Task, state: str, fields: list[str]) -> Task:
+    """Returns the task that a further call of a batch would have by itself."""
+    call, time, origin, handler, arguments, *rest = fields
+    return Task(first.number, first.type, first.key, call, time, "0", origin, handler, arguments, state, *rest)
 
 
 # An effect's verb is the name of its class in lower case, and its fields follow in this order.
@@ -239,6 +263,8 @@ Effect = Union[
 ]
 VERBS: dict[type[Effect], str] = {kind: kind.__name__.lower() for kind in get_args(Effect)}
 _EFFECTS = {verb: kind for kind, verb in VERBS.items()}
+# How many fields each effect has with its verb.
+WIDTHS = {verb: 1 + len(kind._fields) for verb, kind in _EFFECTS.items()}
 
 
 def encode_effects(effects: Iterable[Effect]) -> str:
@@ -278,7 +304,13 @@ def declined(task: Task) -> str:
     return again(task, "the worker can start no further thread\tfull")
 
 
+def effects_text(answer: str) -> str | None:
+    """Returns what follows `done TASK`, or None for an `again`."""
+    verb, _, rest = answer.split("\t", 2)
+    return rest if verb == "done" else None
+
+
 def effects_of(answer: str) -> list[Effect] | None:
     """Returns the effects of a `done`, or None for an `again`."""
-    verb, _, rest = answer.split("\t", 2)
-    return parse_effects(rest) if verb == "done" else None
+    text = effects_text(answer)
+    return None if text is None else parse_effects(text)

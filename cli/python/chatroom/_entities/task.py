@@ -7,7 +7,7 @@ import contextvars
 import functools
 import weakref
 from collections.abc import Callable, Coroutine, Generator
-from types import coroutine
+from types import CoroutineType, coroutine
 from typing import Any
 
 from . import hook, jobs, maps, protocol, shared, wire
@@ -208,7 +208,12 @@ class _Call(Run):
         self._released: weakref.ref[Any] | None = None
 
     def _call(self) -> object:
-        return getattr(self._instance, self._task.handler)(self._context, *self._results, **self._arguments)
+        value = getattr(self._instance, self._task.handler)(self._context, *self._results, **self._arguments)
+        if not self._kind.io and isinstance(value, CoroutineType):
+            # A decorator has hidden this from the check of the class.
+            value.close()
+            raise self._kind.awaiting(self._task.handler)
+        return value
 
     async def _await(self, function: Coroutine[Any, Any, object]) -> str:
         answer = await super()._await(function)

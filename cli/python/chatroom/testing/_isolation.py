@@ -19,6 +19,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
+from .._entities import no_io
 from ._deadline import DEADLINE
 
 # The date at which a run begins, 2030-01-01, in seconds since 1970.
@@ -69,6 +70,8 @@ class Clock:
     def sleep(self, seconds: float) -> None:
         if seconds < 0:
             raise ValueError(f"sleep({seconds}): expected at least 0 seconds")
+        if seconds > 0:
+            no_io.note("sleeps")
         if running := [program for program in self.programs if program.returncode is None]:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 running[-1].wait(self.patience(seconds))
@@ -214,6 +217,8 @@ def _replace_datetime() -> None:
 
 def _block_network(event: str, arguments: tuple[Any, ...]) -> None:
     if event in _NETWORK_EVENTS and (address := arguments[_NETWORK_EVENTS[event]]) is not None:
+        # The exception keeps the event from later hooks.
+        no_io.note(f"uses the network for {address!r}")
         raise NetworkUse(
             f"a real network call to {address!r} under `chatroom test`: "
             'replace the function that makes it, with @chatroom.testing.mock("MODULE.FUNCTION")'

@@ -15,6 +15,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from typing import Any
 
+from .._entities import no_io
 from .._entities.definition import is_entity
 from ._crossing import Crossing
 from ._deadline import DEADLINE, IS_REMOTE
@@ -157,6 +158,7 @@ class Service:
             with contextlib.suppress(Exception):
                 owner = copy.deepcopy(owner)
         elif is_request:
+            no_io.note(f"calls the mock of {self.name}")
             # A worker that was killed runs no `finally`.
             DEADLINE.check()
         is_constructor = self._replaces_class and (owner is None or function.__name__ == "__call__")

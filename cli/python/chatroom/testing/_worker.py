@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from .._entities import protocol, run, wire
+from .._entities import batch, no_io, protocol, run, wire
 from .._entities import task as tasks
 from .._entities.application import format_failure
 from .._entities.host import Code, Host
@@ -230,7 +230,10 @@ class _Run(Host):
     def answer(self, line: str) -> str:
         kind, *fields = line.split("\t")
         if kind == protocol.TASK:
-            return self._version.run(self._run_task, protocol.parse_task(line))
+            task = protocol.parse_task(line)
+            if batch.is_batch(self, task):
+                return self._version.run(batch.run, self, task, self._run_task)
+            return self._version.run(self._run_task, self, task)
         if kind == "rest":
             return self._take_violation() or self._version.run(self._invariants.check_world, *fields)
         author = self._workloads_author()
@@ -259,7 +262,7 @@ class _Run(Host):
         violation, self._violation = self._violation, None
         return violation
 
-    def _run_task(self, task: protocol.Task) -> str:
+    def _run_task(self, host: Host, task: protocol.Task) -> str:
         # Randomness that depended on other calls, as the id does, would change when the shrinker removes them.
         call = f"{task.type}\t{task.owner or task.key}\t{task.handler}\t{task.arguments}"
         self._attempts[call] += 1
@@ -273,15 +276,16 @@ class _Run(Host):
         luck = random.Random(f"luck {attempt}")
         earlier = self._violation
         with TRAFFIC.handling(luck), DEADLINE.watching(task, luck):
-            answer = self._finish(task)
+            answer = self._finish(host, task)
         if self._version is self._old and answer.startswith("again\t"):
             # Old code may leave to the new code what it does not understand. If that never comes, the call is stuck.
             self._violation = earlier
         return answer
 
-    def _finish(self, task: protocol.Task) -> str:
+    def _finish(self, host: Host, task: protocol.Task) -> str:
         timeout = _Timeout(task.timeout) if task.origin == protocol.JOB else None
-        answer = tasks.start(self, task, timeout)
+        with no_io.watching(self, task):
+            answer = tasks.start(host, task, timeout)
         if not isinstance(answer, str):
             # Importing asyncio would double the start-up time of an application that does not need it.
             from ._loop import complete
@@ -307,7 +311,11 @@ class _Run(Host):
 
     def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
-        if self._violation is None and not DEADLINE.is_killed:
+        if self._violation is not None or DEADLINE.is_killed:
+            return
+        if isinstance(error, no_io.UndeclaredIO):
+            self._violation = violated("no-io", str(error))
+        else:
             name = "no-network" if isinstance(error, NetworkUse) else "no-exception"
             self._violation = violated(name, f"{_place(task)}: {explain(error)}")
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from .. import no_io
 from ..protocol import BLOCKED_TIMEOUT
 
 # In seconds. A sleep below the first may be waiting for something real, such as a thread. So it takes real time,
@@ -110,6 +111,8 @@ class Stopwatch:
         self._check()
 
     def sleep(self, seconds: float) -> None:
+        if seconds > 0:
+            no_io.note("sleeps")
         if _THREAD.is_helper and seconds > 0:
             # It may race with a timeout or with other helpers, so only the event loop counts this time.
             if self._given_up.wait(seconds):

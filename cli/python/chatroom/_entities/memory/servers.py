@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
-from .. import protocol, schedule
+from .. import no_io, protocol, schedule
 from ..host import Code, Host
 from ..jobs import TaskFunction, count_defined
 from ..protocol import Task
@@ -120,7 +120,7 @@ class Servers(Host):
 
     def _perform(self, task: Task, run: Stopwatch) -> str:
         with PATCHES.applied():
-            with run.timing():
+            with run.timing(), no_io.watching(self, task):
                 answer = start(self, task)
             if isinstance(answer, str):
                 return answer
