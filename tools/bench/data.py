@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 # This import also finds the kit.
-from counter import BATCH, running
+from application import BATCH, running
 from kit import HOSTS, Master
 
 APP = """import chatroom

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 # This import also finds the kit.
-from counter import BATCH, descendants, running
+from application import BATCH, descendants, running
 from data import Caller
 from kit import ENVIRONMENT, HOSTS, MASTERS, PROGRAM
 
