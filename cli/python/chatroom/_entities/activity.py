@@ -12,7 +12,7 @@ class Activity:
     """Lets another thread observe the thread that creates this object."""
 
     def __init__(self) -> None:
-        self._stat = f"/proc/self/task/{threading.get_native_id()}/stat"
+        self._folder = f"/proc/self/task/{threading.get_native_id()}"
         self._clock: int | None = None
         if sys.platform == "linux":
             self._clock = time.pthread_getcpuclockid(threading.get_ident())
@@ -27,6 +27,14 @@ class Activity:
         # It may run while its state is read, hence the second look at its clock.
         return self._cpu_time() == before and self._is_asleep() and self._cpu_time() == before
 
+    def preempted(self) -> float:
+        """Returns for how many seconds the thread has waited for a processor, or 0 if the system does not tell."""
+        try:
+            with open(f"{self._folder}/schedstat", "rb", buffering=0) as stat:
+                return int(stat.read(256).split()[1]) / 1e9
+        except (OSError, IndexError):
+            return 0
+
     def _cpu_time(self) -> float:
         """Returns the thread's CPU time, or the process's if the thread has no clock or has ended."""
         if self._clock is not None:
@@ -36,7 +44,7 @@ class Activity:
 
     def _is_asleep(self) -> bool:
         try:
-            with open(self._stat, "rb", buffering=0) as stat:
+            with open(f"{self._folder}/stat", "rb", buffering=0) as stat:
                 return stat.read(256).rpartition(b") ")[2].startswith(b"S")
         except OSError:
             return True

@@ -110,14 +110,15 @@ class Context:
             raise TypeError(f"ctx.send: timeout={timeout!r} without `then`: expected a callback that is told of it")
         options = (
             "" if name is None else wire.name(name, "ctx.send: name"),
-            str(wire.milliseconds(delay, "ctx.send: delay")),
+            "0" if delay == 0 and type(delay) is int else str(wire.milliseconds(delay, "ctx.send: delay")),
             "" if timeout is None else str(wire.milliseconds(timeout, "ctx.send: timeout", 0.001)),
         )
         types = self._scope.host.code.types
         if not isinstance(entity, str):
             # A message names its receiver only by the name of the class.
             meant = type_of(entity)
-            types.get(meant.name, meant).check_stands_for(meant)
+            if (served := types.get(meant.name, meant)) is not meant:
+                served.check_stands_for(meant)
 
         def send(call: Invocation) -> None:
             if call.signature is None and call.type in types:
@@ -282,7 +283,8 @@ class Context:
             self._effects.append(effect)
 
     def _check_allowed(self, effect: type[protocol.Effect]) -> None:
-        self._scope.check_change(f"the effect `{protocol.VERBS[effect]}`")
+        if not self._scope.may_change:
+            self._scope.check_change(f"the effect `{protocol.VERBS[effect]}`")
 
     def _check_started(self) -> None:
         for name in self._unstarted.values():
@@ -290,8 +292,10 @@ class Context:
 
     def _fields(self) -> dict[str, Any]:
         """Returns the data of each field as it is now, and the changes of each map."""
-        changes = {name: maps.changes(items) for name, items in self._maps.items()}
-        return {**self._kind.fields.encode(self._instance, None), **changes}
+        data = self._kind.fields.encode(self._instance, None)
+        for name, items in self._maps.items():
+            data[name] = maps.changes(items)
+        return data
 
     def _name(self, name: str | None) -> str:
         return f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")

@@ -300,6 +300,11 @@ class EntityType:
         return {*self.fields.codecs, *self.maps}
 
     @cached_property
+    def guarded(self) -> tuple[type, ...]:
+        """The classes whose attributes a call must not change. `fields` completes them."""
+        return (*self.cls.__mro__, *self.records)
+
+    @cached_property
     def indexes(self) -> dict[str, Codec]:
         """The codec of each field that has an index."""
         codecs = self.fields.codecs
@@ -366,12 +371,16 @@ class EntityType:
             changes += maps.changes(vars(instance)[name])
         return changes
 
+    def check_attributes(self, instance: object) -> None:
+        """Raises `Mismatch` if an instance has an attribute that would not be stored."""
+        if not self._attributes.issuperset(instance.__dict__):
+            name = min(vars(instance).keys() - self._attributes)
+            raise Mismatch("expected a field that the class declares with a type annotation", f"{self.name}.{name}")
+
     def dump(self, instance: object, unknown: Unknown = None) -> str:
         """Checks the state of an instance, and returns its JSON, without the maps."""
+        self.check_attributes(instance)
         try:
-            if not vars(instance).keys() <= self._attributes:
-                name = min(vars(instance).keys() - self._attributes)
-                raise Mismatch("expected a field that the class declares with a type annotation", f".{name}")
             data = self.fields.encode(instance, unknown)
         except Mismatch as error:
             raise error.within(self.name) from None

@@ -45,6 +45,7 @@ from .host import Code, Host, Types
 from .jobs import Cancellation
 from .process import exit_if_forked, exit_soon
 from .protocol import Task
+from .run import Answer
 from .supervisor import Supervisor
 from .task import start
 from .threads import Threads
@@ -69,36 +70,50 @@ _CANCEL = f"{protocol.CANCEL}\t"
 class _Scores:
     """Learns which handlers block.
 
-    A preempted process makes any handler look slow once. So a handler has a score, which rises with each call that
-    waits and falls with each other one. It takes three slow calls to pass the threshold, and many fast ones to return.
+    Any handler looks slow once. So a handler has a score, which rises with each call that waits and falls with each
+    other one. It takes a few slow calls to pass the threshold, and many fast ones to return. To tell why a call is
+    slow takes system calls, which only the handlers with a score pay.
     """
 
     _PENALTY = 12
-    _THRESHOLD = 24
+    THRESHOLD = 25
     _MAX_SCORE = 48
     # A call is slow if it waits for more seconds than this, which is several times the cost of a hand-off.
-    _SLOW = 0.0005
+    SLOW = 0.0005
     # A call that uses more CPU time computes. Its handler would gain nothing from more threads.
     _COMPUTES = 0.002
     _HOOK = ("", protocol.AUTHORIZE)
 
     def __init__(self, types: Types) -> None:
-        self._scores = {(name, handler): 0 for name, kind in types.items() for handler in kind.handlers}
-        self._scores[self._HOOK] = 0
+        self._handlers = {(name, handler) for name, kind in types.items() for handler in kind.handlers} | {self._HOOK}
+        # Only those above 0.
+        self._scores: dict[tuple[str, str], int] = {}
 
-    def often_blocks(self, task: Task) -> bool:
-        return self._scores.get(self._handler(task), 0) > self._THRESHOLD
+    def of(self, task: Task) -> int:
+        return self._scores.get(self._handler(task), 0) if self._scores else 0
 
     def note_blocked(self, task: Task) -> None:
         self._add(task, self._PENALTY)
 
-    def note_end(self, task: Task, seconds: float, cpu_before: float) -> None:
-        """Scores a call that has run on this thread. Reading the CPU time is a system call, which fast ones skip."""
-        cpu = time.thread_time() - cpu_before if seconds > self._SLOW else 0
+    def note_slow(self, task: Task) -> None:
+        """Has the next call of a handler without a score measured."""
+        self._add(task, 1)
+
+    def measure(self, task: Task, leader: Activity | None, run: Callable[[], Answer]) -> Answer:
+        """Runs a call on this thread, and scores it. A leader's wait for a processor is not the handler's."""
+        # Other threads compete for the interpreter lock anyway.
+        preempted = leader.preempted() if leader else 0
+        began, cpu_before = time.monotonic(), time.thread_time()
+        answer = run()
+        cpu = time.thread_time() - cpu_before
+        waited = time.monotonic() - began - cpu
+        if leader and waited > self.SLOW:
+            waited -= leader.preempted() - preempted
         if cpu > self._COMPUTES:
             self._add(task, -self._MAX_SCORE)
         else:
-            self._add(task, self._PENALTY if seconds - cpu > self._SLOW else -1)
+            self._add(task, self._PENALTY if waited > self.SLOW else -1)
+        return answer
 
     def _handler(self, task: Task) -> tuple[str, str]:
         return self._HOOK if task.origin == protocol.AUTHORIZE else (task.type, task.handler)
@@ -106,8 +121,11 @@ class _Scores:
     def _add(self, task: Task, change: int) -> None:
         # An update that is lost in a race only delays the decision by a call.
         handler = self._handler(task)
-        if (score := self._scores.get(handler)) is not None and (score or change > 0):
-            self._scores[handler] = max(0, min(self._MAX_SCORE, score + change))
+        score = min(self._MAX_SCORE, self._scores.get(handler, 0) + change)
+        if score <= 0:
+            self._scores.pop(handler, None)
+        elif handler in self._handlers:
+            self._scores[handler] = score
 
 
 class _Run:
@@ -149,12 +167,13 @@ class Pool(Host):
         """Starts the first leader, and becomes the monitor. Raises `SystemExit` when the socket closes."""
         self._threads.run(self._lead)
         while True:
+            # A task during the last tick has set the event, so steady calls need not wake this thread.
+            if self._leading is None and not self._supervisor.has_unsent():
+                self._wake_monitor.wait()
             # Clearing before looking loses no wake-up.
             self._wake_monitor.clear()
             if self._supervisor.is_closed:
                 exit_soon()
-            if self._leading is None and not self._supervisor.has_unsent():
-                self._wake_monitor.wait()
             if run := self._leading:
                 self._watch(run)
             else:
@@ -209,18 +228,23 @@ class Pool(Host):
                 self._supervisor.queue(protocol.declined(task))
             elif task.origin == protocol.JOB:
                 self._hand_off(task, self._cancellations.setdefault(task.number, Cancellation()))
-            elif self._scores.often_blocks(task):
+            elif (score := self._scores.of(task)) > _Scores.THRESHOLD:
                 self._hand_off(task)
-            elif not self._run_as_leader(_Run(task, thread)):
+            elif not self._run_as_leader(_Run(task, thread), score):
                 self._supervisor.flush()
                 return
 
-    def _run_as_leader(self, run: _Run) -> bool:
+    def _run_as_leader(self, run: _Run, score: int) -> bool:
         """Runs a task under the monitor's eyes, and returns whether this thread still leads."""
         self._leading = run
         if not self._wake_monitor.is_set():
             self._wake_monitor.set()
-        self._run(run.task)
+        if score:
+            answer = self._scores.measure(run.task, run.thread, functools.partial(self._start, run.task))
+        else:
+            answer = self._start(run.task)
+        if self._answer(answer, run.began) > _Scores.SLOW and not score:
+            self._scores.note_slow(run.task)
         if not run.claim():
             self._computing.discard(run)
             return False
@@ -234,24 +258,27 @@ class Pool(Host):
 
     def _run_alone(self, task: Task, cancellation: Cancellation | None) -> None:
         self._starting.release()
-        self._run(task, cancellation)
+        began = time.monotonic()
+        self._answer(self._scores.measure(task, None, functools.partial(self._start, task, cancellation)), began)
         self._supervisor.flush()
 
-    def _run(self, task: Task, cancellation: Cancellation | None = None) -> None:
-        began = time.monotonic()
-        cpu_before = time.thread_time()
-        is_batch = batch.is_batch(self, task)
-        answer = batch.run(self, task, start, _BATCH_TIME) if is_batch else start(self, task, cancellation)
+    def _start(self, task: Task, cancellation: Cancellation | None = None) -> Answer:
+        if task.further and batch.is_batch(self, task):
+            return batch.run(self, task, start, _BATCH_TIME)
+        return start(self, task, cancellation)
+
+    def _answer(self, answer: Answer, began: float) -> float:
+        """Queues an answer or starts its coroutine, and returns the seconds since its task began."""
         exit_if_forked()
         ended = time.monotonic()
-        self._scores.note_end(task, ended - began, cpu_before)
-        if not isinstance(answer, str):
+        if isinstance(answer, str):
+            if began > self._latest_answered_began:
+                self._latest_answered_began = began
+                self._last_sign_of_life = ended
+            self._supervisor.queue(answer)
+        else:
             self._coroutines.start(answer)
-            return
-        if began > self._latest_answered_began:
-            self._latest_answered_began = began
-            self._last_sign_of_life = ended
-        self._supervisor.queue(answer)
+        return ended - began
 
     def _keep_alive(self) -> None:
         """Lets a ping overtake, if the supervisor has heard nothing for long."""

@@ -10,7 +10,10 @@ import threading
 import traceback
 from typing import NoReturn
 
-_WORKER = os.getpid()
+# It has an element in a forked child. Asking for the process's id would be a system call in each task.
+_FORKED: list[bool] = []
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: _FORKED.append(True))
 # For how many seconds a worker that ends waits for the application's threads.
 _GRACE = 1.0
 
@@ -48,7 +51,7 @@ def crash() -> NoReturn:
 
 def exit_if_forked(error: BaseException | None = None) -> None:
     """Ends a forked child that has left its handler, with the status of a program. Only its parent may answer."""
-    if os.getpid() == _WORKER:
+    if not _FORKED:
         return
     if error is None:
         exit_now(0)

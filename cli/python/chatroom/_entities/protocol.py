@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple, Union, get_args
+from typing import Any, NamedTuple, Union, get_args
 
 VERSION = 1
 
@@ -112,20 +112,27 @@ class Task(NamedTuple):
     further: Sequence[str] = ()
 
 
-# How many fields the task of a call has, that of a job, and a further call with its `then`.
+# How many fields each task has, that of a call, that of a job, and a further call with its `then`.
+_REQUIRED = Task._fields.index("arguments")
 _OF_CALL = Task._fields.index("epoch")
 _OF_JOB = Task._fields.index("further")
 _OF_FURTHER = 11
+# What completes a task that has as many fields as the index.
+_MISSING = [[*[""] * (_OF_JOB - count), ()] for count in range(_OF_JOB + 1)]
 
 
 def parse_task(line: str) -> Task:
     """Parses a `task` message without its line feed."""
-    verb, *fields = line.split("\t")
-    if verb != TASK:
+    fields: list[Any] = line.split("\t")
+    if fields.pop(0) != TASK or len(fields) < _REQUIRED:
         raise ValueError(f"the supervisor sent {line[:40]!r}: expected `{TASK}` or `{PING}`")
-    if len(fields) <= _OF_CALL or fields[_OF_CALL] != THEN:
-        return Task(*fields[:_OF_JOB])
-    return Task._make([*fields[:_OF_CALL], *[""] * (_OF_JOB - _OF_CALL), fields[_OF_CALL:]])
+    if len(fields) > _OF_CALL and fields[_OF_CALL] == THEN:
+        fields[_OF_CALL:] = [*_MISSING[_OF_CALL][:-1], fields[_OF_CALL:]]
+    else:
+        del fields[_OF_JOB:]
+        fields += _MISSING[len(fields)]
+    # The class's own constructor is written in Python, and takes several times as long.
+    return tuple.__new__(Task, fields)
 
 
 def further_calls(task: Task) -> Iterator[list[str]]:
@@ -136,8 +143,8 @@ def further_calls(task: Task) -> Iterator[list[str]]:
 
 def further_task(first: Task, state: str, fields: list[str]) -> Task:
     """Returns the task that a further call of a batch would have by itself."""
-    call, time, origin, handler, arguments, *rest = fields
-    return Task(first.number, first.type, first.key, call, time, "0", origin, handler, arguments, state, *rest)
+    number_type_key, id_time, call, rest = first[:3], fields[:2], fields[2:5], fields[5:]
+    return tuple.__new__(Task, [*number_type_key, *id_time, "0", *call, state, *rest, *_MISSING[_OF_CALL]])
 
 
 # An effect's verb is the name of its class in lower case, and its fields follow in this order.
@@ -269,7 +276,11 @@ WIDTHS = {verb: 1 + len(kind._fields) for verb, kind in _EFFECTS.items()}
 
 def encode_effects(effects: Iterable[Effect]) -> str:
     """Returns the fields that follow `done TASK`."""
-    return "\t".join([field for effect in effects for field in (VERBS[type(effect)], *effect)])
+    fields: list[str] = []
+    for effect in effects:
+        fields.append(VERBS[type(effect)])
+        fields += effect
+    return "\t".join(fields)
 
 
 def parse_effects(text: str) -> list[Effect]:

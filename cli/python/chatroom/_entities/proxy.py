@@ -61,7 +61,8 @@ class _Proxy(Generic[E]):
                 raise wire.expected("only keyword arguments for a type that is given by name", args, name)
             else:
                 arguments = wire.dumps(INFERRED.encode(kwargs, None), wire.name(name, "handler"))
-            return Invocation(type_name(self._target), wire.name(self._key, "key"), name, arguments, signature)
+            kind = type_name(self._target) if self._kind is None else self._kind.name
+            return Invocation(kind, wire.name(self._key, "key"), name, arguments, signature)
         except wire.Mismatch as error:
             raise InvalidError(str(error)) from None
 

@@ -17,6 +17,8 @@ class Scope:
     def __init__(self, host: Host, task: protocol.Task, *, is_query: bool) -> None:
         self.host, self.task, self.is_query = host, task, is_query
         self.keeps_changes = not is_query
+        # Whether `check_change` would pass.
+        self.may_change = not is_query
         # With this lock, an effect from another thread either precedes the end or raises.
         self.lock = threading.RLock()
         # Why the run can't commit, even if the handler catches the exception that has told it so.
@@ -28,6 +30,7 @@ class Scope:
 
     def end(self, *, has_succeeded: bool) -> None:
         with self.lock:
+            self.may_change = False
             self._has_ended, self._has_succeeded = True, has_succeeded
 
     def check_change(self, what: str) -> None:

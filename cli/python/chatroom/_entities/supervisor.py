@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import sys
 import threading
 from collections import deque
@@ -30,7 +31,11 @@ class Supervisor:
         self._socket = socket
         self._on_close = on_close
         self._received: deque[str] = deque()
+        # `recv` would map and unmap this much memory each time.
+        self._buffer = memoryview(bytearray(_CHUNK))
         self._partial = b""
+        self._poll = select.poll()
+        self._poll.register(socket, select.POLLIN)
         self._unsent: deque[str] = deque()
         self._writing = threading.Lock()
         self._reading = threading.Lock()
@@ -122,12 +127,15 @@ class Supervisor:
     def _read_socket(self, flags: int) -> list[str]:
         """Passes on each `data`, and returns the other lines."""
         try:
-            arrived = self._socket.recv(_CHUNK, flags)
+            if not flags:
+                # A thread that waits in `recv` also wakes whenever the supervisor has read an answer.
+                self._poll.poll()
+            size = self._socket.recv_into(self._buffer, 0, flags)
         except ConnectionError:
-            arrived = b""
-        if not arrived:
+            size = 0
+        if not size:
             self._close()
-        complete, _, self._partial = (self._partial + arrived).rpartition(b"\n")
+        complete, _, self._partial = (self._partial + self._buffer[:size]).rpartition(b"\n")
         lines = complete.decode(errors="replace").split("\n") if complete else []
         return [line for line in lines if not self._deliver(line)] if self._has_reader else lines
 

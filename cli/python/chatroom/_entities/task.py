@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import functools
+import sys
 import weakref
 from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType, coroutine
 from typing import Any
 
 from . import hook, jobs, maps, protocol, shared, wire
-from .codec import Unknown
+from .codec import Codec, Unknown
 from .context import LATER, Context
 from .definition import EntityType, Handler
 from .host import Host
@@ -19,7 +20,7 @@ from .protocol import Effect, Task
 from .results import Result, Retry
 from .run import Answer, Run, again, failure
 from .scope import Scope
-from .tracing import Span
+from .tracing import TRACER, Span
 from .wire import Mismatch
 
 # For how many turns of the event loop a test lets a handler's tasks outlive it.
@@ -89,7 +90,8 @@ def _start(host: Host, task: Task) -> Answer:
             return _reject(host, task, protocol.NOT_FOUND, Mismatch(problem))
         try:
             arguments = handler.load_arguments(task.arguments)
-            results = _results(handler, task)
+            if handler.result is not None:
+                results = (_result(handler.result, task),)
         except Mismatch as error:
             return _reject(host, task, protocol.INVALID, error if error.path else error.within("arguments"))
     try:
@@ -119,13 +121,11 @@ def _is_reachable(handler: Handler, origin: str) -> bool:
     return (origin == protocol.CALLBACK) == (handler.result is not None)
 
 
-def _results(handler: Handler, task: Task) -> tuple[Result[Any], ...]:
-    if handler.result is None:
-        return ()
+def _result(codec: Codec, task: Task) -> Result[Any]:
     if task.code != protocol.OK:
-        return (Result(None, code=task.code, error=task.result),)
+        return Result(None, code=task.code, error=task.result)
     try:
-        return (Result(handler.result.decode(wire.loads(task.result, ""), {})),)
+        return Result(codec.decode(wire.loads(task.result, ""), {}))
     except Mismatch as error:
         raise error.within("result") from None
 
@@ -190,21 +190,21 @@ class _Call(Run):
         results: tuple[Result[Any], ...],
         arguments: dict[str, Any],
     ) -> None:
-        super().__init__(host, task)
+        Run.__init__(self, host, task)
         self._kind, self._handler, self._results, self._arguments = kind, handler, results, arguments
         self._unknown: Unknown = {}
         self._instance = kind.load(task.state, self._unknown)
         self._before = task.state or ("" if kind.has_generated_default else kind.dump(self._instance))
-        # The known fields of the state that the handler left, unless it deleted the entity.
-        self._after = ""
-        self._map_changes: list[Effect] = []
+        # The known fields of the state that the handler left and its changes of maps, if they have been computed.
+        self._outcome: tuple[str, list[Effect]] | None = None
         self._scope = Scope(host, task, is_query=handler.is_query)
-        self._span = Span(host, task)
-        self._context = Context(self._scope, kind, self._instance, self._span.traceparent)
+        self._span = Span(host, task) if TRACER in sys.modules else None
+        traceparent = task.trace if self._span is None else self._span.traceparent
+        self._context = Context(self._scope, kind, self._instance, traceparent)
         for items in self._context._maps.values():
             maps.connect(items, self._scope)
         self._initial = self._context._fields() if handler.is_query else None
-        self._reads = shared.Reads((*kind.cls.__mro__, *kind.records))
+        self._reads = shared.Reads(kind.guarded)
         self._released: weakref.ref[Any] | None = None
 
     def _call(self) -> object:
@@ -229,10 +229,14 @@ class _Call(Run):
             raise error
         self._context._check_started()
         effects = [self._reply(value)]
-        if self._task.trace not in ("", self._span.traceparent) and not self._handler.is_query:
-            effects.append(protocol.Trace(self._span.traceparent))
-        answer = _done(self._task, [*effects, *self._context._effects, *self._changes()])
-        self._span.end()
+        span = self._span
+        if span is not None and self._task.trace not in ("", span.traceparent) and not self._handler.is_query:
+            effects.append(protocol.Trace(span.traceparent))
+        effects += self._context._effects
+        effects += self._changes()
+        answer = _done(self._task, effects)
+        if span is not None:
+            span.end()
         self._release()
         return answer
 
@@ -244,14 +248,15 @@ class _Call(Run):
                 raise Mismatch("expected no assignment to a Map: use its methods, such as clear and update", place)
         if self._initial is not None:
             self._check_fields(self._initial, "expected no change in a query")
-            self._after, self._map_changes = self._kind.dump(self._instance), self._kind.map_changes(self._instance)
+            self._kind.check_attributes(self._instance)
             return []
         if (final := self._context._final_state) is not None:
             self._check_fields(final, "expected no change after ctx.delete(), which would discard it")
             return [protocol.Delete()]
-        changes = self._map_changes = self._kind.map_changes(self._instance)
+        changes = self._kind.map_changes(self._instance) if self._context._maps else []
         state = self._kind.dump(self._instance, self._unknown)
-        self._after = self._kind.dump(self._instance) if self._unknown else state
+        if not self._unknown:
+            self._outcome = state, changes
         # Only a key with a state is listed.
         if state != self._before or (changes and not self._task.state):
             return [*changes, protocol.State(state)]
@@ -277,18 +282,20 @@ class _Call(Run):
     def _release(self) -> None:
         """Lets go of the instance. If the application still holds it, it is checked when that lets go too."""
         self._released = weakref.ref(self._instance)
+        is_deleted = self._context._final_state is not None
         # The table of unknown fields holds the instance too.
         del self._instance, self._context, self._unknown
-        if self._after and (instance := self._released()) is not None:
+        if (instance := self._released()) is not None and not is_deleted:
             report = functools.partial(self._host.report, self._task)
-            outcome = self._after, self._map_changes
+            outcome = self._outcome or (self._kind.dump(instance), self._kind.map_changes(instance))
             weakref.finalize(instance, _check_unchanged, self._kind, vars(instance), *outcome, report)
 
     def _failed(self, error: BaseException) -> str:
         self._scope.end(has_succeeded=False)
         if self._scope.obstacle is not None:
             error = Retry(self._scope.obstacle)
-        self._span.end(error)
+        if self._span is not None:
+            self._span.end(error)
         answer = super()._failed(error)
         if shared_change := self._reads.end():
             self._report(shared_change)

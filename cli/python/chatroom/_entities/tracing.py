@@ -12,6 +12,9 @@ from .results import Refused, Retry
 from .run import gravest
 from .wire import describe
 
+# An application that has not imported this module has not set it up.
+TRACER = "opentelemetry.trace"
+
 
 class Span:
     """It becomes the current span of the run's context variables, which end with the run."""
@@ -20,8 +23,7 @@ class Span:
         # What the run passes on.
         self.traceparent = task.trace
         self._span: Any = None
-        # An application that has not imported the package has not set it up.
-        self._api = api = sys.modules.get("opentelemetry.trace")
+        self._api = api = sys.modules.get(TRACER)
         if api is None or not host.has_spans:
             return
         if isinstance(api.get_tracer_provider(), (api.ProxyTracerProvider, api.NoOpTracerProvider)):

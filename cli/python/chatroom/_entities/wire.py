@@ -6,6 +6,7 @@ import json
 import math
 import re
 import reprlib
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -13,8 +14,22 @@ from .protocol import MAX_DELAY, MAX_DEPTH, MAX_NAME, MAX_PAYLOAD, MAX_REASON
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
-_encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":")).encode
 _DECODER = json.JSONDecoder()
+# Takes data and a level of indentation.
+_Encoder = Callable[[object, int], Iterable[str]]
+
+
+def _encoder() -> _Encoder:
+    """Returns what writes JSON in parts. `json` makes this anew for each value, which costs more than a small value."""
+    plain = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":"))
+    try:
+        make: Callable[..., _Encoder] = vars(json.encoder)["c_make_encoder"]
+        return make(None, plain.default, json.encoder.encode_basestring, None, ":", ",", False, False, False)
+    except (KeyError, TypeError):
+        return lambda data, _: plain.iterencode(data)
+
+
+_encode = _encoder()
 
 
 class Mismatch(ValueError):
@@ -106,17 +121,20 @@ def bounded(text: str, limit: int, place: str) -> str:
 
 def dumps(data: object, place: str, limit: int = MAX_PAYLOAD) -> str:
     """Returns compact JSON."""
-    text = str(data) if type(data) is int else _encode(data)
+    text = str(data) if type(data) is int else "".join(_encode(data, 0))
     if len(text) > MAX_DEPTH:
         _check_depth(bounded(text, limit, place), data, place)
     return text
 
 
-def loads(text: str, place: str, decoder: json.JSONDecoder = _DECODER) -> Any:
-    """Parses JSON."""
+def loads(text: str, place: str, decoder: Any = _DECODER) -> Any:
+    """Parses JSON with a `json.JSONDecoder`."""
     try:
-        # The search for white space around a value takes longer than parsing a small one.
-        data, end = decoder.raw_decode(text) if text.startswith("{") else (None, -1)
+        try:
+            # The search for white space around a value takes longer than parsing a small one.
+            data, end = decoder.scan_once(text, 0)
+        except StopIteration:
+            end = -1
         if end != len(text):
             data = decoder.decode(text)
     except (ValueError, RecursionError) as error:
