@@ -22,6 +22,7 @@ we have three, and their telemetry is off. All programs and configurations are i
     workerd  Durable Objects in JavaScript, called by RPC, with SQLite on the local disk and no eviction.
     dbos     Python behind FastAPI and Uvicorn, on PostgreSQL with its defaults. A change is a workflow with one
              transaction at READ COMMITTED, a relay has a child workflow, and a read is a transaction alone.
+             `dbos-plain` has a workflow only for the relay. That is just as durable, but leaves little of DBOS.
 """
 from __future__ import annotations
 
@@ -97,26 +98,28 @@ def create(system: Running, name: str) -> None:
         call_each(system, name, row.type, "relay" if row.type == "Front" else "add", {"by": 1})
 
 
-def load(system: Running, name: str, seconds: float) -> tuple[int, int]:
-    """Runs wrk. Returns the number of replies in the measured time, and in all."""
+def load(system: Running, name: str, seconds: float) -> tuple[float, int]:
+    """Runs wrk. Returns the calls a second, and the number of all replies."""
     row = ROWS[name]
-    warm_up = seconds * WARM_UP
-    options = ["-t1", f"-c{row.clients}", f"-d{math.ceil(warm_up + seconds)}", f"--timeout={TIMEOUT}"]
-    arguments = [str(warm_up), str(seconds), str(row.keys), f"/{row.type}/{name}%d/{row.handler}", row.body]
-    command = ["wrk", *options, f"-s{SUBJECTS / 'load.lua'}", f"http://{system.host}:{PORT}", "--", *arguments]
+    options = ["-t1", f"-c{row.clients}", f"-d{math.ceil(2 * seconds) + TIMEOUT}", f"--timeout={TIMEOUT}"]
+    arguments = [seconds * WARM_UP, seconds, row.clients, row.keys, f"/{row.type}/{name}%d/{row.handler}", row.body]
+    command = ["wrk", *options, f"-s{SUBJECTS / 'load.lua'}", f"http://{system.host}:{PORT}", "--", *map(str, arguments)]
+    # wrk's lines, by their first words.
+    said: dict[str, str] = {}
     with subprocess.Popen(["stdbuf", "-oL", *command], stdout=subprocess.PIPE, text=True) as wrk:
         assert wrk.stdout
-        # wrk knows only whole seconds, but once it has printed a line, SIGINT ends it in good order.
-        wrk.stdout.readline()
-        time.sleep(warm_up + seconds)
-        wrk.send_signal(signal.SIGINT)
-        said = wrk.stdout.read()
-    if wrk.returncode != 0:
-        raise Failure(f"{name}: wrk ended with status {wrk.returncode}\n{said}")
-    measured, replies, failed = map(int, said.splitlines()[-1].split())
-    if failed:
-        raise Failure(f"{name}: {failed} requests failed\n{said}")
-    return measured, replies
+        try:
+            for line in wrk.stdout:
+                word, _, rest = line.strip().partition(" ")
+                said[word] = rest
+                # The script can't end wrk, but SIGINT does so in good order once wrk is running.
+                if word in ("Running", "rate") and "Running" in said and "rate" in said:
+                    wrk.send_signal(signal.SIGINT)
+        finally:
+            wrk.kill()
+    if "rate" not in said or said.get("failures") != "0":
+        raise Failure(f"{name}: requests failed or got no reply; wrk said {said}")
+    return float(said["rate"]), int(said["replies"])
 
 
 def check(system: Running, name: str, replies: int) -> None:
@@ -129,8 +132,7 @@ def check(system: Running, name: str, replies: int) -> None:
             values = map(int, call_each(system, name, row.type, "get", {"number": number}))
             return all(value > 0 and value % ITEMS == number % ITEMS for value in values)
 
-        if replies >= 2 * row.keys:
-            until(is_changed, f"{name}: each catalogue has its second change", TIMEOUT)
+        until(is_changed, f"{name}: each catalogue has its second change", TIMEOUT)
         return
     added = sum(call_each(system, name, "Counter", "get", {})) - row.keys
     least, most = (0, 0) if row.handler == "get" else (replies, replies + row.clients)
@@ -141,10 +143,10 @@ def check(system: Running, name: str, replies: int) -> None:
 def measure(system: Running, name: str, seconds: float) -> Sample:
     create(system, name)
     before = system.processor_times()
-    measured, replies = load(system, name, seconds)
-    cost = {role: (used - before[role]) * 1e6 / max(replies, 1) for role, used in system.processor_times().items()}
+    rate, replies = load(system, name, seconds)
+    cost = {role: (used - before[role]) * 1e6 / replies for role, used in system.processor_times().items()}
     check(system, name, replies)
-    return Sample(measured / seconds, cost)
+    return Sample(rate, cost)
 
 
 class Results:
@@ -234,7 +236,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     args = parse_arguments()
-    peers = [PEERS[name](args.peers.resolve() / name) for name in args.only if name in PEERS]
+    peers = [PEERS[name](args.peers.resolve() / name.removesuffix("-plain")) for name in args.only if name in PEERS]
     apps = {"python": SUBJECTS / "on_chatroom.py", "rust": args.rust.resolve()}
     ours = [
         Ours(apps[name.removesuffix("-no-io")], not name.endswith("-no-io"), servers, workers)

@@ -46,11 +46,10 @@ class Running:
         self.folder = folder
         self.host = host
         self.log = folder / "log"
-        self.processes: list[subprocess.Popen[bytes]] = []
-        # What must be done before the processes are killed.
-        self.cleanup = contextlib.ExitStack()
+        # Each with the signal that ends it.
+        self.processes: dict[subprocess.Popen[bytes], int] = {}
 
-    def start(self, *command: str | Path, **options: Any) -> subprocess.Popen[bytes]:
+    def start(self, *command: str | Path, stop: int = signal.SIGKILL, **options: Any) -> subprocess.Popen[bytes]:
         # No setting of the user's reaches a peer, such as a key for its makers' cloud.
         bare = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "DO_NOT_TRACK": "1",
                 "AWS_EC2_METADATA_DISABLED": "true"}
@@ -58,12 +57,13 @@ class Running:
         with self.log.open("a") as log:
             process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                                        start_new_session=True, **options)
-        self.processes.append(process)
+        self.processes[process] = stop
         return process
 
     def finish(self, *command: str | Path, **options: Any) -> None:
-        status = self.start(*command, **options).wait()
-        self.processes.pop()
+        process = self.start(*command, **options)
+        status = process.wait()
+        del self.processes[process]
         if status != 0:
             raise Failure(f"{command[0]} ended with status {status}")
 
@@ -106,8 +106,12 @@ class Running:
         return times
 
     def stop(self) -> None:
-        self.cleanup.close()
-        for pid in self.pids():
+        pids = self.pids()
+        for process, number in self.processes.items():
+            process.send_signal(number)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(10)
+        for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         for process in self.processes:
@@ -215,6 +219,7 @@ class Workerd(Peer):
 
 class Dbos(Peer):
     title = "DBOS 3.4.0"
+    OPTIONS: tuple[str, ...] = ()
     PIP = "dbos==3.4.0 sqlalchemy==2.1.10 psycopg==3.3.11 fastapi==0.170.1 uvicorn[standard]==0.58.0"
 
     @staticmethod
@@ -240,16 +245,19 @@ class Dbos(Peer):
             os.chown(system.folder, NOBODY, NOBODY)
         # `--no-sync` only shortens initdb. The server syncs each commit.
         system.finish(programs / "initdb", "--no-sync", "--auth=trust", "--username=bench", "-E", "UTF8", "state", **user)
-        server = system.start(programs / "postgres", "-D", "state", "-h", "127.0.0.1", "-k", "", **user)
         # After SIGKILL its shared memory would stay.
-        system.cleanup.callback(server.wait)
-        system.cleanup.callback(server.send_signal, signal.SIGQUIT)
+        system.start(programs / "postgres", "-D", "state", "-h", "127.0.0.1", "-k", "", stop=signal.SIGQUIT, **user)
         options = ["--quiet", "--host=127.0.0.1", "--username=bench", "--dbname=postgres"]
         system.wait_for(lambda: system.finish(programs / "pg_isready", *options), "PostgreSQL accepts connections")
-        system.start(self.python, SUBJECTS / "on_dbos.py")
+        system.start(self.python, SUBJECTS / "on_dbos.py", *self.OPTIONS)
 
 
-PEERS: dict[str, type[Peer]] = {"restate": Restate, "workerd": Workerd, "dbos": Dbos}
+class PlainDbos(Dbos):
+    title = f"{Dbos.title}, plain transactions"
+    OPTIONS = ("--plain",)
+
+
+PEERS: dict[str, type[Peer]] = {"restate": Restate, "workerd": Workerd, "dbos": Dbos, "dbos-plain": PlainDbos}
 
 
 @contextlib.contextmanager

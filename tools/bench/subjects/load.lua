@@ -1,5 +1,5 @@
 -- The load of entities.py, for one thread of wrk.
--- Arguments: seconds of warm-up, seconds to measure, the number of keys, the path, and the body.
+-- Arguments: seconds of warm-up, seconds to measure, the numbers of clients and keys, the path, and the body.
 -- The path has a %d for the key. The nth request to a key has n * STRIDE in place of a %d in the body.
 local ffi = require("ffi")
 ffi.cdef([[
@@ -16,33 +16,40 @@ local function now()
   return tonumber(time.seconds) + tonumber(time.nanoseconds) / 1e9
 end
 
-local opens, closes, keys, path, body, varies, only_thread
+local warm_at, seconds, clients, keys, path, body, varies
 local sent = 0
 local built = {}
--- Global, so that `done` can read it from the thread.
-measured = 0
-
-function setup(thread)
-  only_thread = thread
-end
+local opened_at, sent_before, is_closed
 
 function init(args)
-  opens = now() + tonumber(args[1])
-  closes = opens + tonumber(args[2])
-  keys = tonumber(args[3])
-  path = args[4]
-  body = args[5]
+  warm_at = now() + tonumber(args[1])
+  seconds = tonumber(args[2])
+  clients = tonumber(args[3])
+  keys = tonumber(args[4])
+  path = args[5]
+  body = args[6]
   varies = body:find("%%d")
   wrk.headers["Content-Type"] = "application/json"
 end
 
--- A client sends a request as soon as it has a reply, so this counts replies without the cost of a `response` hook.
-function request()
+-- A client sends a request as soon as it has a reply, so requests give the rate without the cost of a `response` hook.
+local function measure()
   local moment = now()
-  if opens <= moment and moment < closes then
-    measured = measured + 1
+  if not opened_at then
+    -- A slow system warms up for longer, or its first calls would all be in flight, and none counted.
+    if moment >= warm_at and sent > 2 * clients then
+      opened_at = moment
+      sent_before = sent
+    end
+  elseif not is_closed and moment >= opened_at + seconds then
+    is_closed = true
+    io.write(string.format("rate %f\n", (sent - sent_before) / (moment - opened_at)))
   end
+end
+
+function request()
   sent = sent + 1
+  measure()
   local key = sent % keys
   if varies or not built[key] then
     built[key] = wrk.format("POST", path:format(key), nil, body:format(math.ceil(sent / keys) * STRIDE))
@@ -52,6 +59,6 @@ end
 
 function done(summary)
   local errors = summary.errors
-  local failed = errors.connect + errors.read + errors.write + errors.status + errors.timeout
-  print(string.format("%d %d %d", only_thread:get("measured"), summary.requests, failed))
+  print("replies " .. summary.requests)
+  print("failures " .. errors.connect + errors.read + errors.write + errors.status + errors.timeout)
 end

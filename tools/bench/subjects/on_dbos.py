@@ -1,6 +1,13 @@
-"""The workloads of entities.py as workflows of DBOS, behind FastAPI. A read is a plain transaction."""
+"""The workloads of entities.py as workflows of DBOS, behind FastAPI.
+
+A read is a plain transaction. With --plain, so is every change but the relay.
+"""
+import contextlib
+import sys
+from collections.abc import AsyncIterator
 from typing import Any
 
+import anyio.to_thread
 import uvicorn
 from dbos import DBOS, SQLAlchemyDatasource
 from fastapi import FastAPI
@@ -8,13 +15,22 @@ from sqlalchemy import text
 
 ITEMS = 2000
 DATABASE = "postgresql+psycopg://bench@127.0.0.1:5432/postgres"
-# FastAPI has this many threads, and each gets a connection in both pools.
-THREADS = 40
+# Each has a connection in both pools. With FastAPI's default of 40, a workflow takes more processor time.
+THREADS = 8
 
 DBOS(config={"name": "bench", "system_database_url": DATABASE, "sys_db_pool_size": THREADS, "enable_otlp": False,
              "log_level": "WARNING"})
 source = SQLAlchemyDatasource.create(DATABASE, engine_kwargs={"pool_size": THREADS})
-app = FastAPI()
+workflow = (lambda function: function) if "--plain" in sys.argv else DBOS.workflow()
+
+
+@contextlib.asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+    anyio.to_thread.current_default_thread_limiter().total_tokens = THREADS
+    yield
+
+
+app = FastAPI(lifespan=lifespan)
 
 
 # Under the default, SERIALIZABLE, writers of one row would abort each other.
@@ -26,7 +42,7 @@ def execute(statement: str, **values: object) -> Any:
 
 
 @app.post("/Counter/{key}/add")
-@DBOS.workflow()
+@workflow
 def add(key: str, body: dict[str, int]) -> Any:
     return execute("INSERT INTO counters VALUES (:key, :by) ON CONFLICT (key) "
                    "DO UPDATE SET count = counters.count + :by RETURNING count", key=key, by=body["by"])
@@ -38,13 +54,13 @@ def get_count(key: str) -> Any:
 
 
 @app.post("/Catalogue/{key}/fill")
-@DBOS.workflow()
+@workflow
 def fill(key: str) -> None:
     execute("INSERT INTO items SELECT :key, generate_series(0, :last), :value", key=key, last=ITEMS - 1, value=f"{0:64}")
 
 
 @app.post("/Catalogue/{key}/change")
-@DBOS.workflow()
+@workflow
 def change(key: str, body: dict[str, int]) -> None:
     number = body["number"]
     execute("UPDATE items SET value = :value WHERE key = :key AND item = :item",
