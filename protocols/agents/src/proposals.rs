@@ -5,6 +5,8 @@
 //! *stream*, in which each has a *position*: the sender's epoch and a sequence number. An *epoch*
 //! identifies one history of a state, and changes when the state is lost.
 
+mod queue;
+
 use crate::bounds::Bounds;
 use crate::clock::LogClock;
 use crate::codec::Write;
@@ -15,12 +17,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_consensus::{Bytes, checksum};
 use chatroom_machine::{Duration, Instant};
+use queue::{Lane, Queue};
 
-/// The size in bytes beyond which a value gets no more entries.
-const MAX_VALUE: usize = 48 << 10;
-/// The maximum size of the queue in bytes. Further messages are dropped, and their senders
-/// retransmit them.
-const MAX_QUEUE: usize = 4 << 20;
 /// How long an acknowledgement waits to share a value with other entries, which saves a disk write.
 const ACK_DELAY: Duration = Duration::from_millis(100);
 /// Once this many acknowledgements are waiting, they are proposed without further delay.
@@ -47,9 +45,7 @@ pub(crate) enum Pause {
 
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
-    /// The encoded entries that wait to be proposed.
-    queue: VecDeque<Vec<u8>>,
-    size: usize,
+    queue: Queue,
     /// The last message queued under this leadership, by (receiving bucket, sender).
     admitted: BTreeMap<(u16, Endpoint), Position>,
     /// Acknowledgements that wait to be logged, by (sending bucket, receiver). The oldest arrived
@@ -154,7 +150,12 @@ impl Proposals {
         applied: Position,
         entry: Vec<u8>,
     ) {
-        if !self.has_room(&entry) {
+        let lane = if from.is_agent() {
+            Lane::Others
+        } else {
+            Lane::Clients
+        };
+        if !self.queue.has_room(lane, &entry) {
             return;
         }
         let known = self.admitted.entry((bucket, from)).or_default();
@@ -164,17 +165,16 @@ impl Proposals {
             applied.max(*known)
         };
         if known.admit(at, after) {
-            self.push(entry);
+            self.queue.push(lane, entry);
         }
     }
 
     pub(crate) const fn has_room(&self, entry: &[u8]) -> bool {
-        self.size + entry.len() <= MAX_QUEUE
+        self.queue.has_room(Lane::Others, entry)
     }
 
     pub(crate) fn push(&mut self, entry: Vec<u8>) {
-        self.size += entry.len();
-        self.queue.push_back(entry);
+        self.queue.push(Lane::Others, entry);
     }
 
     /// Forgets which messages to a bucket were queued, so that their retransmissions are accepted.
@@ -275,7 +275,7 @@ impl Proposals {
             return None;
         }
         (self.last, self.wants_time) = (self.clock.time(now), false);
-        let mut value = Vec::with_capacity(self.size.min(MAX_VALUE) + 64);
+        let mut value = Vec::with_capacity(self.queue.next_size() + 64);
         value.number(self.last);
         let is_audited = self.format.max(state.format) >= Format::V1;
         if is_audited {
@@ -318,14 +318,8 @@ impl Proposals {
         while let Some(((bucket, by), at)) = self.acks.pop_first() {
             Entry::Ack { bucket, by, at }.write(&mut value);
         }
-        while !self.is_draining
-            && let Some(entry) = self.queue.pop_front()
-        {
-            self.size -= entry.len();
-            value.extend_from_slice(&entry);
-            if value.len() >= MAX_VALUE {
-                break;
-            }
+        if !self.is_draining {
+            self.queue.fill(&mut value);
         }
         if is_audited {
             self.log = Some(checksum::add(log, &value));
