@@ -8,7 +8,7 @@
 //!
 //! This crate does not depend on the simulator. It reaches protocols through a `dyn` trait, so it
 //! is compiled once.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 #![deny(missing_docs)]
 // These macros panic if the stream is closed. Use `output` to print.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -58,6 +58,8 @@ mod grid;
 mod grid_command;
 #[cfg(unix)]
 mod grid_file;
+#[cfg(unix)]
+mod heap;
 #[cfg(unix)]
 mod hints;
 #[cfg(unix)]

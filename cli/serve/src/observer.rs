@@ -6,6 +6,7 @@
 //!   twice, is explained at most once a minute for each reason and peer.
 
 use crate::grid::{PeerTracker, StartConfig};
+use crate::heap;
 use crate::hints::{self, ServerInfo};
 use crate::liveness::Monitored;
 use crate::metrics::Metrics;
@@ -214,6 +215,9 @@ impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
         let (level, admitted) = (kind.level, self.admits(kind));
         if let Some(metrics) = &self.metrics {
             metrics.record(event);
+        }
+        if kind.what == heap::SHRUNK {
+            heap::trim();
         }
         match event {
             NodeEvent::Up { peer, conn } => {

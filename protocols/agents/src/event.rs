@@ -199,6 +199,13 @@ pub enum AgentsEvent {
         /// The server that passes the messages on.
         relay: u32,
     },
+    /// The states of this server's replicas have shrunk so far that the process should return its
+    /// free memory to the system.
+    #[non_exhaustive]
+    Shrunk {
+        /// By how many bytes of their quotas.
+        bytes: u64,
+    },
 }
 
 impl Event for AgentsEvent {
@@ -206,6 +213,7 @@ impl Event for AgentsEvent {
         match self {
             Self::Leading { .. }
             | Self::Restored { .. }
+            | Self::Shrunk { .. }
             | Self::Asked { .. }
             | Self::InSession { .. }
             | Self::Answered { .. }
@@ -240,6 +248,7 @@ impl Event for AgentsEvent {
             Self::Receiving { .. } => ("receiving", None),
             Self::Tunnel { peer, .. } => ("tunnel", Some(*peer)),
             Self::Restored { .. } => ("restored", None),
+            Self::Shrunk { .. } => ("shrunk", None),
             Self::Asked { .. } => ("asked", None),
             Self::InSession { .. } => ("in_session", None),
             Self::Answered { .. } => ("answered", None),
@@ -303,6 +312,7 @@ impl fmt::Display for AgentsEvent {
             Self::Restored { agent, shard } => {
                 write!(f, "{agent}, shard {shard}, goes on with a peer's state")
             }
+            Self::Shrunk { bytes } => write!(f, "the states have shrunk by {} KiB", bytes >> 10),
             Self::Asked {
                 sender,
                 agent,

@@ -484,6 +484,7 @@ impl Reference {
             | AgentsEvent::Panicked { .. }
             | AgentsEvent::Receiving { .. }
             | AgentsEvent::Tunnel { .. }
+            | AgentsEvent::Shrunk { .. }
             | AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
             | AgentsEvent::Differs { .. } => {}

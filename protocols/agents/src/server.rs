@@ -89,7 +89,7 @@ use report::Report;
 use setup::Setup;
 use shutdown::Shutdown;
 use storage::Storage;
-use usage::usage_warnings;
+use usage::{Peak, usage_warnings};
 use versions::Versions;
 
 /// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`,
@@ -127,6 +127,7 @@ pub struct Agents {
     versions: Versions,
     membership: Membership,
     storage: Storage,
+    peak: Peak,
     preload: Preload,
     /// Set once the server is asked to stop.
     shutdown: Option<Shutdown>,
@@ -226,6 +227,7 @@ impl Protocol for Agents {
             versions: Versions::default(),
             membership: Membership::default(),
             storage: Storage::new(config.limits.high_water),
+            peak: Peak::default(),
             preload: Preload::default(),
             shutdown: None,
         }

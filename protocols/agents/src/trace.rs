@@ -145,6 +145,7 @@ impl AgentsEvent {
             | Self::Read { .. }
             | Self::Receiving { .. }
             | Self::Tunnel { .. }
+            | Self::Shrunk { .. }
             | Self::Restored { .. } => return None,
         }
         Some(out)

@@ -123,6 +123,7 @@ impl Agents {
             self.versions.has_news = true;
             self.look_for_done(cx);
         }
+        self.peak.review(cx, &mut self.groups);
         for agent in self.clients().tick_requests(cx) {
             self.answer_warnings
                 .warn(cx, &self.groups.directory, agent, NO_ANSWER);
