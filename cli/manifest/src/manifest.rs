@@ -53,6 +53,12 @@ impl Manifest {
         (self.tasks.keys()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
     }
 
+    /// Returns whether the code has a type whose handlers do no I/O.
+    #[must_use]
+    pub fn is_free_of_io(&self, entity_type: &str) -> bool {
+        self.types.get(entity_type).is_some_and(|it| !it.io)
+    }
+
     /// Fails with the reason if a type only keeps jobs, and so has no entity to call. Its name does
     /// not tell, since that of an entity type may have the same prefix.
     pub fn check_has_entities(&self, entity_type: &str) -> Result<(), String> {
@@ -92,17 +98,31 @@ impl Function {
 }
 
 /// An entity type.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Type {
     /// The version to which the code converts older states, if it converts any.
     pub upgrades_to: Option<u64>,
+    /// Whether its handlers may do I/O. Otherwise servers run them in batches.
+    pub io: bool,
     /// The indexed fields.
     pub indexes: Vec<Index>,
     /// The fields that are maps.
     pub maps: Vec<String>,
     /// The handlers that clients may call, by name.
     pub handlers: BTreeMap<String, Handler>,
+}
+
+impl Default for Type {
+    fn default() -> Self {
+        Self {
+            upgrades_to: None,
+            io: true,
+            indexes: Vec::new(),
+            maps: Vec::new(),
+            handlers: BTreeMap::new(),
+        }
+    }
 }
 
 impl Type {
@@ -134,6 +154,7 @@ impl Type {
         let declaration = Declaration {
             entity_type: name,
             queries: self.queries().collect(),
+            io: self.io,
             indexes: find::Index::parse_all(&indexes).expect("the manifest was checked"),
         };
         Request::Declare(declaration).encode(tag)
@@ -200,10 +221,10 @@ mod tests {
             "Order": {"upgrades_to": 2, "indexes": [{"field": "total", "collation": "decimal"}]}}}"#;
         let types = Manifest::parse(json).unwrap().types;
         let declared = |name: &str| types[name].declaration(name, "7").replace('\t', "|");
-        assert_eq!(declared("Cart"), "declare|7|Cart|get");
+        assert_eq!(declared("Cart"), "declare|7|Cart|get|1");
         assert_eq!(
             declared("Order"),
-            "declare|7|Order||total|decimal|null|$version|plain|1"
+            "declare|7|Order||1|total|decimal|null|$version|plain|1"
         );
     }
 

@@ -31,7 +31,7 @@ use crate::task::{Overrun, Task};
 use crate::workers::{Source, WorkerId, Workers, unexpected};
 use chatroom_entity_protocol::limits::{MAX_CRASHES, MAX_REPORT};
 use chatroom_entity_protocol::{
-    Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
+    CallEffects, Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
 };
 use chatroom_manifest::{Manifest, next_date};
 use chatroom_serve::output::shell_word;
@@ -278,8 +278,11 @@ impl Pool {
         };
         let ends_head_start = number == worker.last_number && !worker.unsent.is_empty();
         task.overrun = None;
-        let failure = check_report(report).err().map(|why| failed(&why));
-        let report = (failure.as_deref()).map_or(report, |effects| Report::Done { effects });
+        let checked = check_report(report).map_err(|why| failed(&why));
+        let report = match &checked {
+            Ok(report) => *report,
+            Err(effects) => Report::Done { effects },
+        };
         if let Some(claim) = task.reader {
             self.claims.report_to(io, &task, claim, report);
             self.enqueue_again(io, [task].into_iter());
@@ -558,7 +561,13 @@ impl Pool {
         while worker.has_room(self.concurrency)
             && let Some(task) = queue.pop_front()
         {
-            worker.run(io, task, self.now + self.call_timeout);
+            // The server may have sent it for the code before a deploy.
+            let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);
+            if task.is_early && !self.manifest.as_ref().is_some_and(is_allowed) {
+                self.claims.hand_back(io, task, "the type may do I/O");
+            } else {
+                worker.run(io, task, self.now + self.call_timeout);
+            }
         }
     }
 
@@ -631,7 +640,8 @@ impl Pool {
 }
 
 /// Checks what a server can't: a report that is too large to reach it, and the rules of schedules.
-fn check_report(report: Report<'_>) -> Result<(), String> {
+/// A batch ends before a call that breaks them, which then fails alone.
+fn check_report(report: Report<'_>) -> Result<Report<'_>, String> {
     let size = report.rest().len();
     if size > MAX_REPORT {
         return Err(format!(
@@ -642,13 +652,21 @@ fn check_report(report: Report<'_>) -> Result<(), String> {
     if let Report::Done { effects } = report
         && effects.contains("every\t")
     {
-        for effect in Effect::parse_all(effects).unwrap_or_default() {
-            if let Effect::Every { schedule, .. } = effect {
-                next_date(schedule, schedule.from)?;
+        let mut earlier = None;
+        for call in CallEffects::parse_each(effects).flatten() {
+            for effect in call.effects {
+                if let Effect::Every { schedule, .. } = effect
+                    && let Err(why) = next_date(schedule, schedule.from)
+                {
+                    return earlier.ok_or(why);
+                }
             }
+            earlier = Some(Report::Done {
+                effects: call.so_far,
+            });
         }
     }
-    Ok(())
+    Ok(report)
 }
 
 /// Returns the effects of a call that has failed.

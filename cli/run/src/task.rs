@@ -20,6 +20,10 @@ pub(crate) struct Task {
     /// that a handler is told, so tasks with equal fields can share a run.
     pub(crate) fields: Rc<str>,
     pub(crate) origin: OriginKind,
+    /// Whether its call is not in the log yet.
+    pub(crate) is_early: bool,
+    /// Whether it is early or has several calls. If it fails, its server sends the first call alone.
+    pub(crate) is_tentative: bool,
     /// How often the call has been reported as `crashed`.
     pub(crate) crashes: u64,
     /// What became of its last run, if that did not end in time.
@@ -30,19 +34,21 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn parse(fields: &str) -> Option<Self> {
-        let task = protocol::Task::parse(fields).ok()?;
+        let batch = protocol::Batch::parse(fields).ok()?;
         Some(Self {
             fields: fields.into(),
-            origin: task.origin.kind(),
-            crashes: task.crashes,
+            origin: batch.first.origin.kind(),
+            is_early: batch.is_early,
+            is_tentative: batch.is_tentative(),
+            crashes: batch.first.crashes,
             overrun: None,
             reader: None,
         })
     }
 
-    /// Returns whether it is in no log, and so never comes again.
+    /// Returns whether it never comes again.
     pub(crate) const fn is_transient(&self) -> bool {
-        matches!(self.origin, OriginKind::Query | OriginKind::Authorize)
+        self.is_tentative || matches!(self.origin, OriginKind::Query | OriginKind::Authorize)
     }
 
     /// Returns the entity's type, its key, and the handler.

@@ -6,10 +6,13 @@
 //! 3. A server sends the call and the key's state to a worker, and logs the result with the ticket.
 //! 4. The result applies only if the ticket is still valid. So one of a handler's runs takes effect.
 //!
+//! Handlers without I/O may also run ahead of the log, in [`batches`].
+//!
 //! States, arguments and results are opaque text, except to [`indexes`], and [`chatroom_entity_protocol`] parses the messages
 //! that carry them. Servers validate a request before they log it. Logs are replayed, so a change to
 //! what a message does here needs a new [`Format`](crate::format::Format).
 
+mod batches;
 mod chores;
 mod collation;
 mod dated;
@@ -56,6 +59,7 @@ pub(crate) use idempotency::{EXPECTED_RETENTION, RETENTION, parse_retention};
 pub(crate) use indexes::Definition;
 pub(crate) use inspect::list_prefix;
 pub(crate) use search::{search, still_building};
+pub(crate) use sizes::OVERHEAD;
 
 use crate::agent::{Agent, Key, Origin, Turn};
 use crate::agent_type::AgentType;
@@ -162,6 +166,7 @@ impl Entities {
                 Report::Crashed { reason } => self.back_off(turn, key, Setback::Crashed, reason),
             },
             Command::NoRoom { key, reason, .. } => self.hold_off(turn, key, reason),
+            Command::Early { key, run } => self.commit_early(turn, key, run),
             Command::Index(index) => self.add_index(turn, index),
             Command::Unindex { field } => self.drop_index(turn, field),
             Command::Date { today } => self.fire_dates(turn, today),

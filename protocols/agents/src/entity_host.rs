@@ -14,6 +14,8 @@
 //!
 //! A call of a handler that only reads takes a shorter way, through [`queries`].
 //!
+//! If a type does no I/O, a task may have [`batches`] of calls, and one for an idle entity runs [`early`].
+//!
 //! Jobs and timers for dates take another way, through the [`agenda`].
 //!
 //! Nothing here must survive a crash. Clients repeat their requests, and a ticket stays valid until
@@ -22,10 +24,12 @@
 //! [`EntityHost`] owns its state, and knows the rest of its server only as a [`Server`].
 
 mod agenda;
+mod batches;
 mod calls;
 mod connections;
 mod declarations;
 mod dispatch;
+mod early;
 mod executors;
 mod finds;
 mod gauges;
@@ -51,7 +55,8 @@ use crate::reply::Reply;
 use agenda::Agenda;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use calls::{Calls, EntityRequest};
+use batches::entity_of;
+use calls::{Calls, EntityRequest, Unlogged};
 use chatroom_core::ErrorCode;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
@@ -67,9 +72,9 @@ use finds::Finding;
 use indexer::Indexer;
 use listings::Listings;
 use queries::Queries;
-use recent::{Ended, RecentRuns, Verdict};
+use recent::RecentRuns;
 use reports::Checker;
-use supervisors::Supervisors;
+use supervisors::{Supervisors, Work};
 
 /// The interval of the *sweep*, which looks for timeouts. Timeouts count sweeps instead of time, so
 /// that a server which was paused does not blame others.
@@ -190,11 +195,8 @@ impl EntityHost {
                 };
                 if Queries::can_run(server, &self.supervisors, &self.declarations, &request) {
                     self.queries.start(cx, server, waiter, request)?;
-                } else if let Some(logged) =
-                    self.calls
-                        .submit(cx, server, connections, waiter, &request)?
-                {
-                    self.recent.note_request(cx.now(), server, &request, logged);
+                } else if !self.start_early(cx, server, waiter, &request) {
+                    self.submit(cx, server, waiter, &request)?;
                 }
             }
             Request::Keys { filter, after, .. } => {
@@ -232,8 +234,13 @@ impl EntityHost {
                 connections.answer(cx, waiter, OK);
             }
             Request::Bye => {
+                // A retry that was logged after the goodbye would take effect again.
+                self.dispatcher
+                    .early
+                    .release_all(|client| client == waiter.client);
+                self.submit_released(cx, server);
                 self.calls.visits.say_goodbye(cx, server, waiter.client);
-                connections.answer(cx, waiter, OK);
+                self.connections.answer(cx, waiter, OK);
             }
             Request::Work { window, types } => {
                 self.supervisors.enlist(waiter.client, window, &types);
@@ -241,6 +248,70 @@ impl EntityHost {
             }
         }
         Ok(None)
+    }
+
+    fn is_free_of_io(&self, server: &impl Server, request: &EntityRequest<'_>) -> bool {
+        (self.declarations).is_free_of_io(&server.directory().agents[request.agent].name)
+    }
+
+    /// Returns whether a request has begun to run early.
+    fn start_early(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        waiter: &Waiter,
+        request: &EntityRequest<'_>,
+    ) -> bool {
+        self.submit_released(cx, server);
+        self.is_free_of_io(server, request) && {
+            let runners = (&self.executors, &mut self.supervisors);
+            (self
+                .dispatcher
+                .early
+                .start(cx, server, runners, waiter, request))
+            .is_some()
+        }
+    }
+
+    /// Logs a request, after any earlier call of its entity.
+    fn submit(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        waiter: &Waiter,
+        request: &EntityRequest<'_>,
+    ) -> Result<(), Failure> {
+        self.dispatcher.early.make_way(server, request);
+        self.submit_released(cx, server);
+        if let Some(logged) =
+            (self.calls).submit(cx, server, &mut self.connections, waiter, request)?
+        {
+            self.recent.note_request(cx.now(), server, request, logged);
+            if self.is_free_of_io(server, request) {
+                let (number, address) = logged;
+                self.dispatcher
+                    .early
+                    .begin_logging(number, entity_of(address, request.key));
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs calls that were not to be logged yet, or not at all.
+    fn submit_all(&mut self, cx: &mut Cx<'_>, server: &mut impl Server, calls: Vec<Unlogged>) {
+        for call in calls {
+            let request = call.request(server);
+            let submitted =
+                request.and_then(|request| self.submit(cx, server, &call.waiter, &request));
+            if let Err(failure) = submitted {
+                self.connections.fail(cx, &call.waiter, &failure);
+            }
+        }
+    }
+
+    fn submit_released(&mut self, cx: &mut Cx<'_>, server: &mut impl Server) {
+        let calls = self.dispatcher.early.take_due();
+        self.submit_all(cx, server, calls);
     }
 
     /// Returns the result of a running handler's read. Only the call that has the ticket changes an
@@ -264,8 +335,13 @@ impl EntityHost {
             self.supervisors.run(client, id).and_then(|run| {
                 let shard = server.local_shard(run.address)?;
                 let epoch = shard.state.buckets[&run.address.bucket].epoch;
-                (epoch == run.ticket.epoch && shard.entities.is_valid(run.ticket.number))
-                    .then(|| shard.entities.read(epoch, &run.key, read, size))
+                let is_current = match run.work {
+                    Work::Queued { ticket, .. } => {
+                        epoch == ticket.epoch && shard.entities.is_valid(ticket.number)
+                    }
+                    Work::Early => self.dispatcher.early.is_current(run, shard),
+                };
+                is_current.then(|| shard.entities.read(epoch, &run.key, read, size))
             })
         };
         let reason = "the task is over, or this server lacks the entity as the task has seen it";
@@ -305,16 +381,38 @@ impl EntityHost {
             run: &run,
             coming: self.dispatcher.growth_of(group),
         };
-        let (command, growth) = checker.command_for(cx, report);
-        let task = shard.entities.task(&shard.agent.name, &run.key);
-        let ended = task
-            .filter(|_| shard.entities.is_valid(run.ticket.number))
-            .map(|task| Ended::new(&task, run.began, cx.now(), Verdict::of_command(&command)));
-        let request = server.submit(cx, client, run.address, command.as_bytes());
-        if let Some(ended) = ended {
-            self.recent.begin_logging(request, ended);
+        let entry = match (run.work, report) {
+            (Work::Early, Ok(Report::Done { effects })) => {
+                self.dispatcher.early.entry_for(cx, &checker, effects)
+            }
+            (Work::Early, _)
+            | (
+                Work::Queued { calls: 2.., .. },
+                Ok(Report::Again { .. } | Report::Crashed { .. }),
+            ) => None,
+            (Work::Queued { ticket, calls }, report) => {
+                Some(checker.entry_for(cx, (ticket, calls), report))
+            }
+        };
+        let sent = match run.work {
+            Work::Queued { calls, .. } => calls,
+            Work::Early => 1,
+        };
+        let ended = entry.as_ref().map_or(0, |entry| entry.runs.len().max(1));
+        self.dispatcher
+            .sizes
+            .note(run.address, &run.key, sent, ended);
+        let Some(entry) = entry else {
+            return self.dispatcher.release([run]);
+        };
+        if matches!(run.work, Work::Early) {
+            self.dispatcher.early.release(run.entity());
+            self.submit_released(cx, server);
         }
-        self.dispatcher.begin_logging(request, run, group, growth);
+        let request = server.submit(cx, client, run.address, entry.command.as_bytes());
+        self.recent.begin_logging(request, entry.runs);
+        self.dispatcher
+            .begin_logging(request, run, group, entry.growth);
     }
 
     /// Handles the reply to a request that the host has [submitted](Server::submit).
@@ -326,6 +424,7 @@ impl EntityHost {
         reply: Reply,
     ) {
         self.indexer.end_logging(request);
+        self.dispatcher.early.end_logging(request);
         self.recent.end_logging(request, &reply);
         if !self.dispatcher.end_logging(server, request)
             && !self.agenda.end_logging(request, &reply)
@@ -398,18 +497,16 @@ impl EntityHost {
             .review(cx, server, &self.executors, supervisors, declarations);
         self.queries
             .dispatch(cx, server, connections, supervisors, declarations);
-        for open in self.queries.take_diverted() {
-            let submitted = open.request(server).and_then(|request| {
-                self.calls
-                    .submit(cx, server, connections, &open.waiter, &request)
-            });
-            if let Err(failure) = submitted {
-                connections.fail(cx, &open.waiter, &failure);
-            }
-        }
-        let changed = self
-            .dispatcher
-            .dispatch(cx, server, &self.executors, &mut self.supervisors);
+        let diverted = self.queries.take_diverted();
+        self.submit_released(cx, server);
+        self.submit_all(cx, server, diverted);
+        let changed = self.dispatcher.dispatch(
+            cx,
+            server,
+            &self.executors,
+            &mut self.supervisors,
+            &self.declarations,
+        );
         self.agenda
             .serve(cx, server, &self.executors, &mut self.supervisors, changed);
     }
@@ -430,6 +527,10 @@ impl EntityHost {
         self.indexer.sweep(server, &self.executors);
         self.dispatcher.release(self.supervisors.sweep());
         self.dispatcher.release_unsettled();
+        self.dispatcher.sizes.sweep(server);
+        // A slow handler must not keep its call from being accepted.
+        self.dispatcher.early.release_all(|_| true);
+        self.submit_released(cx, server);
         self.agenda.sweep();
         self.recent.sweep(cx.now());
         let is_needed = self.connections.have_open() || self.supervisors.are_present();

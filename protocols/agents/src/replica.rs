@@ -199,6 +199,11 @@ impl Replica {
             }
     }
 
+    /// Returns its estimate of log time in microseconds, which is not before any value that it has applied.
+    pub(crate) fn log_time(&self, now: Instant) -> u64 {
+        self.proposals.clock.time(now)
+    }
+
     /// Returns whether entities' calls are worth running from this replica's state: it has caught
     /// up with the log, and the log would not refuse their results.
     pub(crate) fn takes_results(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The messages in the log of a shard of entities. The second field of each is the key by which it
 //! is routed, unless its server logs it for a bucket of its own choice.
 
+use crate::batch::EarlyRun;
 use crate::dates::Plan;
 use crate::fields::{Fields, Invocation};
 use crate::find::Index;
@@ -11,6 +12,7 @@ use crate::report::{Report, ReportKind};
 use core::fmt;
 
 const NO_ROOM: &str = "full";
+const EARLY: &str = "early";
 const FORGET: &str = "forget";
 const DATE: &str = "date";
 const PLAN: &str = "plan";
@@ -69,6 +71,13 @@ pub enum Command<'a> {
         /// What is full, for people.
         reason: &'a str,
     },
+    /// Ends the oldest call of an entity, if a handler has run on just what that call would see.
+    Early {
+        /// The entity.
+        key: &'a str,
+        /// What the handler has seen and done.
+        run: EarlyRun<'a>,
+    },
     /// Builds an index in a bucket, in place of another one of the same field.
     Index(Index<'a>),
     /// Drops an index of a bucket.
@@ -123,6 +132,10 @@ impl<'a> Command<'a> {
                 ticket: Ticket::parse(&mut fields)?,
                 reason: fields.text(),
             }),
+            EARLY if syntax >= Syntax::V3 => Ok(Self::Early {
+                key,
+                run: EarlyRun::parse(fields)?,
+            }),
             INDEX if syntax >= Syntax::V3 => Index::parse(key, &mut fields).map(Self::Index),
             UNINDEX if syntax >= Syntax::V3 => Ok(Self::Unindex { field: key }),
             DATE if syntax >= Syntax::V3 => Ok(Self::Date {
@@ -175,6 +188,7 @@ impl fmt::Display for Command<'_> {
                 ticket,
                 reason,
             } => write!(f, "{NO_ROOM}\t{key}\t{ticket}\t{reason}"),
+            Self::Early { key, run } => write!(f, "{EARLY}\t{key}\t{run}"),
             Self::Index(index) => write!(f, "{INDEX}\t{index}"),
             Self::Unindex { field } => write!(f, "{UNINDEX}\t{field}"),
             Self::Date { today } => write!(f, "{DATE}\t{today}"),

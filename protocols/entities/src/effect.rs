@@ -1,5 +1,6 @@
 //! What a handler has done. The effects of one run commit together.
 
+use crate::batch::THEN;
 use crate::dates::Schedule;
 use crate::fields::{Fields, Invocation, Optional};
 use crate::job::Policy;
@@ -149,10 +150,22 @@ impl EffectKind {
 impl<'a> Effect<'a> {
     /// Parses all effects of one run of a handler, and checks that they end the call once.
     pub fn parse_all(text: &'a str) -> Result<Vec<Self>, Failure> {
-        let mut fields = Fields::new(text);
+        Self::parse_until(&mut Fields::new(text), Fields::is_empty)
+    }
+
+    /// The same for one call of a batch.
+    pub(crate) fn parse_call(fields: &mut Fields<'a>) -> Result<Vec<Self>, Failure> {
+        Self::parse_until(fields, |mut rest| rest.is_empty() || rest.text() == THEN)
+    }
+
+    fn parse_until(
+        fields: &mut Fields<'a>,
+        is_end: impl Fn(Fields<'a>) -> bool,
+    ) -> Result<Vec<Self>, Failure> {
+        let text = fields.rest();
         let mut effects = Vec::new();
-        while !fields.is_empty() {
-            effects.push(Self::parse(&mut fields)?);
+        while !is_end(*fields) {
+            effects.push(Self::parse(fields)?);
         }
         let mut endings = effects
             .iter()

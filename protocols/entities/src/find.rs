@@ -78,6 +78,8 @@ pub struct Declaration<'a> {
     pub entity_type: &'a str,
     /// The handlers that only read. Their names have no spaces.
     pub queries: Vec<&'a str>,
+    /// Whether its handlers may do I/O. Otherwise they may run in a [`Batch`](crate::Batch).
+    pub io: bool,
     /// Its indexes.
     pub indexes: Vec<Index<'a>>,
 }
@@ -87,6 +89,7 @@ impl<'a> Declaration<'a> {
         Ok(Self {
             entity_type: fields.name("entity type")?,
             queries: fields.text().split_whitespace().collect(),
+            io: fields.text() != "0",
             indexes: Index::parse_all(fields.rest())?,
         })
     }
@@ -94,7 +97,8 @@ impl<'a> Declaration<'a> {
 
 impl fmt::Display for Declaration<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\t{}", self.entity_type, self.queries.join(" "))?;
+        let (queries, io) = (self.queries.join(" "), u8::from(self.io));
+        write!(f, "{}\t{queries}\t{io}", self.entity_type)?;
         (self.indexes.iter()).try_for_each(|index| write!(f, "\t{index}"))
     }
 }

@@ -9,7 +9,7 @@
 //! | --- | --- | --- |
 //! | client or supervisor | server | [`Request`], read as an [`Inbound`] |
 //! | server | client or supervisor | [`Reply`], with the fields in [`reply`] |
-//! | server | supervisor | [`Assignment`] of a [`Task`], [`read::Data`], [`dates::When`] |
+//! | server | supervisor | [`Assignment`] of a [`Task`] or a [`Batch`], [`read::Data`], [`dates::When`] |
 //! | supervisor | worker | [`ToWorker`] |
 //! | worker | supervisor | [`Hello`], then [`FromWorker`] with each [`Effect`] |
 //! | supervisor | server | [`Report`], read as an [`Inbound`] |
@@ -29,6 +29,7 @@
 extern crate alloc;
 
 pub mod activity;
+mod batch;
 mod command;
 pub mod dates;
 mod effect;
@@ -52,6 +53,7 @@ mod wakeup;
 mod words;
 mod worker;
 
+pub use batch::{Batch, CallEffects, EarlyRun, THEN};
 pub use command::{AgentCall, Command, Ticket};
 pub use effect::{Effect, EffectKind};
 pub use fields::{Fields, Invocation, is_name};

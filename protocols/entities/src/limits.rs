@@ -31,6 +31,8 @@ pub const MAX_BACKOFF: Duration = Duration::from_secs(10);
 pub const MAX_CRASHES: u64 = 3;
 /// How many tasks a supervisor may have at a time.
 pub const MAX_WINDOW: usize = 4_096;
+/// How many calls one task may have.
+pub const MAX_BATCH: usize = 256;
 /// How many requests one connection may have open.
 pub const MAX_OPEN: usize = 1 << 16;
 /// How long a server holds a request for events while there are none.

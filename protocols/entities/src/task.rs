@@ -74,18 +74,37 @@ pub struct Task<'a> {
 impl<'a> Task<'a> {
     /// Parses the task of an [`Assignment`]. Its server has checked the limits.
     pub fn parse(task: &'a str) -> Result<Self, Failure> {
-        let mut fields = Fields::new(task);
-        let entity_type = fields.text();
-        let key = fields.text();
+        Self::read(&mut Fields::new(task))
+    }
+
+    pub(crate) fn read(fields: &mut Fields<'a>) -> Result<Self, Failure> {
+        let entity = (fields.text(), fields.text());
+        Self::read_call(fields, entity, true)
+    }
+
+    /// Reads a further call of the same entity.
+    pub(crate) fn read_further(&self, fields: &mut Fields<'a>) -> Result<Self, Failure> {
+        Self::read_call(fields, (self.entity_type, self.key), false)
+    }
+
+    fn read_call(
+        fields: &mut Fields<'a>,
+        (entity_type, key): (&'a str, &'a str),
+        is_first: bool,
+    ) -> Result<Self, Failure> {
         let id = fields.text();
         let time = fields.number("time")?;
-        let crashes = fields.number("crashes")?;
+        let crashes = if is_first {
+            fields.number("crashes")?
+        } else {
+            0
+        };
         let origin = OriginKind::parse(fields.text());
         let invocation = Invocation {
             handler: fields.text(),
             arguments: fields.text(),
         };
-        let state = fields.text();
+        let state = if is_first { fields.text() } else { "" };
         let result = Outcome::from_fields(fields.text(), fields.text());
         let lineage = Lineage {
             caller: fields.text(),
@@ -100,7 +119,7 @@ impl<'a> Task<'a> {
                 result.unwrap_or_else(|unknown| Outcome::Error(Code::Failed, unknown.reason)),
             ),
             Some(OriginKind::Query) => Origin::Query,
-            Some(OriginKind::Job) => Origin::Job(Attempt::parse(&mut fields)?),
+            Some(OriginKind::Job) => Origin::Job(Attempt::parse(fields)?),
             Some(OriginKind::Authorize) => Origin::Authorize,
             Some(OriginKind::Unknown) | None => Origin::Unknown,
         };
@@ -117,10 +136,9 @@ impl<'a> Task<'a> {
             date,
         })
     }
-}
 
-impl fmt::Display for Task<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Writes the fields up to the state, and a tab.
+    pub(crate) fn write_to_state(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             entity_type,
             key,
@@ -130,11 +148,22 @@ impl fmt::Display for Task<'_> {
             origin,
             invocation,
             state,
-            lineage,
-            date,
+            ..
         } = self;
         write!(f, "{entity_type}\t{key}\t{id}\t{time}\t{crashes}\t")?;
-        write!(f, "{}\t{invocation}\t{state}\t", origin.kind())?;
+        write!(f, "{}\t{invocation}\t{state}\t", origin.kind())
+    }
+}
+
+impl fmt::Display for Task<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            origin,
+            lineage,
+            date,
+            ..
+        } = self;
+        self.write_to_state(f)?;
         if let Origin::Callback(result) = origin {
             result.fmt(f)?;
         } else {

@@ -128,7 +128,8 @@ impl Claims {
         self.close(io, task, Report::Again { reason });
     }
 
-    /// Returns the tasks for which a server waits. The others leave the pool.
+    /// Returns the tasks for which a server waits. The others leave the pool, as do tentative ones: only
+    /// a single call of the log may go to a worker with unknown code, or be blamed for a crash.
     pub(super) fn keep_claimed(
         &mut self,
         io: &mut impl Io,
@@ -136,7 +137,7 @@ impl Claims {
     ) -> VecDeque<Task> {
         let mut kept = VecDeque::new();
         for task in tasks {
-            if self.is_claimed(&task) {
+            if self.is_claimed(&task) && !task.is_tentative {
                 kept.push_back(task);
             } else {
                 self.hand_back(io, task, "");

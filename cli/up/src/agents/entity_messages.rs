@@ -1,7 +1,7 @@
 //! Rewrites the tab-separated messages of entities, as servers trace them, for people to read.
 
 use chatroom_entity_protocol::{
-    AgentCall, Command, Effect, Fields, Invocation, Operation, Outcome, Report, Syntax,
+    AgentCall, Command, Effect, Fields, Invocation, Operation, Outcome, Report, Syntax, THEN,
     UnknownCode, Wakeup,
 };
 
@@ -30,6 +30,9 @@ pub(super) fn readable(message: &[u8]) -> Option<String> {
             Report::Again { reason } => format!("{key} will retry: {reason}"),
             Report::Crashed { reason } => format!("{key} crashed: {reason}"),
         },
+        Ok(Command::Early { key, run }) => {
+            format!("{key} finished: {}", readable_effects(run.effects))
+        }
         Ok(Command::Index(_) | Command::Unindex { .. }) => return None,
         Ok(Command::Date { .. } | Command::Plan { .. }) => return None,
         Err(_) if message == Wakeup::Alarm.to_string() => return None,
@@ -54,6 +57,10 @@ fn readable_effects(effects: &str) -> String {
     let mut shown = Vec::new();
     while !fields.is_empty() {
         let rest = fields.rest();
+        if Fields::new(rest).text() == THEN {
+            shown.push(format!("{} {}", fields.text(), fields.text()));
+            continue;
+        }
         match Effect::parse(&mut fields) {
             Ok(Effect::Send {
                 route,

@@ -14,30 +14,43 @@ use alloc::format;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::limits::MAX_PENDING;
-use chatroom_entity_protocol::{AgentCall, Code, Effect, Failure, Outcome};
+use chatroom_entity_protocol::{AgentCall, CallEffects, Code, Effect, Failure, Outcome};
 
 impl Entities {
-    /// Ends the oldest call of `key` with these encoded effects, and starts the next one.
+    /// Ends the oldest call of `key` with these encoded effects, and any further calls of its batch.
+    /// Then starts the next one.
     pub(super) fn commit(&mut self, turn: &mut Turn<'_>, key: &str, effects: &str) {
-        match Effect::parse_all(effects) {
-            Ok(effects) => self.end_oldest(turn, key, &effects),
+        let mut runs = CallEffects::parse_each(effects);
+        match runs.next().expect("there is a first call") {
+            Ok(first) => {
+                let call = self.take_call(&Kind::Call.key(key));
+                self.end_call(turn, key, Call::decode(&call), &first.effects);
+                self.commit_further(turn, key, runs.flatten());
+                self.start_oldest(key);
+            }
             Err(failure) => self.fail_oldest(turn, key, failure.code, &failure.plain_reason()),
         }
     }
 
     pub(super) fn fail_oldest(&mut self, turn: &mut Turn<'_>, key: &str, code: Code, reason: &str) {
-        self.end_oldest(turn, key, &[Effect::Return(Outcome::Error(code, reason))]);
+        let call = self.take_call(&Kind::Call.key(key));
+        self.finish(turn, key, Call::decode(&call), Outcome::Error(code, reason));
+        self.start_oldest(key);
     }
 
-    fn end_oldest(&mut self, turn: &mut Turn<'_>, key: &str, effects: &[Effect<'_>]) {
-        let call = self.take_call(&Kind::Call.key(key));
-        let call = Call::decode(&call);
+    /// Ends a call that was taken from its mailbox.
+    pub(super) fn end_call(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &str,
+        call: Call<'_>,
+        effects: &[Effect<'_>],
+    ) {
         if let [Effect::Return(result)] = effects {
             self.finish(turn, key, call, *result);
         } else {
             self.apply(turn, key, &call, effects);
         }
-        self.start_oldest(key);
     }
 
     /// Ends a call that has no effect beside its result, as any that fails.

@@ -79,6 +79,14 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         "submitted-result-lost",
         created_by(|| with(Bug::SubmittedResultLost)),
     ),
+    (
+        "early-result-on-stale-state",
+        created_by(|| with(Bug::EarlyResultOnStaleState)),
+    ),
+    (
+        "batch-ignores-call-ids",
+        created_by(|| with(Bug::BatchIgnoresCallIds)),
+    ),
 ];
 
 const fn created_by(new: fn() -> Box<dyn AnyAgent>) -> AgentType {

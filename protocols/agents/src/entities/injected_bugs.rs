@@ -53,6 +53,10 @@ pub(super) enum Bug {
     StaleQuery,
     /// A query reads items and events that were committed after its state.
     QueryReadsLater,
+    /// The effects of an early run apply although its entity has changed since.
+    EarlyResultOnStaleState,
+    /// The further effects of a batch apply although their call has left the mailbox.
+    BatchIgnoresCallIds,
 }
 
 impl Entities {

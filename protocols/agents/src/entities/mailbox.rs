@@ -177,6 +177,22 @@ impl<'a> Call<'a> {
         out
     }
 
+    /// Returns its first attempt, without a state.
+    pub(super) const fn task(&self, entity_type: &'a str, key: &'a str) -> Task<'a> {
+        Task {
+            entity_type,
+            key,
+            id: self.id,
+            time: self.time,
+            crashes: 0,
+            origin: self.caller.origin(),
+            invocation: self.invocation,
+            state: "",
+            lineage: self.details.lineage,
+            date: self.details.date,
+        }
+    }
+
     pub(super) fn decode(mut from: &'a [u8]) -> Self {
         let mut read = || {
             Some(Self {
@@ -367,18 +383,10 @@ impl Entities {
 
     /// Returns what a worker needs to run the oldest call of a key.
     pub(crate) fn task<'a>(&'a self, entity_type: &'a str, key: &'a str) -> Option<Task<'a>> {
-        let call = self.oldest_call(key)?;
         Some(Task {
-            entity_type,
-            key,
-            id: call.id,
-            time: call.time,
             crashes: self.head(key)?.crashes,
-            origin: call.caller.origin(),
-            invocation: call.invocation,
             state: self.state(key),
-            lineage: call.details.lineage,
-            date: call.details.date,
+            ..self.oldest_call(key)?.task(entity_type, key)
         })
     }
 

@@ -7,6 +7,7 @@ use super::records::{Kind, OVERHEAD, name_of, text};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
+use crate::keys::hash;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
@@ -55,6 +56,12 @@ impl Entities {
         records.map_while(|mut pair| Some((name_of(pair.key), Map::read(&mut pair.value)?)))
     }
 
+    /// Returns a number for each map of an entity, which changes with each commit that changes the map.
+    pub(super) fn map_versions(&self, key: &str) -> impl Iterator<Item = u64> {
+        let records = self.records.with_prefix(Kind::Map.key(key));
+        records.map(|pair| hash(pair.value))
+    }
+
     /// Returns each map of an entity with all its items.
     #[cfg(not(feature = "_server-only"))]
     pub(super) fn whole_maps<'a>(
@@ -96,6 +103,8 @@ impl Entities {
         let mut encoded = Vec::new();
         encoded.number(map.generation);
         encoded.number(map.bytes as u64);
+        // Each commit needs a new number for its call or its ticket, so this tells its changes apart.
+        encoded.number(self.last_number);
         self.records.put(&record, &encoded);
     }
 

@@ -4,7 +4,7 @@ use chatroom_entity_protocol::Invocation;
 
 /// About how many bytes a call, message, timer, event or result takes beside its text. All count
 /// alike, so that a call which only sets a timer or passes a message on does not grow the shard.
-pub(super) const OVERHEAD: usize = 64;
+pub(crate) const OVERHEAD: usize = 64;
 
 pub(super) const fn size_of_text(text: &str) -> usize {
     OVERHEAD + text.len()

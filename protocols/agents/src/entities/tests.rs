@@ -1,5 +1,6 @@
 //! The limits and expiry of entities' records, with `|` in place of tabs.
 
+mod batches;
 mod callers;
 mod dates;
 mod dead_letters;

@@ -19,7 +19,9 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_entity_protocol::limits::EVENTS_WAIT;
 use chatroom_entity_protocol::reply::Events;
-use chatroom_entity_protocol::{After, CallId, Code, Failure, Operation, Outcome, Position};
+use chatroom_entity_protocol::{
+    After, CallId, ClientCall, Code, Command, Failure, Operation, Outcome, Position, Syntax,
+};
 
 /// For how many sweeps a call and a poll wait before their client is told to ask again.
 const CALL_SWEEPS: u64 = 10;
@@ -42,6 +44,38 @@ pub(super) struct EntityRequest<'a> {
     pub(super) operation: Operation<'a>,
     /// What is logged for it.
     pub(super) command: String,
+}
+
+/// A client's call that is not in the log, and has no reply yet.
+#[derive(Clone, Debug)]
+pub(super) struct Unlogged {
+    pub(super) waiter: Waiter,
+    pub(super) address: BucketAddress,
+    /// What would be logged for it.
+    pub(super) command: String,
+}
+
+impl Unlogged {
+    /// Returns the key and the call.
+    pub(super) fn parse(&self) -> (&str, ClientCall<'_>) {
+        let command = Command::parse(self.command.as_bytes(), Syntax::V3);
+        let call = command.ok().and_then(Command::call);
+        call.expect("it was parsed as a call")
+    }
+
+    /// Returns the call as a request for the log, unless its type was removed.
+    pub(super) fn request(&self, server: &impl Server) -> Result<EntityRequest<'_>, Failure> {
+        let Some(agent) = server.directory().agent(self.address.agent) else {
+            return Err(Failure::new(Code::Unavailable, "the type was removed"));
+        };
+        let (key, call) = self.parse();
+        Ok(EntityRequest {
+            agent,
+            key,
+            operation: Operation::Call(call),
+            command: self.command.clone(),
+        })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,6 +222,7 @@ impl Calls {
         }
         if let Operation::Call(call) = request.operation
             && let CallId::Numbered { client, .. } = call.id
+            && connections.contains(waiter.client)
         {
             self.visits.note(waiter.client, client, address);
         }

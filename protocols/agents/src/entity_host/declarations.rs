@@ -1,4 +1,5 @@
-//! What the code of this server's supervisors declares of each type: its queries and its indexes.
+//! What the code of this server's supervisors declares of each type: its queries, its indexes,
+//! and whether it does I/O.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -14,6 +15,7 @@ pub(super) struct Declarations(BTreeMap<String, Vec<Declared>>);
 struct Declared {
     supervisor: Conn,
     queries: BTreeSet<String>,
+    io: bool,
     /// Each field with its collation and its default.
     indexes: Vec<(String, Collation, String)>,
 }
@@ -31,6 +33,7 @@ impl Declarations {
                 .iter()
                 .map(|&name| name.into())
                 .collect(),
+            io: declaration.io,
             indexes: indexes
                 .map(|index| (index.field.into(), index.collation, index.default.into()))
                 .collect(),
@@ -53,6 +56,12 @@ impl Declarations {
         let all = self.0.get(entity_type).into_iter().flatten();
         all.filter(move |declared| declared.queries.contains(handler))
             .map(|declared| declared.supervisor)
+    }
+
+    /// Returns whether a type is declared, and no supervisor's code for it does I/O.
+    pub(super) fn is_free_of_io(&self, entity_type: &str) -> bool {
+        let all = self.0.get(entity_type);
+        all.is_some_and(|all| all.iter().all(|declared| !declared.io))
     }
 
     /// Returns the latest declaration of each indexed field, or `None` if no supervisor has declared

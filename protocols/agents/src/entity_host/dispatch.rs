@@ -4,20 +4,20 @@
 //! applied. This server only remembers which tickets it has handed out, so a new leader, or the new
 //! owner of a bucket of keys, needs nothing from the old one.
 
-use super::connections::send;
+use super::batches::{BatchSizes, entity_of, send_task};
+use super::declarations::Declarations;
+use super::early::EarlyRuns;
 use super::executors::Executors;
-use super::server::Server;
-use super::supervisors::{Run, Supervisors};
+use super::server::{Server, Shard};
+use super::supervisors::{Run, Supervisors, Work};
 use crate::agent::BucketAddress;
-use crate::entities::traces::trace_of;
 use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::GroupId;
 use crate::replica::Replica;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::ToString;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::{Assignment, Ticket};
+use chatroom_entity_protocol::{Batch, Ticket};
 use core::ops::Bound::{Excluded, Unbounded};
 
 /// A run whose report is on its way through the log.
@@ -44,6 +44,8 @@ pub(super) struct Dispatcher {
     cursor: (GroupId, u16),
     /// Whether tickets were released, so that unchanged buckets may have some to hand out.
     must_rescan: bool,
+    pub(super) sizes: BatchSizes,
+    pub(super) early: EarlyRuns,
 }
 
 impl Dispatcher {
@@ -55,6 +57,7 @@ impl Dispatcher {
         server: &mut impl Server,
         executors: &Executors,
         supervisors: &mut Supervisors,
+        declarations: &Declarations,
     ) -> Vec<(GroupId, u16)> {
         if !supervisors.are_present() {
             return Vec::new();
@@ -70,7 +73,7 @@ impl Dispatcher {
             };
             let is_done = match server.directory().find_group(id) {
                 Some(group) if executors.is_local(server, group) => {
-                    self.dispatch_bucket(cx, server, supervisors, group, bucket)
+                    self.dispatch_bucket(cx, server, supervisors, declarations, (group, bucket))
                 }
                 Some(group) => {
                     // All buckets are looked at again when this server next executes the group.
@@ -123,8 +126,8 @@ impl Dispatcher {
         cx: &mut Cx<'_>,
         server: &impl Server,
         supervisors: &mut Supervisors,
-        group: usize,
-        bucket: u16,
+        declarations: &Declarations,
+        (group, bucket): (usize, u16),
     ) -> bool {
         let Some(Replica { state, .. }) = server.replica(group) else {
             return true;
@@ -138,29 +141,46 @@ impl Dispatcher {
             bucket,
         };
         let epoch = state.buckets[&bucket].epoch;
+        let shard = Shard {
+            agent,
+            group: server.directory().group(group).id,
+            state,
+            entities,
+        };
+        let batches = state.format >= Format::V3 && declarations.is_free_of_io(&agent.name);
         for (number, key) in entities.tickets() {
             let ticket = Ticket { epoch, number };
-            if self.taken.contains(&(address, ticket)) {
+            if self.taken.contains(&(address, ticket)) || self.early.covers(entity_of(address, key))
+            {
                 continue;
             }
+            let further = if batches {
+                self.sizes.further(shard, address, key)
+            } else {
+                Vec::new()
+            };
             let run = Run {
                 address,
                 key: key.into(),
-                ticket,
+                work: Work::Queued {
+                    ticket,
+                    calls: 1 + further.len(),
+                },
                 began: cx.now(),
             };
             let Some((client, id)) = supervisors.assign(cx, &agent.name, run) else {
                 return false;
             };
             self.taken.insert((address, ticket));
-            let mut task = entities
+            let first = entities
                 .task(&agent.name, key)
                 .expect("a ticket has a call");
-            let trace = trace_of(task.id, task.lineage.trace);
-            if state.format >= Format::V3 {
-                task.lineage.trace = &trace;
-            }
-            send(cx, client, Assignment { id, task }.to_string().into());
+            let batch = Batch {
+                first,
+                is_early: false,
+                further,
+            };
+            send_task(cx, (client, id), batch, state.format);
         }
         true
     }
@@ -181,11 +201,15 @@ impl Dispatcher {
             0 => self.growth.remove(&group),
             left => self.growth.insert(group, left),
         };
+        let Work::Queued { ticket, .. } = run.work else {
+            self.release([run]);
+            return true;
+        };
         let shard = server.local_shard(run.address);
-        if shard.is_none_or(|shard| shard.entities.is_valid(run.ticket.number)) {
+        if shard.is_none_or(|shard| shard.entities.is_valid(ticket.number)) {
             self.unsettled.push(run);
         } else {
-            self.taken.remove(&(run.address, run.ticket));
+            self.taken.remove(&(run.address, ticket));
         }
         true
     }
@@ -197,8 +221,12 @@ impl Dispatcher {
     /// Lets the calls of `runs` be handed out again, if their tickets are still valid.
     pub(super) fn release(&mut self, runs: impl IntoIterator<Item = Run>) {
         for run in runs {
-            self.taken.remove(&(run.address, run.ticket));
-            self.must_rescan = true;
+            if let Work::Queued { ticket, .. } = run.work {
+                self.taken.remove(&(run.address, ticket));
+                self.must_rescan = true;
+            } else if let Some(group) = self.early.end(run.entity()) {
+                self.backlog.insert((group, run.address.bucket));
+            }
         }
     }
 

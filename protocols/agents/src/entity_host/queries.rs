@@ -11,7 +11,7 @@
 //! like any other. A query has no effect, so whatever else goes wrong, its client repeats it.
 
 use super::Waiter;
-use super::calls::EntityRequest;
+use super::calls::{EntityRequest, Unlogged};
 use super::connections::{Connections, send};
 use super::declarations::Declarations;
 use super::recent::{Ended, Verdict};
@@ -30,8 +30,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::read::Read;
 use chatroom_entity_protocol::{
-    Assignment, ClientCall, Code, Command, Effect, Failure, Operation, Origin, Outcome, Report,
-    Syntax, Task, TaskId,
+    Assignment, Code, Effect, Failure, Operation, Origin, Outcome, Report, Task, TaskId,
 };
 use chatroom_machine::{Conn, Instant};
 
@@ -51,19 +50,16 @@ pub(super) struct Queries {
     waiting: VecDeque<(Open, Sighting)>,
     running: BTreeMap<TaskId, Running>,
     /// Those that must be logged after all.
-    diverted: Vec<Open>,
+    diverted: Vec<Unlogged>,
     /// The total [size](Open::size) of all but the last.
     bytes: usize,
 }
 
 /// A client's call that has no reply yet.
 #[derive(Debug)]
-pub(super) struct Open {
-    pub(super) waiter: Waiter,
+struct Open {
+    call: Unlogged,
     entity_type: Arc<str>,
-    address: BucketAddress,
-    /// What would be logged for it.
-    command: String,
     id: String,
     /// The bytes that it counts against [`MAX_BYTES`].
     size: usize,
@@ -71,14 +67,8 @@ pub(super) struct Open {
 }
 
 impl Open {
-    fn call(&self) -> (&str, ClientCall<'_>) {
-        let command = Command::parse(self.command.as_bytes(), Syntax::V3);
-        let call = command.ok().and_then(Command::call);
-        call.expect("it was parsed as a call")
-    }
-
     fn task<'a>(&'a self, time: u64, state: &'a str) -> Task<'a> {
-        let (key, call) = self.call();
+        let (key, call) = self.call.parse();
         Task {
             entity_type: &self.entity_type,
             key,
@@ -91,20 +81,6 @@ impl Open {
             lineage: call.lineage,
             date: None,
         }
-    }
-
-    /// Returns the call as a request for the log, unless its type was removed.
-    pub(super) fn request(&self, server: &impl Server) -> Result<EntityRequest<'_>, Failure> {
-        let Some(agent) = server.directory().agent(self.address.agent) else {
-            return Err(Failure::new(Code::Unavailable, "the type was removed"));
-        };
-        let (key, call) = self.call();
-        Ok(EntityRequest {
-            agent,
-            key,
-            operation: Operation::Call(call),
-            command: self.command.clone(),
-        })
     }
 }
 
@@ -158,17 +134,19 @@ impl Queries {
         let batch = server.query(cx, group..group + 1, &query);
         self.bytes += request.command.len();
         let open = Open {
-            waiter: waiter.clone(),
             entity_type: Arc::clone(&server.directory().agents[request.agent].name),
-            address,
             id: format!("q{}-{batch}", server.id()),
             size: request.command.len(),
-            command: request.command,
+            call: Unlogged {
+                waiter: waiter.clone(),
+                address,
+                command: request.command,
+            },
             sweeps: 0,
         };
         if let Some(shard) = server.local_shard(address)
             && shard.entities.injects_stale_queries()
-            && let Some(sighting) = shard.state.sight(address.bucket, &open.command)
+            && let Some(sighting) = shard.state.sight(address.bucket, &open.call.command)
         {
             self.waiting.push_back((open, sighting));
         } else {
@@ -212,17 +190,17 @@ impl Queries {
 
     fn divert(&mut self, open: Open) {
         self.bytes -= open.size;
-        self.diverted.push(open);
+        self.diverted.push(open.call);
     }
 
     /// Returns the calls that must go through the log.
-    pub(super) fn take_diverted(&mut self) -> Vec<Open> {
+    pub(super) fn take_diverted(&mut self) -> Vec<Unlogged> {
         core::mem::take(&mut self.diverted)
     }
 
     fn fail(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, open: &Open, why: &Failure) {
         self.bytes -= open.size;
-        connections.fail(cx, &open.waiter, why);
+        connections.fail(cx, &open.call.waiter, why);
     }
 
     /// Ends the queries of lost supervisors, and hands out those that wait.
@@ -244,7 +222,7 @@ impl Queries {
         while !supervisors.are_busy_with_queries(cx)
             && let Some((open, sighting)) = self.waiting.pop_front()
         {
-            let handler = open.call().1.invocation.handler;
+            let handler = open.call.parse().1.invocation.handler;
             let candidates = declarations.with_query(&open.entity_type, handler);
             let able = candidates.filter(|id| supervisors.takes_queries(*id, &open.entity_type));
             let able = Vec::from_iter(able);
@@ -267,8 +245,8 @@ impl Queries {
         mut open: Open,
         sighting: &Sighting,
     ) {
-        let shard = server.local_shard(open.address);
-        let snapshot = match shard.filter(|shard| is_as_new(shard, open.address, sighting)) {
+        let shard = server.local_shard(open.call.address);
+        let snapshot = match shard.filter(|shard| is_as_new(shard, open.call.address, sighting)) {
             Some(shard) => Some((sighting.epoch, shard.entities.clone())),
             None if sighting.handled == 0 => Some((sighting.epoch, Entities::default())),
             None => None,
@@ -276,7 +254,7 @@ impl Queries {
         // The batch's number repeats after a restart, but the log's time does not.
         open.id += &format!("-{:x}", sighting.now);
         let state = match &snapshot {
-            Some((_, entities)) => entities.state(open.call().0),
+            Some((_, entities)) => entities.state(open.call.parse().0),
             None => &sighting.state,
         };
         let mut task = open.task(sighting.now / 1_000, state);
@@ -304,11 +282,11 @@ impl Queries {
         let running = self.running.get_mut(&id)?;
         running.needs_log = running.snapshot.is_none();
         let (epoch, snapshot) = running.snapshot.as_ref()?;
-        let entities = match server.local_shard(running.open.address) {
+        let entities = match server.local_shard(running.open.call.address) {
             Some(shard) if snapshot.injects_late_reads() => shard.entities,
             Some(_) | None => snapshot,
         };
-        Some(entities.read(*epoch, running.open.call().0, read, size))
+        Some(entities.read(*epoch, running.open.call.parse().0, read, size))
     }
 
     /// Answers a query's client, and returns the run that has ended.
@@ -332,11 +310,11 @@ impl Queries {
         let checked = report.and_then(|report| Ok((result_of(report)?, report)));
         let verdict = match &checked {
             Ok((result, report)) => {
-                connections.answer(cx, &open.waiter, result);
+                connections.answer(cx, &open.call.waiter, result);
                 Verdict::of_report(*report)
             }
             Err(Failure { reason, .. }) => {
-                connections.fail(cx, &open.waiter, &Failure::new(Code::Failed, reason));
+                connections.fail(cx, &open.call.waiter, &Failure::new(Code::Failed, reason));
                 Verdict::of_result(Outcome::Error(Code::Failed, reason))
             }
         };
@@ -349,7 +327,7 @@ impl Queries {
         let mut age = |open: &mut Open, most, why: fn() -> Failure| {
             open.sweeps += 1;
             if open.sweeps >= most {
-                expired.push((open.waiter.clone(), why()));
+                expired.push((open.call.waiter.clone(), why()));
                 self.bytes -= open.size;
             }
             open.sweeps < most

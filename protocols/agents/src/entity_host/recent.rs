@@ -9,13 +9,13 @@ use crate::entities::traces::{span_of, trace_of};
 use crate::reply::Reply;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_entity_protocol::activity::Recent;
 use chatroom_entity_protocol::job::Ending;
 use chatroom_entity_protocol::limits::LEASE;
 use chatroom_entity_protocol::reply::OK;
 use chatroom_entity_protocol::{
-    Code, Command, Effect, EffectKind, Fields, Operation, Outcome, Report, ReportKind, Syntax,
-    Task, Ticket,
+    Code, Effect, EffectKind, Fields, Operation, Outcome, Report, ReportKind, Task, Ticket,
 };
 use chatroom_machine::Instant;
 
@@ -32,7 +32,7 @@ pub(super) struct RecentRuns {
     runs: VecDeque<Ended>,
     bytes: usize,
     /// The runs whose reports are on their way through the log, by request number.
-    logging: BTreeMap<u64, Ended>,
+    logging: BTreeMap<u64, Vec<Ended>>,
     /// When each attempt of a job was first held through this server, and when last.
     attempts: BTreeMap<(BucketAddress, Ticket), (Instant, Instant)>,
     /// A supervisor's date, and when it has told it.
@@ -70,27 +70,23 @@ impl<'a> Verdict<'a> {
         let Report::Done { effects } = report else {
             return Self::new(report.kind().name(), report.rest());
         };
+        Self::of_effects(&Effect::parse_all(effects).unwrap_or_default())
+    }
+
+    pub(super) fn of_effects(effects: &[Effect<'a>]) -> Self {
         let mut verdict = Self::new(EffectKind::Defer.name(), "");
         let mut trace = "";
-        let mut fields = Fields::new(effects);
-        while !fields.is_empty()
-            && let Ok(effect) = Effect::parse(&mut fields)
-        {
-            if let Effect::Return(result) = effect {
+        for effect in effects {
+            if let Effect::Return(result) = *effect {
                 verdict = Self::of_result(result);
-            } else if let Effect::Trace(own) = effect {
+            } else if let Effect::Trace(own) = *effect {
                 trace = own;
             }
         }
         Self { trace, ..verdict }
     }
 
-    /// Takes what is logged for a report, which may differ from what the supervisor has sent.
-    pub(super) fn of_command(command: &'a str) -> Self {
-        let command = Command::parse(command.as_bytes(), Syntax::V3);
-        if let Ok(Command::Report { report, .. }) = command {
-            return Self::of_report(report);
-        }
+    pub(super) fn of_full_shard() -> Self {
         Self::new(Code::Full.name(), "the shard has no room for its effects")
     }
 
@@ -202,7 +198,7 @@ impl RecentRuns {
             && let Some(task) = entities.job_task(&agent.name, request.key, lease.ticket)
         {
             let run = Ended::new(&task, began, now, Verdict::of_ending(ending));
-            self.begin_logging(number, run);
+            self.begin_logging(number, [run].into());
         }
     }
 
@@ -211,16 +207,18 @@ impl RecentRuns {
             .retain(|_, (_, held)| u128::from(now.since(*held).as_micros()) < LEASE.as_micros());
     }
 
-    /// Notes a run that counts once the log has taken the request `number`.
-    pub(super) fn begin_logging(&mut self, number: u64, run: Ended) {
-        self.logging.insert(number, run);
+    /// Notes runs that count once the log has taken the request `number`.
+    pub(super) fn begin_logging(&mut self, number: u64, runs: Vec<Ended>) {
+        self.logging.insert(number, runs);
     }
 
     pub(super) fn end_logging(&mut self, number: u64, reply: &Reply) {
-        if let Some(run) = self.logging.remove(&number)
+        if let Some(runs) = self.logging.remove(&number)
             && matches!(reply, Reply::Text(Some(_)))
         {
-            self.add(run);
+            for run in runs {
+                self.add(run);
+            }
         }
     }
 

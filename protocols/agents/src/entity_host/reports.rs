@@ -1,17 +1,22 @@
 //! Checks a supervisor's report against the local replica, and decides what is logged for it.
 
+use super::recent::{Ended, Verdict};
 use super::server::Shard;
 use super::supervisors::{Run, Supervisor};
 use crate::directory::Agent;
+use crate::entities::OVERHEAD;
 use crate::entities::quota::no_room;
 use crate::event::{AgentsEvent, Cx};
 use crate::types::Store;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
-use chatroom_entity_protocol::{Code, Command, Effect, Failure, Outcome, Report, is_type_name};
+use chatroom_entity_protocol::{
+    CallEffects, Code, Command, Effect, Failure, Outcome, Report, Ticket, is_type_name,
+};
 
 /// Why a report is not logged as it is.
 enum Objection {
@@ -39,16 +44,32 @@ pub(super) struct Checker<'a> {
     pub(super) coming: usize,
 }
 
+/// What is logged for a report.
+pub(super) struct Entry {
+    pub(super) command: String,
+    /// By how many bytes it grows the shard.
+    pub(super) growth: usize,
+    /// The runs that it ends, for people to look at.
+    pub(super) runs: Vec<Ended>,
+}
+
 impl Checker<'_> {
-    /// Returns the command to log, and by how many bytes it grows the shard.
-    pub(super) fn command_for(
+    /// Decides what to log for the report on the oldest `calls` of a mailbox.
+    pub(super) fn entry_for(
         &self,
         cx: &mut Cx<'_>,
+        (ticket, calls): (Ticket, usize),
         report: Result<Report<'_>, Failure>,
-    ) -> (String, usize) {
-        let Run {
-            ref key, ticket, ..
-        } = *self.run;
+    ) -> Entry {
+        let key = &self.run.key;
+        let Shard {
+            agent, entities, ..
+        } = self.shard;
+        let (began, now) = (self.run.began, cx.now());
+        let first = (entities.task(&agent.name, key)).filter(|_| entities.is_valid(ticket.number));
+        let first_run = |verdict: Verdict<'_>| {
+            Vec::from_iter(first.map(|task| Ended::new(&task, began, now, verdict)))
+        };
         let encode = |report: Report<'_>| {
             Command::Report {
                 key,
@@ -57,33 +78,88 @@ impl Checker<'_> {
             }
             .to_string()
         };
+        let plain = |report: Report<'_>| Entry {
+            command: encode(report),
+            growth: 0,
+            runs: first_run(Verdict::of_report(report)),
+        };
         let checked = report.map_err(Objection::Invalid).and_then(|report| {
-            let growth = match report {
-                Report::Done { effects } => self.check_effects(effects)?,
-                Report::Again { .. } | Report::Crashed { .. } => 0,
+            let Report::Done { effects } = report else {
+                return Ok(plain(report));
             };
-            Ok((encode(report), growth))
+            let mut ended = CallEffects::parse_each(effects);
+            let oldest = ended.next().expect("there is a first call")?;
+            let mut growth = self.check_effects(&oldest.effects)?;
+            let mut runs = first_run(Verdict::of_effects(&oldest.effects));
+            let mut effects = oldest.so_far;
+            if calls > 1 && first.is_some() {
+                let tasks = entities.further_tasks(&agent.name, key).take(calls - 1);
+                for (task, call) in tasks.zip(ended.flatten()) {
+                    let size = call.so_far.len() - effects.len();
+                    let checked = self.check_tentative(&call.effects, size, growth);
+                    let Some(bytes) = checked.filter(|_| call.id == task.id) else {
+                        break;
+                    };
+                    growth += bytes;
+                    effects = call.so_far;
+                    runs.push(Ended::new(
+                        &task,
+                        began,
+                        now,
+                        Verdict::of_effects(&call.effects),
+                    ));
+                }
+            }
+            let command = encode(Report::Done { effects });
+            Ok(Entry {
+                command,
+                growth,
+                runs,
+            })
         });
-        let command = match checked {
-            Ok(accepted) => return accepted,
-            Err(Objection::Invalid(failure)) => {
+        checked.unwrap_or_else(|objection| match objection {
+            Objection::Invalid(failure) => {
                 self.warn(cx, "failed", &failure.reason);
                 let reason = failure.plain_reason();
                 let effects = Effect::Return(Outcome::Error(Code::Failed, &reason)).to_string();
-                encode(Report::Done { effects: &effects })
+                plain(Report::Done { effects: &effects })
             }
-            Err(Objection::NotYet(Failure { ref reason, .. })) => {
+            Objection::NotYet(Failure { ref reason, .. }) => {
                 self.warn(cx, "waits", reason);
-                encode(Report::Again { reason })
+                plain(Report::Again { reason })
             }
-            Err(Objection::NoRoom(ref reason)) => Command::NoRoom {
-                key,
-                ticket,
-                reason,
+            Objection::NoRoom(ref reason) => Entry {
+                command: Command::NoRoom {
+                    key,
+                    ticket,
+                    reason,
+                }
+                .to_string(),
+                growth: 0,
+                runs: first_run(Verdict::of_full_shard()),
+            },
+        })
+    }
+
+    /// Checks the effects of a call that has no ticket, whose text has `size` bytes, and which follows
+    /// `earlier` bytes of growth. Returns a bound on its own growth, or `None` if there is any doubt.
+    /// The call then runs again with a ticket, and is judged exactly.
+    pub(super) fn check_tentative(
+        &self,
+        effects: &[Effect<'_>],
+        size: usize,
+        earlier: usize,
+    ) -> Option<usize> {
+        self.check_routes(effects).ok()?;
+        let mut growth = size + 2 * OVERHEAD * effects.len();
+        for effect in effects {
+            if let Effect::State(state) = effect {
+                growth -= state
+                    .len()
+                    .min(self.shard.entities.state(&self.run.key).len());
             }
-            .to_string(),
-        };
-        (command, 0)
+        }
+        (self.shard.has_room_for(self.coming + earlier + growth)).then_some(growth)
     }
 
     /// The worker has seen no error, so only the server's log can tell.
@@ -95,8 +171,7 @@ impl Checker<'_> {
     }
 
     /// Returns by how many bytes the effects grow the shard.
-    fn check_effects(&self, effects: &str) -> Result<usize, Objection> {
-        let effects = Effect::parse_all(effects)?;
+    fn check_effects(&self, effects: &[Effect<'_>]) -> Result<usize, Objection> {
         let syntax = self.shard.state.format.into();
         if let Some(new) = effects.iter().find(|effect| effect.kind().since() > syntax) {
             let reason = format!(
@@ -105,8 +180,13 @@ impl Checker<'_> {
             );
             return Err(Objection::NotYet(Failure::new(Code::Unavailable, reason)));
         }
-        self.shard.entities.check_limits(&self.run.key, &effects)?;
-        for effect in &effects {
+        self.shard.entities.check_limits(&self.run.key, effects)?;
+        self.check_routes(effects)?;
+        self.check_room(effects)
+    }
+
+    fn check_routes(&self, effects: &[Effect<'_>]) -> Result<(), Objection> {
+        for effect in effects {
             match *effect {
                 Effect::Send { route, .. } | Effect::Post { route, .. } => {
                     self.check_route(route, Receiver::Entity)?
@@ -129,7 +209,7 @@ impl Checker<'_> {
                 | Effect::Clear(_) => {}
             }
         }
-        self.check_room(&effects)
+        Ok(())
     }
 
     /// Checks that the grid has the type that keeps the jobs of a function.

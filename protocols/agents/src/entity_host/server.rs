@@ -1,6 +1,7 @@
 //! All that the host needs of its server.
 
 use crate::agent::BucketAddress;
+use crate::bounds::Backpressure;
 use crate::directory::{Agent, Directory};
 use crate::entities::Entities;
 use crate::event::Cx;
@@ -10,6 +11,7 @@ use crate::keys::GroupId;
 use crate::query::Query;
 use crate::replica::Replica;
 use crate::state::State;
+use crate::types::Store;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use chatroom_core::ErrorCode;
@@ -20,6 +22,9 @@ use core::ops::Range;
 /// agent.
 pub(crate) trait Server {
     fn id(&self) -> u32;
+
+    /// Returns a number that no other run of this server's process has.
+    fn incarnation(&self) -> u64;
 
     /// Returns the format that all servers support.
     fn format(&self) -> Format;
@@ -91,4 +96,14 @@ pub(crate) struct Shard<'a> {
     pub(super) group: GroupId,
     pub(super) state: &'a State,
     pub(super) entities: &'a Entities,
+}
+
+impl Shard<'_> {
+    /// Returns whether the shard can grow by `bytes` and still take any work.
+    pub(super) fn has_room_for(&self, bytes: usize) -> bool {
+        let state = self.state;
+        let pressure = state.bounds.map(|it| state.backlog.pressure(it.high_water));
+        state.used() + state.backlog.outboxes + bytes < Store::quota(&state.settings.attributes)
+            && pressure < Some(Backpressure::Clients)
+    }
 }

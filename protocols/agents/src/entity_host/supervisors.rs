@@ -1,5 +1,6 @@
 //! Tracks this server's *supervisors*, the clients that run entities' handlers, and their tasks.
 
+use super::batches::{Entity, entity_of};
 use crate::agent::BucketAddress;
 use crate::event::Cx;
 use crate::keys::mix;
@@ -36,13 +37,27 @@ pub(super) struct Supervisor {
     pub(super) date: Option<u64>,
 }
 
-/// What the host remembers of a task: one run of the oldest call of an entity.
+/// What the host remembers of a task that may change its entity.
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) address: BucketAddress,
     pub(super) key: String,
-    pub(super) ticket: Ticket,
+    pub(super) work: Work,
     pub(super) began: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Work {
+    /// The oldest `calls` of the mailbox, of which the first has the ticket.
+    Queued { ticket: Ticket, calls: usize },
+    /// A call that was not in the log when its task began.
+    Early,
+}
+
+impl Run {
+    pub(super) fn entity(&self) -> Entity {
+        entity_of(self.address, &self.key)
+    }
 }
 
 impl Supervisor {

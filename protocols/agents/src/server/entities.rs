@@ -24,6 +24,10 @@ impl Server for Clients<'_> {
         self.groups.setup.id
     }
 
+    fn incarnation(&self) -> u64 {
+        self.groups.setup.incarnation
+    }
+
     fn format(&self) -> Format {
         self.groups.format
     }

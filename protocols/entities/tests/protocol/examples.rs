@@ -74,7 +74,7 @@ fn each_request_keeps_its_text() {
         "end|t|task-charge|charge|h|1|7|again|why",
         "find|t|Order|placed|desc|50||owner|eq|\"ann\"|total|ge|5",
         "recent|t|Order|o1|",
-        "declare|t|Order|get list|owner|plain|\"\"|placed|instant|null",
+        "declare|t|Order|get list|0|owner|plain|\"\"|placed|instant|null",
         "next|t|4|1900000000000",
         "ping|t|1900000000000",
         "types|t",

@@ -267,11 +267,11 @@ impl Exerciser {
     }
 
     fn declare(&mut self) {
-        let mut declared = String::from(if self.features.queries { PEEK } else { "" });
+        let mut declared = String::from(if self.features.queries { PEEK } else { "" }) + "\t1";
         for (field, _) in FIELDS.iter().zip(self.indexed).filter(|(_, has)| *has) {
             declared += &format!("\t{}\t{}\t{}", field.name, field.collation, field.default);
         }
-        let kinds = KINDS.iter().filter(|_| !declared.is_empty());
+        let kinds = KINDS.iter().filter(|_| declared != "\t1");
         let declarations = kinds.map(|kind| format!("declare\tdeclare\t{kind}\t{declared}"));
         self.declarations = declarations.collect();
     }

@@ -1,5 +1,6 @@
 //! The protocol of entities, with `|` in place of tabs.
 
+mod batches;
 mod data;
 mod saved;
 mod work;

@@ -11,7 +11,7 @@ impl Grid {
     /// Connects a supervisor whose code has the query `get`, and these indexes.
     fn declare(&mut self, server: u32, indexes: &str) -> End {
         let supervisor = self.supervise(server);
-        self.exchange(supervisor, &format!("declare|w|A|get|{indexes}"));
+        self.exchange(supervisor, &format!("declare|w|A|get|1|{indexes}"));
         supervisor
     }
 
@@ -80,7 +80,7 @@ fn an_index_is_added_to_old_states_and_dropped_ten_minutes_after_its_declaration
     grid.commit(client, supervisor, "ann", "state|{\"n\":1}");
     let find = |grid: &mut Grid| grid.exchange(client, "find|f|A||asc|9||n|eq|1").concat();
     assert!(find(&mut grid).starts_with("f|invalid|"));
-    grid.exchange(supervisor, "declare|w|A||n|plain|0");
+    grid.exchange(supervisor, "declare|w|A||1|n|plain|0");
     assert_eq!(find(&mut grid), "f|ok||ann");
     grid.exchange(supervisor, "declare|w|A");
     for expected in ["f|ok||ann", "f|invalid|"] {
