@@ -270,13 +270,14 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Returns the service's error.
     ///
     /// # Panics
-    /// Panics in a test that has no mock for `S`.
+    /// Panics in a test that has no mock for `S`, or if [`Entity::IO`] is false there.
     #[track_caller]
     pub fn call<S: Service>(&mut self, request: S) -> Result<S::Response> {
         if self.rerun.is_some() {
             resume_unwind(Box::new(()));
         }
         match &mut self.mocks {
+            Some(mocks) if !E::IO => mocks.forbid::<S>(self.task),
             Some(mocks) => mocks.call(self.task, request),
             None => request.call(),
         }

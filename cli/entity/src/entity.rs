@@ -26,6 +26,11 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// also lists the type's keys.
     const INDEXES: &'static [Index] = &[];
 
+    /// Whether handlers may leave a trace besides their effects, such as a request to a
+    /// [`Service`](crate::Service), a file or a sleep. If not, servers run a key's calls in batches
+    /// and ahead of the log, and may discard any run.
+    const IO: bool = true;
+
     /// The version of the state's format. Raise it and implement [`Entity::upgrade`] when older
     /// code would misread the state. Calls wait while only older code is running.
     const VERSION: u32 = 1;

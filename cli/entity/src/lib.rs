@@ -47,6 +47,7 @@
 
 mod aliases;
 mod app;
+mod batch;
 mod call;
 #[cfg(feature = "client")]
 pub mod client;

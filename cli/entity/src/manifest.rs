@@ -32,6 +32,7 @@ pub(crate) fn describe<E: Entity>() -> Result<Value> {
     };
     Ok(json!({
         "upgrades_to": (E::VERSION > 1).then_some(E::VERSION),
+        "io": E::IO,
         "indexes": Vec::from_iter(E::INDEXES.iter().map(index)),
         "maps": Vec::from_iter(maps.keys()),
         "handlers": Map::from_iter(public_handlers::<E>().into_iter().map(handler)),

@@ -6,15 +6,13 @@ use crate::error::from_outcome;
 use crate::hook::{self, Hook};
 use crate::job::{self, Function};
 use crate::json::NULL;
-use crate::reader::Reader;
+use crate::reader::{Reader, Source};
 use crate::state::Original;
 use crate::testing::mocks::Mocks;
 use crate::worker::link::Link;
 use crate::{Context, Entity, Error, Reply, Result, TaskContext, Value};
 use crate::{deletion, manifest, panics, schedule, state};
-use chatroom_entity_protocol::{
-    Assignment, Code, Effect, FromWorker, Origin, Outcome, Task, UPGRADE,
-};
+use chatroom_entity_protocol::{Code, Effect, Origin, Outcome, Task, UPGRADE};
 use std::any::{TypeId, type_name};
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
@@ -50,6 +48,7 @@ type Run = fn(Attempt<'_>, Option<&mut Mocks>) -> Result<Effects>;
 pub(crate) struct Type {
     id: TypeId,
     pub(crate) rust_name: &'static str,
+    pub(crate) io: bool,
     pub(crate) run: Run,
     pub(crate) describe: fn() -> Result<Value>,
 }
@@ -59,6 +58,7 @@ impl Type {
         Self {
             id: TypeId::of::<E>(),
             rust_name: type_name::<E>(),
+            io: E::IO,
             run: run::<E>,
             describe: manifest::describe::<E>,
         }
@@ -86,18 +86,22 @@ pub(crate) struct Failure {
     pub(crate) backtrace: Option<Backtrace>,
 }
 
-/// Runs a task's handler, and returns the `done` or `again` message.
-///
-/// # Errors
-/// The task is malformed.
-pub(crate) fn answer(
-    assignment: Assignment<&str>,
+/// What a worker answers for a call.
+pub(crate) enum Ending {
+    /// Its effects.
+    Done(String),
+    /// Why it can't run now.
+    Again(String),
+}
+
+/// Runs the handler of one call, which reads from `source`.
+pub(crate) fn attempt(
+    task: &Task<'_>,
     registry: &Registry,
-    link: &Arc<Link>,
+    link: &Link,
+    source: Arc<dyn Source>,
     mocks: Option<&mut Mocks>,
-) -> Result<(String, Option<Failure>)> {
-    let task = &Task::parse(assignment.task)
-        .map_err(|failure| Error::failed(format!("a task has the {}", failure.reason)))?;
+) -> (Ending, Option<Failure>) {
     let Task {
         entity_type, key, ..
     } = task;
@@ -106,11 +110,7 @@ pub(crate) fn answer(
         now: Duration::from_millis(task.time),
         date: (task.date).unwrap_or_else(|| schedule::to_millis(SystemTime::now())),
         registry,
-        reader: &Reader::new(link.clone()),
-    };
-    let done = |effects: &str| {
-        let task = assignment.id;
-        FromWorker::Done { task, effects }.to_string()
+        reader: &Reader::new(source),
     };
     let is_test = mocks.is_some();
     let result = panics::catch(|| dispatch(attempt, link, mocks));
@@ -119,7 +119,7 @@ pub(crate) fn answer(
         .check()
         .map_or_else(|error| Ok(Err(error)), |()| result);
     let (error, location, backtrace) = match result {
-        Ok(Ok(effects)) => return Ok((done(&effects.text), None)),
+        Ok(Ok(effects)) => return (Ending::Done(effects.text), None),
         Ok(Err(error)) => (error, String::new(), None),
         Err(panic) => (
             Error::failed(format!("panic: {}", panic.message)),
@@ -129,8 +129,7 @@ pub(crate) fn answer(
     };
     let reason = &plain(error.reason());
     let Some(code) = error.kind().code() else {
-        let task = assignment.id;
-        return Ok((FromWorker::Again { task, reason }.to_string(), None));
+        return (Ending::Again(reason.clone()), None);
     };
     let handler = task.invocation.handler;
     let is_job = matches!(task.origin, Origin::Job(_));
@@ -154,7 +153,7 @@ pub(crate) fn answer(
         Failure { summary, backtrace }
     });
     let ending = Effect::Return(Outcome::Error(code, reason));
-    Ok((done(&ending.to_string()), failure))
+    (Ending::Done(ending.to_string()), failure)
 }
 
 fn dispatch(attempt: Attempt<'_>, link: &Link, mocks: Option<&mut Mocks>) -> Result<Effects> {

@@ -3,9 +3,9 @@
 pub(crate) mod link;
 
 use crate::pool::Pool;
-use crate::task::{self, Failure, Registry};
+use crate::task::{Failure, Registry};
 use crate::testing::simulation::Simulation;
-use crate::{Error, Result, Value, manifest, panics};
+use crate::{Error, Result, Value, batch, manifest, panics};
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::{
     Assignment, Fields, FromWorker, Hello, MANIFEST, PROTOCOL_VARIABLE, TaskId, ToWorker,
@@ -100,10 +100,10 @@ fn serve(registry: Registry, input: &Input, output: &Arc<Output>) -> Result<()> 
     let worker = process::id();
     let run = move |(link, task): (Arc<Link>, String)| {
         let id = link.task;
-        let answer = task::answer(Assignment { id, task: &task }, &registry, &link, None);
-        let (answer, failure) = answer.unwrap_or_else(|error| exit(Err(error)));
-        let has_failed = failure.is_some();
-        if let Some(Failure { summary, backtrace }) = failure {
+        let answer = batch::answer(Assignment { id, task: &task }, &registry, &link, None);
+        let (answer, failures) = answer.unwrap_or_else(|error| exit(Err(error)));
+        let has_failed = !failures.is_empty();
+        for Failure { summary, backtrace } in failures {
             let backtrace = backtrace.map(|backtrace| backtrace.to_string());
             log(format!("{summary}\n{}", backtrace.unwrap_or_default()).trim_end());
         }

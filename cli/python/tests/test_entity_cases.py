@@ -22,7 +22,7 @@ from chatroom._entities import protocol
 HERE = Path(__file__).resolve().parent
 TIMEOUT = 120
 FIRST_DATE = 10**12
-RUNNERS = {"python", "rust", "workers", "harnesses", "tests", "python-run", "rust-run"}
+RUNNERS = {"python", "rust", "workers", "harnesses", "tests", "test-workers", "python-run", "rust-run"}
 
 
 def read():
@@ -105,6 +105,12 @@ class WorkerRun:
             call, attempt, steps = rest.split("|")
             key, state, further = "work", "", ["1", "1", attempt, "60000", "ann"]
             kind, origin, handler, arguments, *given = "task-work", "task", "work", compact({"steps": steps})
+        elif word == "batch":
+            first, *others = rest.split("|")
+            kind, origin, handler, arguments, *given = task_of("client", first)
+            for at, steps in enumerate(others, 2):
+                further += ["then", f"{call}.{at}", str(self.time), *task_of("client", steps)[1:], "", ""]
+                further += [*self.lineage, str(FIRST_DATE + self.time)]
         else:
             kind, origin, handler, arguments, *given = task_of(word, rest)
         defaults = ["", "", *self.lineage, str(FIRST_DATE + self.time), *further]
@@ -297,7 +303,7 @@ class Cases(unittest.TestCase):
         self.run_worker("serve", "python-run")
 
     def test_a_worker_of_chatroom_test(self):
-        self.run_worker("test", "tests")
+        self.run_worker("test", "tests", "test-workers")
 
     def test_a_harness(self):
         for name, lines in cases_for("python", "harnesses", "tests"):
@@ -311,4 +317,4 @@ class Cases(unittest.TestCase):
     def test_the_effects_are_those_of_the_cases(self):
         answers = [rest for _, lines in CASES for word, rest in lines if word == "=>"]
         verbs = {effect[0] for answer in answers for effect in effects(answer)}
-        self.assertEqual(verbs - {"again", "emit"}, set(protocol.VERBS.values()))
+        self.assertEqual(verbs - {"again", "emit", "then"}, set(protocol.VERBS.values()))

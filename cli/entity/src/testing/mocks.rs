@@ -5,6 +5,7 @@ use crate::{Result, Service};
 use chatroom_entity_protocol::Task;
 use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
+use std::panic::Location;
 
 type ByType = BTreeMap<TypeId, Box<dyn Any>>;
 type Mock<S> = Box<dyn Fn(S, &mut ByType, &mut Random) -> Result<<S as Service>::Response>>;
@@ -28,6 +29,8 @@ pub(crate) struct Mocks {
     /// Each distinct call has its own randomness, so that shrinking can remove other calls without
     /// changing what the mocks answer to this one.
     randoms: BTreeMap<String, Random>,
+    /// How a type without I/O has called a service. Its handler may have caught the panic.
+    pub(crate) undeclared_io: Option<String>,
 }
 
 impl Mocks {
@@ -97,6 +100,21 @@ impl Mocks {
             usage.errors += u64::from(response.is_err());
         }
         response
+    }
+
+    /// Stops a handler that calls a service although its type is declared to do no I/O.
+    #[track_caller]
+    pub(crate) fn forbid<S: Service>(&mut self, task: &Task<'_>) -> ! {
+        let (name, key, handler) = (task.entity_type, task.key, task.invocation.handler);
+        let place = Location::caller();
+        let problem = self.undeclared_io.insert(format!(
+            "{name}({key:?}).{handler} calls the service {}, but {name} is declared with \
+             `IO = false`: do that in a `Task`, or remove the declaration ({}:{})",
+            type_name::<S>(),
+            place.file(),
+            place.line()
+        ));
+        panic!("{problem}");
     }
 
     /// Returns the name of each service, with its calls and errors in this run.

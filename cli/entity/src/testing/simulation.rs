@@ -8,7 +8,7 @@ use crate::effect::plain;
 use crate::json::Json;
 use crate::task::{self, Registry};
 use crate::worker::link::Link;
-use crate::{Entity, Error, Result, json, names, panics, state, worker};
+use crate::{Entity, Error, Result, batch, json, names, panics, state, worker};
 use chatroom_entity_protocol::Assignment;
 use chatroom_entity_protocol::testing::{Answer, Question};
 use std::any::Any;
@@ -20,6 +20,8 @@ use std::sync::Arc;
 const MAX_EMPTY_STEPS: usize = 10_000;
 /// The built-in invariant that no handler panics or fails.
 const NO_EXCEPTION: &str = "no-exception";
+/// The built-in invariant that a type calls no service if it is declared to do no I/O.
+const NO_IO: &str = "no-io";
 /// The built-in invariant that this code can read each stored state.
 const SERVABLE: &str = "servable";
 
@@ -98,7 +100,8 @@ pub(crate) struct Simulation {
     pub(crate) sessions: Sessions,
     warning: Option<&'static str>,
     pub(crate) mocks: Mocks,
-    /// The first failure of a handler in this run. No client sees that of a timer or callback.
+    /// The verdict on the first failure of a handler in this run. No client sees that of a timer or
+    /// callback.
     failure: Option<String>,
 }
 
@@ -140,9 +143,11 @@ impl Simulation {
         registry: &Registry,
         link: &Arc<Link>,
     ) -> Result<String> {
-        let (answer, failure) = task::answer(assignment, registry, link, Some(&mut self.mocks))?;
-        if let Some(failure) = failure {
-            self.failure.get_or_insert(failure.summary);
+        let (answer, failures) = batch::answer(assignment, registry, link, Some(&mut self.mocks))?;
+        let io = self.mocks.undeclared_io.take().map(|it| (NO_IO, it));
+        let exceptions = failures.into_iter().map(|it| (NO_EXCEPTION, it.summary));
+        if let Some((name, reason)) = io.into_iter().chain(exceptions).next() {
+            self.failure.get_or_insert(violated(name, &plain(&reason)));
         }
         Ok(answer)
     }
@@ -160,9 +165,7 @@ impl Simulation {
             (Question::Workload { seed, count }, _) => {
                 Answer::Calls(&self.calls(seed, count)?).to_string()
             }
-            (Question::Check { .. } | Question::Rest { .. }, Some(failure)) => {
-                violated(NO_EXCEPTION, &plain(failure))
-            }
+            (Question::Check { .. } | Question::Rest { .. }, Some(verdict)) => verdict.clone(),
             (
                 Question::Check {
                     entity_type,

@@ -14,12 +14,13 @@ use std::{env, mem};
 
 const CASES: &str = include_str!("../cases.txt");
 const FIRST_DATE: u64 = 1_000_000_000_000;
-const RUNNERS: [&str; 7] = [
+const RUNNERS: [&str; 8] = [
     "python",
     "rust",
     "workers",
     "harnesses",
     "tests",
+    "test-workers",
     "python-run",
     "rust-run",
 ];
@@ -34,7 +35,7 @@ fn lines() -> impl Iterator<Item = Line> {
 
 /// Returns the lines of each case for a runner with these names. Prints the name of each in turn,
 /// so that the output of a failed test ends with it.
-fn cases_for(names: [&str; 3]) -> impl Iterator<Item = Vec<Line>> {
+fn cases_for(names: &[&str]) -> impl Iterator<Item = Vec<Line>> {
     let mut cases = Vec::<(&str, Vec<Line>, bool)>::new();
     for (word, rest) in lines().filter(|(word, _)| *word != "limit") {
         if word == "case" {
@@ -78,14 +79,14 @@ fn check(found: &[String], expected: &[String]) {
 
 /// What a server would have stored of the expected answers.
 #[derive(Default)]
-struct Stored {
-    state: String,
+pub(crate) struct Stored {
+    pub(crate) state: String,
     notes: BTreeMap<String, String>,
     events: Vec<String>,
 }
 
 impl Stored {
-    fn apply(&mut self, effect: &[String]) {
+    pub(crate) fn apply(&mut self, effect: &[String]) {
         match Vec::from_iter(effect.iter().map(String::as_str))[..] {
             ["state", state] => state.clone_into(&mut self.state),
             ["delete"] => {
@@ -100,7 +101,7 @@ impl Stored {
         }
     }
 
-    fn read(&self, read: &str) -> String {
+    pub(crate) fn read(&self, read: &str) -> String {
         match Read::parse(&read.replace('|', "\t")).unwrap() {
             Read::Items {
                 map,
@@ -154,13 +155,21 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
             "=>" => {
                 let found = mem::take(&mut answers).join("|");
                 let found = Vec::from_iter(found.split('|').map(str::to_owned));
-                let expected = rest.split(", ").map(|effect| match effect.split_once('|') {
-                    Some((verb @ ("emit" | "again"), text)) => format!("{verb}|{number}|{text}"),
-                    Some(("return", _)) => format!("done|{number}|{effect}"),
-                    None if effect == "defer" => format!("done|{number}|{effect}"),
-                    _ => effect.to_owned(),
-                });
-                check(&found, &fields(&Vec::from_iter(expected).join("|")));
+                let (first, further) = rest.split_at(rest.find(", then|").unwrap_or(rest.len()));
+                let expected = first
+                    .split(", ")
+                    .map(|effect| match effect.split_once('|') {
+                        Some((verb @ ("emit" | "again"), text)) => {
+                            format!("{verb}|{number}|{text}")
+                        }
+                        Some(("return", _)) => format!("done|{number}|{effect}"),
+                        None if effect == "defer" => format!("done|{number}|{effect}"),
+                        _ => effect.to_owned(),
+                    });
+                check(
+                    &found,
+                    &fields(&(Vec::from_iter(expected).join("|") + &further.replace(", ", "|"))),
+                );
                 rest.split(", ").for_each(|it| stored.apply(&fields(it)));
             }
             _ => {
@@ -175,10 +184,20 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
                         "task-work|work|{id}|{time}|0|{call}||||{inherited}|1|1|{attempt}|60000|ann"
                     )
                 } else {
-                    let mut task = task_of(word, rest);
+                    let mut calls = rest.split('|');
+                    let mut task = match word {
+                        "batch" => task_of("client", calls.next().unwrap()),
+                        _ => task_of(word, rest),
+                    };
                     if task.len() <= 6 {
                         task.resize(6, String::new());
-                        task.push(inherited);
+                        task.push(inherited.clone());
+                    }
+                    for (steps, at) in calls.filter(|_| word == "batch").zip(2..) {
+                        let call = task_of("client", steps)[1..].join("|");
+                        task.push(format!(
+                            "then|call-{number}.{at}|{time}|{call}|||{inherited}"
+                        ));
                     }
                     let call = task[1..4].join("|");
                     let further = task[4..].join("|");
@@ -410,9 +429,9 @@ pub(crate) fn start_puppet(mode: &str) -> Worker {
     worker
 }
 
-fn run_worker(mode: &str, name: &str) {
+fn run_worker(mode: &str, names: &[&str]) {
     let mut worker = start_puppet(mode);
-    for lines in cases_for(["rust", "workers", name]) {
+    for lines in cases_for(&[&["rust", "workers"], names].concat()) {
         play_on_worker(&mut worker, &lines);
     }
     worker.finish();
@@ -420,17 +439,17 @@ fn run_worker(mode: &str, name: &str) {
 
 #[test]
 fn on_a_worker_of_chatroom_run() {
-    run_worker("serve", "rust-run");
+    run_worker("serve", &["rust-run"]);
 }
 
 #[test]
 fn on_a_worker_of_chatroom_test() {
-    run_worker("test", "tests");
+    run_worker("test", &["tests", "test-workers"]);
 }
 
 #[test]
 fn in_a_harness() {
-    for lines in cases_for(["rust", "harnesses", "tests"]) {
+    for lines in cases_for(&["rust", "harnesses", "tests"]) {
         HarnessRun::play(&lines);
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the SDK through its public interface and the worker protocol.
 #![cfg(unix)]
 
+mod batches;
 mod cases;
 mod fixture;
 mod harness;

@@ -41,6 +41,7 @@ impl<const IS_OTHER: bool> Entity for Puppet<IS_OTHER> {
     const NAME: &str = if IS_OTHER { "Other" } else { "Puppet" };
     const INTERNAL: &[&str] = &["hidden", "resume"];
     const QUERIES: &[&str] = &["look"];
+    const IO: bool = false;
     type Call = Call;
 
     fn handle(&mut self, ctx: &mut Context<Self>, call: Call) -> Result<Reply> {

@@ -274,6 +274,9 @@ impl Server {
             reader: &reader,
         };
         let effects = (self.registry.types[self.entity_type].run)(attempt, Some(&mut self.mocks));
+        if let Some(problem) = self.mocks.undeclared_io.take() {
+            panic!("{problem}");
+        }
         // The commit would otherwise copy the store.
         drop(reader);
         self.finished_calls += u64::from(!is_retry(&effects));
