@@ -5,7 +5,7 @@ import time
 import chatroom
 
 
-@chatroom.entity
+@chatroom.entity(io=False)
 class Room:
     """The history is the room's event stream, so the state stays small however much is said."""
 

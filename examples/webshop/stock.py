@@ -10,7 +10,7 @@ Item = Literal["lamp", "chair", "piano"]
 PRICES: dict[Item, Decimal] = {"lamp": Decimal("19.90"), "chair": Decimal("89.00"), "piano": Decimal("4200.00")}
 
 
-@chatroom.entity
+@chatroom.entity(io=False)
 class Stock:
     count: int = 10
 

@@ -90,8 +90,8 @@ impl<'a, E: Entity> Context<'a, E> {
         self.task.key
     }
 
-    /// Returns the call's unique id. It is the same each time the handler runs for this call, so
-    /// outside services can use it as an idempotency key.
+    /// Returns the call's unique id. Unless [`Entity::IO`] is false, it is the same each time the
+    /// handler runs for this call, so outside services can use it as an idempotency key.
     #[must_use]
     pub fn id(&self) -> &'a str {
         self.task.id

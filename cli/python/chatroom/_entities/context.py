@@ -64,7 +64,7 @@ class Context:
         self.key = task.key
         """The key of this entity."""
         self.id = task.id
-        """Identifies the call, and is the same if the handler runs again: an idempotency key for outside services."""
+        """Identifies the call. Unless `io=False`, it is the same in each run: an idempotency key for other services."""
         self.now = int(task.time) / 1000
         """The log time in seconds at which the call arrived. It stands still in an outage, so it is no date."""
         self.caller = task.caller
