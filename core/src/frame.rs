@@ -220,11 +220,22 @@ impl Framer {
     }
 }
 
-/// Removes white space at both ends of a line, including vertical tabs, which
+/// Returns whether a byte of a line is white space. That includes vertical tabs, which
 /// [`trim_ascii`](slice::trim_ascii) keeps.
+#[inline]
+pub(crate) const fn is_white_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t' | b'\r' | 0x0b | 0x0c)
+}
+
+/// Removes white space at both ends of a line.
 pub(crate) fn trimmed(mut line: &[u8]) -> &[u8] {
-    while let [b' ' | b'\t' | b'\r' | 0x0b | 0x0c, rest @ ..]
-    | [rest @ .., b' ' | b'\t' | b'\r' | 0x0b | 0x0c] = line
+    while let [first, rest @ ..] = line
+        && is_white_space(*first)
+    {
+        line = rest;
+    }
+    while let [rest @ .., last] = line
+        && is_white_space(*last)
     {
         line = rest;
     }

@@ -101,6 +101,11 @@ pub trait Protocol: Sized {
     /// [`messages`](Self::messages).
     const TAKES_RUNS: bool = false;
 
+    /// The beginning, such as `"broadcast "`, of a command that [broadcasts](Context::broadcast)
+    /// the rest of its line and has no reply. If there is one, and it has at most 16 bytes, the
+    /// node passes such commands that arrive together to [`broadcasts`](Self::broadcasts).
+    const BROADCAST_COMMAND: Option<&'static str> = None;
+
     /// Whether the node calls [`connected`](Self::connected) for each new client.
     const GREETS: bool = false;
 
@@ -321,6 +326,20 @@ pub trait Protocol: Sized {
         run: &mut Run<'_>,
     ) {
         let _ = (cx, peer, conn, run);
+    }
+
+    /// Handles a batch of a client's [`BROADCAST_COMMAND`](Self::BROADCAST_COMMAND)s, as a faster
+    /// alternative to [`command`](Self::command). `run` yields what follows that beginning in each
+    /// line: at most [`Limits::text`] bytes. A batch only follows such a command that was allowed
+    /// and did broadcast.
+    ///
+    /// The node broadcasts each message consumed from `run`, which must otherwise have the same
+    /// effect as its command. It handles the lines left in `run` afterwards, so a command that
+    /// needs a reply must be left there.
+    ///
+    /// The node panics if this method sends to a peer, because that would overtake the batch.
+    fn broadcasts(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, run: &mut Run<'_>) {
+        let _ = (cx, client, run);
     }
 
     /// Handles a new client, which has sent nothing yet. Called only if [`GREETS`](Self::GREETS) is

@@ -1,24 +1,86 @@
-//! Batch delivery of consecutive messages from one peer, which is the common case under load.
+//! Batches of consecutive messages from one peer or client, which are the common case under load.
 //!
 //! A batch, or *run*, ends before any line that needs more than delivery, such as one that makes an
 //! acknowledgement due. Batching therefore affects only speed.
 
+use crate::frame::is_white_space;
+use alloc::vec::Vec;
 use memchr::memchr;
 
-/// A batch of consecutive messages from one peer, passed to
-/// [`Protocol::messages`](crate::Protocol::messages). Iterating consumes them. Each is validated
-/// like the body in [`Protocol::message`](crate::Protocol::message).
+/// A message shorter than this is searched and copied with this many bytes, whatever its length.
+/// `memchr` and `memcpy` branch on the length, which the processor cannot predict, and for a short
+/// message that costs more than the excess bytes do.
+const WINDOW: usize = 128;
+
+/// A batch of consecutive messages from one peer or client, passed to
+/// [`Protocol::messages`](crate::Protocol::messages) or
+/// [`Protocol::broadcasts`](crate::Protocol::broadcasts). Iterating consumes them. Each is
+/// validated like the body in [`Protocol::message`](crate::Protocol::message).
 #[derive(Debug)]
 pub struct Run<'a> {
     /// The input after the messages that were taken.
     rest: &'a [u8],
-    /// The prefix of each line (the protocol's name and the sender's id) as a number, which is
-    /// compared in one step. `mask` has the bits that it occupies.
-    prefix: u128,
-    mask: u128,
-    prefix_len: usize,
+    /// What each line begins with: the protocol's name and the sender's id, or a client's command.
+    prefix: Prefix,
     longest: usize,
     taken: u64,
+    /// `None` in a peer's run.
+    relay: Option<Relay>,
+}
+
+/// The beginning of a line, padded so that it is compared or copied in one step.
+#[derive(Debug)]
+struct Prefix {
+    bytes: u128,
+    /// The bits of `bytes` that are not padding.
+    mask: u128,
+    len: usize,
+}
+
+impl Prefix {
+    /// Returns `None` if `prefix` is too long.
+    fn new(prefix: &[u8]) -> Option<Self> {
+        let (mut padded, mut mask) = ([0; 16], [0; 16]);
+        padded.get_mut(..prefix.len())?.copy_from_slice(prefix);
+        mask[..prefix.len()].fill(u8::MAX);
+        Some(Self {
+            bytes: u128::from_le_bytes(padded),
+            mask: u128::from_le_bytes(mask),
+            len: prefix.len(),
+        })
+    }
+}
+
+/// The messages that were taken from a client's run, as lines for peers.
+#[derive(Debug)]
+struct Relay {
+    prefix: Prefix,
+    lines: Vec<u8>,
+}
+
+impl Relay {
+    #[inline(always)]
+    fn push(&mut self, line: &Line<'_>) {
+        let start = self.lines.len() + self.prefix.len;
+        self.lines
+            .extend_from_slice(&self.prefix.bytes.to_le_bytes());
+        self.lines.truncate(start);
+        match line.window {
+            Some(window) => self.lines.extend_from_slice(window),
+            None => self.lines.extend_from_slice(line.body),
+        }
+        self.lines.truncate(start + line.body.len());
+        self.lines.push(b'\n');
+    }
+}
+
+/// The next line of a run.
+struct Line<'a> {
+    body: &'a [u8],
+    /// A short body with the bytes that follow it.
+    window: Option<&'a [u8; WINDOW]>,
+    /// The input after the line.
+    rest: &'a [u8],
 }
 
 impl<'a> Run<'a> {
@@ -26,17 +88,28 @@ impl<'a> Run<'a> {
     /// `prefix` and a body of 1 to `longest` bytes. It may end earlier. `None` if the prefix is too
     /// long.
     pub(crate) fn new(bytes: &'a [u8], prefix: &[u8], longest: usize) -> Option<Self> {
-        let (mut padded, mut mask) = ([0; 16], [0; 16]);
-        padded.get_mut(..prefix.len())?.copy_from_slice(prefix);
-        mask[..prefix.len()].fill(u8::MAX);
         Some(Self {
             rest: bytes,
-            prefix: u128::from_le_bytes(padded),
-            mask: u128::from_le_bytes(mask),
-            prefix_len: prefix.len(),
+            prefix: Prefix::new(prefix)?,
             longest,
             taken: 0,
+            relay: None,
         })
+    }
+
+    /// Makes this a client's run: white space at the end of each line is dropped, and the messages
+    /// that are taken are [encoded](Self::relayed) with `prefix`. `None` if that is too long.
+    pub(crate) fn relaying(mut self, prefix: &[u8]) -> Option<Self> {
+        self.relay = Some(Relay {
+            prefix: Prefix::new(prefix)?,
+            lines: Vec::with_capacity(self.rest.len()),
+        });
+        Some(self)
+    }
+
+    /// Returns the lines for peers of the messages that were taken from a client's run.
+    pub(crate) fn relayed(&self) -> &[u8] {
+        self.relay.as_ref().map_or(&[], |relay| &relay.lines)
     }
 
     /// Returns an upper bound on the size of the messages that are left, in bytes, even if each is
@@ -46,38 +119,75 @@ impl<'a> Run<'a> {
         self.rest.len()
     }
 
+    /// Takes messages for as long as they fit into `out`, writes each there after a `separator`,
+    /// and calls `joined` with it. Returns the number of bytes that they occupy. What follows them
+    /// in `out` may be overwritten.
+    pub fn join(&mut self, separator: u8, out: &mut [u8], mut joined: impl FnMut(&[u8])) -> usize {
+        let mut used = 0;
+        while let Some(line) = self.peek()
+            && let Some([first, free @ ..]) = out.get_mut(used..)
+            && line.body.len() <= free.len()
+        {
+            *first = separator;
+            match line.window.zip(free.first_chunk_mut()) {
+                Some((window, free)) => *free = *window,
+                None => free[..line.body.len()].copy_from_slice(line.body),
+            }
+            used += 1 + line.body.len();
+            joined(self.take_line(line));
+        }
+        used
+    }
+
     /// Takes messages for as long as they have `length` bytes and fit into `out`, and writes each
     /// there after a `separator`. Returns their number. What follows them in `out` may be
     /// overwritten.
     pub fn join_into(&mut self, length: usize, separator: u8, out: &mut [u8]) -> usize {
         let mut count = 0;
         for entry in out.chunks_exact_mut(length.saturating_add(1)) {
-            let Some(body) = self.peek().filter(|body| body.len() == length) else {
+            let Some(line) = self.peek().filter(|line| line.body.len() == length) else {
                 break;
             };
             entry[0] = separator;
-            entry[1..].copy_from_slice(body);
-            self.advance(body);
+            entry[1..].copy_from_slice(self.take_line(line));
             count += 1;
         }
         count
     }
 
-    /// Returns the next message without taking it.
-    #[inline]
-    fn peek(&self) -> Option<&'a [u8]> {
-        if u128::from_le_bytes(*self.rest.first_chunk()?) & self.mask != self.prefix {
+    /// Returns the next line without taking it.
+    #[inline(always)]
+    fn peek(&self) -> Option<Line<'a>> {
+        if u128::from_le_bytes(*self.rest.first_chunk()?) & self.prefix.mask != self.prefix.bytes {
             return None;
         }
-        let after = &self.rest[self.prefix_len..];
-        let length = memchr(b'\n', after).filter(|length| (1..=self.longest).contains(length))?;
-        Some(&after[..length])
+        let after = &self.rest[self.prefix.len..];
+        let (length, window) = match after
+            .first_chunk()
+            .map(|window| (find_newline(window), window))
+        {
+            Some((length @ ..WINDOW, window)) => (length, Some(window)),
+            Some(_) | None => (memchr(b'\n', after)?, None),
+        };
+        if !(1..=self.longest).contains(&length) {
+            return None;
+        }
+        let (mut body, rest) = (&after[..length], &after[length + 1..]);
+        if self.relay.is_some() {
+            body = &body[..=body.iter().rposition(|byte| !is_white_space(*byte))?];
+        }
+        Some(Line { body, window, rest })
     }
 
-    #[inline]
-    fn advance(&mut self, body: &[u8]) {
-        self.rest = &self.rest[self.prefix_len + body.len() + 1..];
+    /// Takes the line that [`peek`](Self::peek) has returned, and returns its message.
+    #[inline(always)]
+    fn take_line(&mut self, line: Line<'a>) -> &'a [u8] {
+        if let Some(relay) = &mut self.relay {
+            relay.push(&line);
+        }
+        self.rest = line.rest;
         self.taken += 1;
+        line.body
     }
 
     /// Returns the number of messages that were taken.
@@ -86,14 +196,25 @@ impl<'a> Run<'a> {
     }
 }
 
+/// Returns the position of the first newline, or [`WINDOW`] if there is none. The compiler turns
+/// this form into vector instructions without a branch.
+#[inline(always)]
+fn find_newline(window: &[u8; WINDOW]) -> usize {
+    let position = |at: usize| if window[at] == b'\n' { at } else { WINDOW };
+    let positions: [u8; WINDOW] = core::array::from_fn(|at| position(at) as u8);
+    positions
+        .iter()
+        .fold(WINDOW as u8, |first, at| first.min(*at))
+        .into()
+}
+
 impl<'a> Iterator for Run<'a> {
     type Item = &'a [u8];
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        let body = self.peek()?;
-        self.advance(body);
-        Some(body)
+        let line = self.peek()?;
+        Some(self.take_line(line))
     }
 }
 
@@ -105,7 +226,43 @@ mod tests {
     use alloc::vec::Vec;
     use proptest::prelude::*;
 
+    fn line() -> impl Strategy<Value = Vec<u8>> {
+        let text = prop_oneof!["[ab \r]{0,20}", "[a \r]{120,135}", "[ab ]{0,400}"];
+        let prefix = prop_oneof![30 => Just("m 10 "), 1 => Just("m 1 ")];
+        (prefix, text).prop_map(|(prefix, text)| format!("{prefix}{text}\n").into_bytes())
+    }
+
     proptest! {
+        #[test]
+        fn a_run_has_the_lines_up_to_the_first_unusual_one(
+            lines in proptest::collection::vec(line(), 0..20),
+            longest in 120..500usize,
+            room in 0..3_000usize,
+            is_client: bool,
+        ) {
+            let expected = Vec::from_iter(lines.iter().map_while(|line| {
+                let body = line.strip_prefix(b"m 10 ")?.strip_suffix(b"\n")?;
+                let kept = if is_client { body.trim_ascii_end() } else { body };
+                (!kept.is_empty() && body.len() <= longest).then_some(kept)
+            }));
+            let input = [&lines.concat()[..], b"m 10 unfinished."].concat();
+            let mut run = Run::new(&input, b"m 10 ", longest).expect("the prefix is short");
+            if is_client {
+                run = run.relaying(b"to ").expect("the prefix is short");
+            }
+            let (mut out, mut seen) = (vec![0; room], Vec::new());
+            let used = run.join(b',', &mut out, |body| seen.push(body.to_vec()));
+            let joined = Vec::from_iter(seen.iter().flat_map(|body| [b",", &body[..]].concat()));
+            prop_assert_eq!(&out[..used], joined);
+            prop_assert!(expected.get(seen.len()).is_none_or(|next| used + 1 + next.len() > room));
+            seen.extend(run.by_ref().map(<[u8]>::to_vec));
+            prop_assert_eq!(&seen, &expected);
+            prop_assert_eq!(run.taken(), expected.len() as u64);
+            let relayed = expected.iter().filter(|_| is_client);
+            let relayed = relayed.flat_map(|body| [b"to ", *body, b"\n"].concat());
+            prop_assert_eq!(run.relayed(), Vec::from_iter(relayed));
+        }
+
         #[test]
         fn joining_takes_what_iterating_does(
             length in prop_oneof![1..140usize, Just(1_000)],

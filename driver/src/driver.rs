@@ -24,8 +24,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The maximum number of bytes read in one call.
-const READ_BUFFER_SIZE: usize = 64 * 1024;
+/// The usual maximum number of bytes read in one call.
+const READ_SIZE: usize = 64 * 1024;
+/// The maximum if the machine has [room](Machine::input_room) for more.
+const LARGE_READ_SIZE: usize = 256 * 1024;
 /// The time limit for a whole graceful shutdown, from the stop request until peers have received
 /// all output. It includes the time that the machine needs to flush its queues.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1750);
@@ -216,7 +218,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             round: 1,
             lingering: LingeringClose::new(),
             changes: Vec::new(),
-            buffer: vec![0; READ_BUFFER_SIZE].into_boxed_slice(),
+            buffer: vec![0; LARGE_READ_SIZE].into_boxed_slice(),
             next_inspection: Instant::ZERO,
             stopping: None,
             outcome: None,
@@ -402,7 +404,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.end_batch();
         self.read_clock();
         self.lingering
-            .sweep(&mut self.system, self.now, &mut self.buffer);
+            .sweep(&mut self.system, self.now, &mut self.buffer[..READ_SIZE]);
         self.resume_listeners();
         self.report_remotes();
         let Some(timeout) = self
@@ -469,7 +471,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         let until = (stopping + SHUTDOWN_TIMEOUT).max(self.now + MIN_DRAIN);
         if self
             .lingering
-            .wait(&mut self.system, until, &mut self.buffer)
+            .wait(&mut self.system, until, &mut self.buffer[..READ_SIZE])
         {
             outcome
         } else {

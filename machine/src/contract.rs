@@ -302,6 +302,15 @@ pub trait Machine {
         let _ = report;
         false
     }
+
+    /// Returns how many bytes of `conn` the machine can handle now without reaching any of its
+    /// limits; 0 by default. This is only a hint: a driver may read that much at once if it is more
+    /// than its usual read, so that a burst causes fewer and larger writes.
+    #[must_use]
+    fn input_room(&self, conn: Conn) -> usize {
+        let _ = conn;
+        0
+    }
 }
 
 /// Iterates over the first `most` bytes pending on `conn`, in contiguous chunks. No chunk is empty.

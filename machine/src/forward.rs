@@ -14,7 +14,7 @@
 ///     forward!(self, self.0 => volumes, handle_recovered, handle_recovery_done, refusal, handle_start,
 ///         handle_accepted, handle_accept_failed, handle_dialled, handle_rights, handle_bytes, handle_sent,
 ///         handle_disconnected, handle_stored, handle_remotes, handle_shutdown, poll, pending, unsaved,
-///         poll_timeout, suspects);
+///         poll_timeout, suspects, input_room);
 ///
 ///     fn handle_timeout(&mut self, now: Instant) {
 ///         self.1 += 1;
@@ -46,6 +46,9 @@ macro_rules! forward {
     };
     (@suspects $self:ident, $to:expr) => {
         fn suspects(&$self, report: &mut dyn FnMut($crate::Conn)) -> bool { $to.suspects(report) }
+    };
+    (@input_room $self:ident, $to:expr) => {
+        fn input_room(&$self, conn: $crate::Conn) -> usize { $to.input_room(conn) }
     };
     (@poll $self:ident, $to:expr) => {
         fn poll(&mut $self) -> Option<$crate::Action<Self::Event>> { $to.poll() }

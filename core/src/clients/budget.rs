@@ -51,6 +51,11 @@ impl Budget {
         self.used() > self.limit / 4
     }
 
+    /// Returns how many more bytes can be used before memory is short.
+    pub(crate) const fn room(&self) -> usize {
+        (self.limit / 4).saturating_sub(self.used())
+    }
+
     pub(crate) const fn holds_replies(&self) -> bool {
         self.holding_since.is_some()
     }

@@ -16,6 +16,8 @@ use super::Mesh;
 use crate::counters::Session;
 use crate::event::CloseReason;
 use crate::outputs::Outputs;
+use crate::run::Run;
+use crate::send_log::BLOCK;
 use crate::wire;
 use alloc::vec::Vec;
 use chatroom_machine::Instant;
@@ -27,15 +29,49 @@ impl Mesh {
     /// whose link broke.
     #[inline]
     pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
-        self.count += 1;
+        let length = self.prefix.len() + body.len() + 1;
+        self.broadcast_with(out, 1, length, |mesh| {
+            mesh.log.append_line(&mesh.prefix, body)
+        });
+    }
+
+    /// Returns the batch of a client's lines at the start of `bytes` that are `command` and a
+    /// message of at most `longest` bytes. It stops before a peer may exceed the lag limit.
+    pub(crate) fn client_run<'a>(
+        &self,
+        bytes: &'a [u8],
+        command: &str,
+        longest: usize,
+    ) -> Option<Run<'a>> {
+        // One block at a time stays in the processor's cache until it is appended.
+        let bytes = &bytes[..bytes.len().min(self.room(self.limits.lag)).min(BLOCK)];
+        Run::new(bytes, command.as_bytes(), longest)?.relaying(&self.prefix)
+    }
+
+    /// Broadcasts the messages that were taken from a [client's run](Self::client_run).
+    pub(crate) fn broadcast_run(&mut self, out: &mut Outputs, run: &Run<'_>) {
+        let lines = run.relayed();
+        self.broadcast_with(out, run.taken(), lines.len(), |mesh| mesh.log.append(lines));
+    }
+
+    /// Broadcasts `count` messages, whose lines of `length` bytes in all `append` adds to the log.
+    #[inline]
+    fn broadcast_with(
+        &mut self,
+        out: &mut Outputs,
+        count: u64,
+        length: usize,
+        append: impl FnOnce(&mut Self),
+    ) {
+        self.count += count;
         if self.up == 0 && self.retaining == 0 {
-            return self.log.skip(self.prefix.len() + body.len() + 1);
+            return self.log.skip(length);
         }
         let start = self.log.end();
         if self.lagging == 0 {
             self.slowest = start;
         }
-        self.log.append_line(&self.prefix, body);
+        append(self);
         if self.lagging != self.up {
             self.lagging = self.up;
             for &slot in &self.link_slots {
@@ -47,7 +83,7 @@ impl Mesh {
                 }
             }
         }
-        self.drop_laggards(out, None, self.log.end() - start);
+        self.drop_laggards(out, None, length as u64);
         self.drop_excess_retained();
     }
 
@@ -104,6 +140,11 @@ impl Mesh {
             _ => self.log.end() - self.slowest,
         };
         broadcasts + self.unicast as u64
+    }
+
+    /// Returns how many more bytes can be queued before any peer may have more than `limit`.
+    pub(crate) const fn room(&self, limit: usize) -> usize {
+        (limit as u64).saturating_sub(self.max_queued()) as usize
     }
 
     /// Iterates over the sessions with the peers that are up, by ascending id.

@@ -22,6 +22,7 @@ pub(super) struct Features {
     pub(super) bytes: bool,
     pub(super) flushes: bool,
     pub(super) takes_runs: bool,
+    pub(super) broadcast_command: Option<&'static str>,
     pub(super) greets: bool,
     pub(super) hosts: bool,
     /// The number of storage volumes.
@@ -38,6 +39,7 @@ impl Features {
             bytes: P::BYTES,
             flushes: P::FLUSHES,
             takes_runs: P::TAKES_RUNS,
+            broadcast_command: P::BROADCAST_COMMAND,
             greets: P::GREETS,
             hosts: P::HOSTS,
             volumes: P::VOLUMES.len() as u8,
@@ -162,6 +164,7 @@ pub(super) trait AnyProtocol {
         body: &[u8],
     ) -> Result<Receipt, CloseReason>;
     fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>);
+    fn broadcasts(&mut self, cx: Layers<'_>, client: Conn, run: &mut Run<'_>);
     fn connected(&mut self, cx: Layers<'_>, client: Conn);
     fn begins_frames(&self, first_bytes: &[u8]) -> bool;
     fn longest_frame(&self, limits: &Limits) -> usize;
@@ -289,6 +292,11 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
     fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
         let cx = &mut cx.context(&mut self.events);
         self.state.messages(cx, peer, conn, run);
+    }
+
+    fn broadcasts(&mut self, cx: Layers<'_>, client: Conn, run: &mut Run<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.broadcasts(cx, client, run);
     }
 
     fn connected(&mut self, cx: Layers<'_>, client: Conn) {

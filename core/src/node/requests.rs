@@ -10,7 +10,7 @@ use crate::config::Limits;
 use crate::error_code::ErrorCode;
 use crate::event::CloseReason;
 use crate::foreign::{self, HTTP_PREFIX};
-use crate::frame::{NoFrame, TooLong, trimmed};
+use crate::frame::{NoFrame, TooLong, has_valid_lines, trimmed};
 use crate::timers::Timer;
 use alloc::format;
 use alloc::string::String;
@@ -82,6 +82,9 @@ impl AnyNode<'_> {
         } else {
             str::from_utf8(bytes).unwrap_or_default()
         };
+        let mut clean = None;
+        let mut are_clean =
+            |rest| !text.is_empty() || *clean.get_or_insert_with(|| has_valid_lines(rest));
         loop {
             if skipping {
                 skipping = if framed {
@@ -138,6 +141,7 @@ impl AnyNode<'_> {
             } else {
                 line(trimmed(input), text)
             };
+            let broadcasts_before = self.out.counters.broadcasts;
             if !self.handle_request(conn, request, rights) {
                 let unprocessed = if framed {
                     [format!("{}-", input.len()).as_bytes(), input, bytes].concat()
@@ -151,6 +155,16 @@ impl AnyNode<'_> {
                     client.unprocessed = unprocessed;
                 }
                 break;
+            }
+            // The client has the right to send more of what it has just broadcast.
+            if let Some(command) = self.features.broadcast_command
+                && !framed
+                && !bytes.is_empty()
+                && self.out.counters.broadcasts > broadcasts_before
+                && request.bytes().starts_with(command.as_bytes())
+                && are_clean(bytes)
+            {
+                bytes = &bytes[self.read_broadcasts(conn, command, bytes)..];
             }
             framer.done();
             let gone = self.clients.at(conn.slot()).is_none();
@@ -180,6 +194,38 @@ impl AnyNode<'_> {
                 self.clients.pause(&mut self.out, conn);
             }
         }
+    }
+
+    /// Passes the lines at the start of `bytes` that begin with `command` to the protocol as one
+    /// batch, and returns the number of bytes consumed. `bytes` must start at a line boundary, and
+    /// its encoding must have been validated.
+    fn read_broadcasts(&mut self, conn: Conn, command: &str, bytes: &[u8]) -> usize {
+        // Only a client that has output, or gets some, may have to wait between two lines.
+        let is_free = |client: &Client| !client.watching && client.queue_cost() == 0;
+        if self.phase == Phase::Halted
+            || !self.clients.get(conn).is_some_and(is_free)
+            || self.must_wait(conn)
+            || !self.clients.use_slot(self.out.now, conn)
+        {
+            return 0;
+        }
+        let fits_line = self.clients.longest().saturating_sub(command.len());
+        let longest = self.limits.text.min(fits_line);
+        let Some(mut run) = self.mesh.client_run(bytes, command, longest) else {
+            return 0;
+        };
+        let (offered, mark) = (run.max_bytes(), self.mesh.output_mark());
+        self.with(|protocol, cx| protocol.broadcasts(cx, conn, &mut run));
+        assert!(
+            self.mesh.output_mark() == mark,
+            "a message to peers during a run"
+        );
+        if run.taken() > 0 && self.phase != Phase::Halted {
+            self.out.counters.broadcasts += run.taken();
+            self.mesh.broadcast_run(&mut self.out, &run);
+            self.dispatch();
+        }
+        offered - run.max_bytes()
     }
 
     /// Handles one line or frame of a client. Returns false if the client must get a connection

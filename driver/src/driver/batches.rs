@@ -8,7 +8,7 @@
 //! The *machine* is the server's logic without I/O. A *round* is one pass of the driver over the
 //! actions that the machine has queued.
 
-use super::{Driver, Observer, READ_BUFFER_SIZE};
+use super::{Driver, Observer, READ_SIZE};
 use crate::System;
 use chatroom_machine::{Conn, Duration, Instant, Machine};
 
@@ -39,7 +39,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             return;
         }
         match &self.batch {
-            Some(batch) if batch.input < READ_BUFFER_SIZE && self.now < batch.since + MAX_BUSY => {
+            Some(batch) if batch.input < READ_SIZE && self.now < batch.since + MAX_BUSY => {
                 return;
             }
             Some(_) => self.expire(),

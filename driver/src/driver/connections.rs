@@ -1,7 +1,7 @@
 //! The connections of a machine (a server's logic without I/O), and the actions that it requests
 //! for them.
 
-use super::{Change, Driver, Observer, Outcome, Progress};
+use super::{Change, Driver, LARGE_READ_SIZE, Observer, Outcome, Progress, READ_SIZE};
 use crate::{Attempt, InjectedFault, System};
 use chatroom_machine::Duration;
 use chatroom_machine::{Action, Conn, Dialled, Disconnect, Halt, Machine, RemoteId, pieces};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The number of bytes written to one connection before others get their turn.
 const WRITE_BUDGET: usize = 1024 * 1024;
 /// Once a vectored write has gathered this many bytes, no further chunks are added.
-const GATHER_SIZE: usize = 64 * 1024;
+const GATHER_SIZE: usize = LARGE_READ_SIZE;
 /// The maximum number of chunks in one vectored write.
 const MAX_CHUNKS: usize = 16;
 /// The maximum number of resumed connections that are read immediately, before others get their
@@ -110,7 +110,13 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             return Progress::Idle;
         }
         connection.written_in = 0;
-        let received = self.system.receive(&connection.socket, &mut self.buffer);
+        let size = self
+            .machine
+            .input_room(conn)
+            .clamp(READ_SIZE, LARGE_READ_SIZE);
+        let received = self
+            .system
+            .receive(&connection.socket, &mut self.buffer[..size]);
         // Read the clock after the socket, so that input is never backdated.
         self.now = self.system.now();
         match received {
@@ -135,7 +141,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                     self.machine
                         .handle_bytes(self.now, conn, &self.buffer[..count]),
                 );
-                if count == self.buffer.len() {
+                if count >= READ_SIZE {
                     Progress::More
                 } else {
                     Progress::Wait

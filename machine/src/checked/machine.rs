@@ -14,7 +14,8 @@ use alloc::string::String;
 impl<M: Machine> Machine for Checked<M> {
     type Event = M::Event;
 
-    forward!(self, self.machine => volumes, refusal, pending, unsaved, poll_timeout, suspects);
+    forward!(self, self.machine => volumes, refusal, pending, unsaved, poll_timeout, suspects,
+        input_room);
 
     fn handle_start(&mut self, now: Instant) {
         let before = self.before(now);

@@ -16,6 +16,9 @@ pub enum Command<'a> {
     },
 }
 
+/// What precedes the message in a broadcast.
+pub(crate) const BROADCAST: &str = "broadcast ";
+
 /// Extra bytes allowed for white space around a line, which does not count towards the message
 /// size.
 const SLACK: usize = 64;
@@ -25,7 +28,7 @@ const ECHO: usize = 40;
 
 /// Returns the maximum length of a client's line, for messages of at most `max_message` bytes.
 pub(crate) const fn longest(max_message: usize) -> usize {
-    b"broadcast ".len() + max_message + SLACK
+    BROADCAST.len() + max_message + SLACK
 }
 
 /// Returns the maximum length of a `delivered SENDER TEXT` line, including the newline, for
@@ -40,7 +43,7 @@ pub(crate) const fn longest_delivered(max_message: usize) -> usize {
 /// A description of the fault in one line, for an `error` reply.
 #[inline]
 pub(crate) fn parse(line: &str, max_message: usize) -> Result<Command<'_>, String> {
-    if let Some(text) = line.strip_prefix("broadcast ")
+    if let Some(text) = line.strip_prefix(BROADCAST)
         && text.len() <= max_message
     {
         return Ok(Command::Broadcast(text));

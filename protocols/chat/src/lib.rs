@@ -200,6 +200,22 @@ impl Chat {
         true
     }
 
+    /// Records the messages of a batch. Near the log's limit it takes none, so that each is
+    /// checked separately.
+    fn record_run(&mut self, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, run: &mut Run<'_>) {
+        if self.log.len() + run.max_bytes() as u64 > self.limit {
+            return;
+        }
+        let is_watched = is_watched(cx);
+        self.log.extend(run, |text| {
+            self.history
+                .push(Notification::delivered(sender, text.len()));
+            if is_watched {
+                report(cx, sender, conn, text);
+            }
+        });
+    }
+
     /// Counts a dropped message of a peer.
     fn count_dropped(&mut self, now: Instant, peer: u32) {
         // A peer's first dropped message is announced at once.
@@ -286,6 +302,7 @@ impl Protocol for Chat {
     const RESUMES: bool = true;
     const RESIZES: bool = true;
     const TAKES_RUNS: bool = true;
+    const BROADCAST_COMMAND: Option<&'static str> = Some(command::BROADCAST);
 
     type Event = ChatEvent;
     type Options = Options;
@@ -371,17 +388,13 @@ impl Protocol for Chat {
     }
 
     fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        // Near the limit, leave the batch to `message`, which checks each message separately.
-        if self.log.len() + run.max_bytes() as u64 > self.limit || !self.gaps.is_empty() {
-            return;
+        if self.gaps.is_empty() {
+            self.record_run(cx, peer, Some(conn), run);
         }
-        let is_watched = is_watched(cx);
-        self.log.extend(run, |text| {
-            self.history.push(Notification::delivered(peer, text.len()));
-            if is_watched {
-                report(cx, peer, Some(conn), text);
-            }
-        });
+    }
+
+    fn broadcasts(&mut self, cx: &mut Cx<'_>, _: Conn, run: &mut Run<'_>) {
+        self.record_run(cx, self.id, None, run);
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {

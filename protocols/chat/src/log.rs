@@ -12,6 +12,7 @@ mod block;
 
 use alloc::vec::Vec;
 use block::{Block, Storage};
+use chatroom_core::Run;
 use chatroom_machine::{Memory, PAGES_SIZE};
 use core::hash::{Hash, Hasher};
 
@@ -67,46 +68,37 @@ impl Log {
     /// Appends a message.
     #[inline]
     pub(crate) fn append(&mut self, payload: &[u8]) {
-        self.extend([payload].into_iter(), |_| {});
+        let length = 1 + payload.len();
+        if let Some(block) = self.blocks.last_mut()
+            && let Some([comma, entry @ ..]) = block.free().get_mut(..length)
+        {
+            *comma = b',';
+            entry.copy_from_slice(payload);
+            block.len += length;
+            self.len += length as u64;
+            self.count += 1;
+        } else {
+            self.append_across_blocks(payload);
+        }
     }
 
-    /// Appends messages, and calls `appended` with each.
-    pub(crate) fn extend<'a>(
-        &mut self,
-        mut messages: impl Iterator<Item = &'a [u8]>,
-        mut appended: impl FnMut(&[u8]),
-    ) {
-        while let Some(overflowing) = self.fill_block(&mut messages, &mut appended) {
+    /// Appends the messages of a batch, and calls `appended` with each.
+    pub(crate) fn extend(&mut self, run: &mut Run<'_>, mut appended: impl FnMut(&[u8])) {
+        loop {
+            if let Some(block) = self.blocks.last_mut() {
+                let used = run.join(b',', block.free(), |message| {
+                    self.count += 1;
+                    appended(message);
+                });
+                block.len += used;
+                self.len += used as u64;
+            }
+            let Some(overflowing) = run.next() else {
+                return;
+            };
             self.append_across_blocks(overflowing);
             appended(overflowing);
         }
-    }
-
-    /// Appends messages to the last block, and returns the first one that does not fit.
-    fn fill_block<'a>(
-        &mut self,
-        messages: &mut impl Iterator<Item = &'a [u8]>,
-        appended: &mut impl FnMut(&[u8]),
-    ) -> Option<&'a [u8]> {
-        let mut block = self.blocks.last_mut();
-        let free = block.as_deref_mut().map(Block::free).unwrap_or_default();
-        let (mut used, mut overflowing) = (0, None);
-        for message in messages {
-            let Some([comma, entry @ ..]) = free.get_mut(used..used + 1 + message.len()) else {
-                overflowing = Some(message);
-                break;
-            };
-            *comma = b',';
-            entry.copy_from_slice(message);
-            used += 1 + message.len();
-            appended(message);
-            self.count += 1;
-        }
-        if let Some(block) = block {
-            block.len += used;
-        }
-        self.len += used as u64;
-        overflowing
     }
 
     #[cold]
@@ -186,9 +178,10 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{ChatServer, Config, LINKS};
     use alloc::boxed::Box;
     use alloc::vec;
-    use chatroom_machine::Pages;
+    use chatroom_machine::{Incoming, Instant, Machine, Pages};
 
     fn read(log: &Log, from: u64, to: u64) -> Vec<u8> {
         let mut out = vec![];
@@ -224,6 +217,28 @@ mod tests {
     const GIVES: Memory = || Some(Box::new(Used(vec![b'?'; PAGES_SIZE])));
     const REFUSES: Memory = || None;
 
+    /// Returns a server that has received `payloads` from a peer, `run` of them in each read.
+    fn deliver(memory: Memory, payloads: &[Vec<u8>], run: usize) -> ChatServer {
+        let mut config = Config::new(0, 2);
+        config.limits.text = 2 * LARGE;
+        let mut server = ChatServer::new(config).unwrap().with_memory(memory);
+        let now = Instant::ZERO;
+        server.handle_start(now);
+        let link = server
+            .handle_accepted(now, LINKS, Incoming::default())
+            .unwrap();
+        for batch in payloads.chunks(run) {
+            let lines = batch
+                .iter()
+                .map(|payload| [b"msg 1 ", &payload[..], b"\n"].concat());
+            server
+                .handle_bytes(now, link, &Vec::from_iter(lines).concat())
+                .unwrap();
+        }
+        assert_eq!(server.counters().deliveries, payloads.len() as u64);
+        server
+    }
+
     #[test]
     fn texts_may_span_blocks_of_any_kind_one_by_one_and_in_runs() {
         // With their commas, messages of 1023 bytes end just before the end of a block, and after a
@@ -233,26 +248,21 @@ mod tests {
             (1024, 1023),
             (1025, 1023),
             (LARGE + 9, 40_001),
+            (1, 99),
         ];
         for (first, length) in cases {
             let mut payloads = vec![vec![b'x'; first]];
-            payloads.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
+            payloads
+                .extend((0..5 * LARGE / 2 / length).map(|at| vec![b'0' + at as u8 % 64; length]));
             let whole = payloads.join(&b',');
             for (memory, run) in [(GIVES, 1), (GIVES, 100), (REFUSES, 100)] {
-                let mut log = Log::default();
-                log.use_memory(memory);
-                for batch in payloads.chunks(run) {
-                    let mut seen = Vec::new();
-                    log.extend(batch.iter().map(Vec::as_slice), |message| {
-                        seen.push(message.to_vec())
-                    });
-                    assert!(seen == batch);
-                }
+                let server = deliver(memory, &payloads, run);
+                let log = &server.protocol().log;
                 assert_eq!(
                     (log.len(), log.count()),
                     (whole.len() as u64, payloads.len() as u64)
                 );
-                assert!(read(&log, 0, log.len()) == whole);
+                assert!(read(log, 0, log.len()) == whole);
                 assert!(read(&log.clone(), 7, log.len() - 1) == whole[7..whole.len() - 1]);
                 let mut clone = log.clone();
                 clone.append(b"more");
