@@ -240,6 +240,27 @@ class Reloads(Case):
                 os.kill(worker, signal.SIGKILL)
                 self.assertEqual(self.counter().version(), "first")
 
+    def test_several_workers_share_the_calls_and_run_one_version(self):
+        app = self.start("--workers", "2", "--no-reload", "--concurrency", "1", "--call-timeout", "10m")
+
+        def ask_both():
+            """Returns the version in each worker. Neither has room for both calls, which wait for each other."""
+            for file in [*app.folder.glob("began-*"), *app.folder.glob("released")]:
+                file.unlink()
+            calls = self.begin_slow_calls(2)
+            (app.folder / "released").touch()
+            return [call.result() for call in calls]
+
+        self.assertEqual(ask_both(), ["first", "first"])
+        app.write(SECOND)
+        os.kill(app.workers()[0], signal.SIGKILL)
+        self.assertEqual(ask_both(), ["first", "first"])
+        app.process.send_signal(signal.SIGHUP)
+        app.wait_for("a new worker serves")
+        self.assertEqual(ask_both(), ["later", "later"])
+        until(lambda: len(app.workers()) == 2, "the old workers have ended")
+        self.assertEqual(self.counter("slow0").add(), 4)
+
     def test_sighup_during_the_start_is_harmless(self):
         app = App(self, CODE, start=False)
         python = app.folder / "bin/python3"

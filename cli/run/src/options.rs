@@ -18,6 +18,9 @@ pub struct Options {
     /// How long one run of a handler may take. A call that exceeds this is stopped, and tried again.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = positive_duration)]
     pub(crate) call_timeout: Duration,
+    /// How many worker processes share the calls. More than one helps if handlers compute.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u8).range(1..=32))]
+    pub(crate) workers: u8,
     /// The most calls that one worker runs at once. Others wait, and their timeout does not run.
     #[arg(long, value_name = "N", default_value = "4096", value_parser = value_parser!(u16).range(1..=4096))]
     pub(crate) concurrency: u16,

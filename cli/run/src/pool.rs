@@ -1,11 +1,11 @@
 //! Decides which worker runs a task, and which call is to blame when a worker fails. Does no I/O.
 //!
-//! Normally one *main* worker runs all tasks. To replace it, a new worker starts first, and the old
-//! one then *drains*: it finishes its tasks and gets no more. A task's deadline begins when a worker
-//! has room for it.
+//! Normally the *main* workers run all tasks, and a task goes to the one that has the fewest. A main
+//! worker that is [replaced](mains) *drains*: it finishes its tasks and gets no more. A task's
+//! deadline begins when a worker has room for it.
 //!
-//! When a worker exits or stops answering, any of its tasks may be the cause. A new main worker
-//! takes the fresh tasks, while these *suspects* run again in a *quarantine* worker. They start
+//! When a worker exits or stops answering, any of its tasks may be the cause. Other main workers
+//! take the fresh tasks, while these *suspects* run again in a *quarantine* worker. They start
 //! there one shortly after the other, and run concurrently. If that worker fails too, the suspect
 //! that started last is the likeliest cause, and gets a worker to itself. The others are bisected,
 //! which also finds a call that fails only after a while.
@@ -17,18 +17,19 @@
 //! A call that exceeds its deadline may only be waiting for a service that is down, so it is handed
 //! back, and its server retries it without end. Its run is *abandoned*: only the end of its process
 //! stops a handler, so the worker drains and is then killed. The call's next runs stay out of the
-//! main worker. Such *laggards* share a worker, but one that has blocked its worker is a culprit.
+//! main workers. Such *laggards* share a worker, but one that has blocked its worker is a culprit.
 //!
 //! A query, or a question to the gateway's hook, is isolated in the same way. But it blocks no key,
 //! and someone waits for it, so its first crash or missed deadline ends it.
 
 mod claims;
+mod mains;
 mod reads;
 mod worker;
 
 use crate::connection::ConnectionId;
 use crate::task::{Overrun, Task};
-use crate::workers::{Source, WorkerId, Workers, unexpected};
+use crate::workers::{WorkerId, Workers, unexpected};
 use chatroom_entity_protocol::limits::{MAX_CRASHES, MAX_REPORT};
 use chatroom_entity_protocol::{
     CallEffects, Code, Effect, FromWorker, Hello, MANIFEST, OriginKind, Outcome, Report, TaskId,
@@ -37,34 +38,32 @@ use chatroom_manifest::{Manifest, next_date};
 use chatroom_serve::output::shell_word;
 pub(crate) use claims::Claim;
 use claims::Claims;
+use mains::Mains;
 use reads::Reads;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::{error, info, warn};
-use worker::{Role, Worker};
+use tracing::{error, warn};
+use worker::{Role, Worker, with_role};
 
 /// The longest interval between two calls of [`Pool::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 /// How long the runs of a closed connection go on, unless a server hands out their tasks again. By
 /// then another host has them.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first and the longest pause between starts of a main worker that keeps failing by itself.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum numbers of workers. Each role has its own, so that it never waits for another.
 const MAX_QUARANTINE_WORKERS: usize = 8;
 const MAX_CULPRIT_WORKERS: usize = 4;
 const MAX_LAGGARD_WORKERS: usize = 2;
-const MAX_DRAINING_WORKERS: usize = 4;
 /// Further ones are handed back, so that they can't fill a server's window of tasks.
 const MAX_WAITING_CULPRITS: usize = 256;
 const MAX_LAGGARDS: usize = 2048;
 
 /// Carries out a pool's decisions.
 pub(crate) trait Io: Workers {
-    /// Makes a worker's code the [saved](Source::Saved) one. Returns whether that is possible.
+    /// Makes a worker's code the [saved](crate::workers::Source::Saved) one. Returns
+    /// whether that is possible.
     fn save_code(&mut self, worker: WorkerId) -> bool;
     fn tell_server(&mut self, claim: Claim, report: Report<'_>);
     /// Passes a handler's read on. The answer goes to [`Pool::handle_data`].
@@ -86,17 +85,7 @@ pub(crate) struct Pool {
     abandon_at: Option<Duration>,
     workers: BTreeMap<WorkerId, Worker>,
     last_worker: WorkerId,
-    /// The code for the next worker.
-    source: Source,
-    has_saved_code: bool,
-    manifest: Option<Arc<Manifest>>,
-    /// Whether a reload has yet to yield a main worker.
-    is_reloading: bool,
-    /// Why there is no main worker, if the last attempt to start one has failed.
-    outage: Option<String>,
-    /// When to start a new main worker.
-    replace_at: Option<Duration>,
-    backoff: Duration,
+    mains: Mains,
     /// Tasks that wait for room in a main worker.
     fresh: VecDeque<Task>,
     /// Groups of tasks that each wait for a quarantine worker.
@@ -106,12 +95,17 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    pub(crate) fn new(call_timeout: Duration, concurrency: usize, repair_options: String) -> Self {
+    pub(crate) fn new(
+        main_workers: usize,
+        call_timeout: Duration,
+        concurrency: usize,
+        repair_options: String,
+    ) -> Self {
         Self {
             call_timeout,
             concurrency,
             repair_options,
-            replace_at: Some(Duration::ZERO),
+            mains: Mains::new(main_workers),
             ..Self::default()
         }
     }
@@ -119,16 +113,16 @@ impl Pool {
     /// Returns what the code declares, once the first worker has started. It has exactly the types
     /// of the worker's `hello`. Each deploy makes a new `Arc`.
     pub(crate) const fn manifest(&self) -> Option<&Arc<Manifest>> {
-        self.manifest.as_ref()
+        self.mains.manifest.as_ref()
     }
 
     pub(crate) const fn has_saved_code(&self) -> bool {
-        self.has_saved_code
+        self.mains.has_saved_code
     }
 
     /// Returns why the pool can't take tasks, if it can't.
     pub(crate) fn outage(&self) -> Option<&str> {
-        self.outage.as_deref()
+        self.mains.outage.as_deref()
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -151,20 +145,9 @@ impl Pool {
         self.now
     }
 
-    /// Replaces the main worker by one with the code on disk.
+    /// Replaces the main workers by ones with the code on disk.
     pub(crate) fn reload(&mut self, io: &mut impl Io) {
-        // A worker that is starting may have read the previous code, or hang in it.
-        let starting = self.with_role(Role::Successor).next();
-        if let Some(id) = starting {
-            self.workers.remove(&id);
-            io.kill(id);
-        }
-        for worker in self.workers.values_mut() {
-            worker.is_outdated = true;
-        }
-        self.is_reloading = true;
-        self.source = Source::Disk;
-        self.replace_at = Some(self.now);
+        self.mains.reload(io, &mut self.workers, self.now);
     }
 
     pub(crate) fn handle_task(&mut self, io: &mut impl Io, claim: Claim, task: Task) {
@@ -179,7 +162,7 @@ impl Pool {
     }
 
     fn enqueue(&mut self, io: &mut impl Io, task: Task) {
-        if let Some(why) = &self.outage {
+        if let Some(why) = &self.mains.outage {
             return self.claims.hand_back(io, task, why);
         }
         if task.crashes > 0 || task.overrun == Some(Overrun::Blocked) {
@@ -228,19 +211,13 @@ impl Pool {
         };
         if worker.heard.is_none() {
             if let Some(json) = line.strip_prefix(MANIFEST) {
-                if worker.role == Role::Successor {
+                if matches!(worker.role, Role::Successor | Role::Copy) {
                     let manifest = Manifest::parse(json);
                     worker.manifest = manifest.map_err(|why| format!("a valid manifest: {why}"))?;
                 }
                 return Ok(());
             }
-            let types = parse_hello(line)?;
-            worker.heard = Some(self.now);
-            if worker.role == Role::Successor {
-                self.promote(io, id, types);
-            }
-            self.send_next(io, id);
-            return Ok(());
+            return self.handle_hello(io, id, parse_hello(line)?);
         }
         match FromWorker::parse(line).ok_or(FromWorker::EXPECTED)? {
             FromWorker::Done { task, effects } => {
@@ -261,6 +238,30 @@ impl Pool {
                 self.send_next(io, id);
             }
         }
+        Ok(())
+    }
+
+    /// Returns what was expected, if the worker has the wrong types.
+    fn handle_hello(
+        &mut self,
+        io: &mut impl Io,
+        id: WorkerId,
+        types: Vec<String>,
+    ) -> Result<(), String> {
+        let worker = self.workers.get_mut(&id).expect("it has just spoken");
+        let mut manifest = mem::take(&mut worker.manifest);
+        manifest.types.retain(|name, _| types.contains(name));
+        for name in types {
+            manifest.types.entry(name).or_default();
+        }
+        if worker.role == Role::Copy && !self.mains.admit(worker, &manifest) {
+            return Err("the types that were deployed, until the next reload".into());
+        }
+        worker.heard = Some(self.now);
+        if worker.role == Role::Successor {
+            (self.mains).promote(io, &mut self.workers, id, manifest, self.now);
+        }
+        self.send_next(io, id);
         Ok(())
     }
 
@@ -302,7 +303,7 @@ impl Pool {
             warn!("a worker's limits allow no further thread; calls wait while it runs {load}");
         }
         let queue = match worker.role {
-            Role::Successor | Role::Main | Role::Draining => &mut self.fresh,
+            Role::Successor | Role::Copy | Role::Main | Role::Draining => &mut self.fresh,
             Role::Quarantine | Role::Culprit => &mut worker.unsent,
             Role::Laggard => &mut self.laggards,
         };
@@ -322,38 +323,6 @@ impl Pool {
         worker.schedule_ping(self.now, self.concurrency);
     }
 
-    fn promote(&mut self, io: &mut impl Io, successor: WorkerId, types: Vec<String>) {
-        for worker in self.workers.values_mut() {
-            match worker.role {
-                Role::Main => worker.role = Role::Draining,
-                Role::Successor => worker.role = Role::Main,
-                Role::Draining | Role::Quarantine | Role::Culprit | Role::Laggard => {}
-            }
-        }
-        let worker = self.workers.get_mut(&successor).expect("it has started");
-        self.source = worker.source;
-        let mut manifest = mem::take(&mut worker.manifest);
-        manifest.types.retain(|name, _| types.contains(name));
-        let names = types.join(", ");
-        if self.source == Source::Saved {
-            warn!("the previous code serves {names} in a new worker, until the next reload");
-        } else {
-            self.has_saved_code = io.save_code(successor);
-            if self.manifest.is_some() {
-                info!("a new worker serves {names}");
-            }
-        }
-        for name in types {
-            manifest.types.entry(name).or_default();
-        }
-        // A worker that merely replaces a failed one is no deploy.
-        let was_reloaded = self.source == Source::Disk && mem::take(&mut self.is_reloading);
-        if was_reloaded || self.manifest.as_deref() != Some(&manifest) {
-            self.manifest = Some(Arc::new(manifest));
-        }
-        self.outage = None;
-    }
-
     /// Gives up a worker. `what` completes a sentence that begins with "the worker".
     pub(crate) fn handle_failure(&mut self, io: &mut impl Io, id: WorkerId, what: &str) {
         let Some(worker) = self.workers.remove(&id) else {
@@ -364,13 +333,7 @@ impl Pool {
             return self.handle_failed_start(io, worker, what);
         }
         if worker.role == Role::Main {
-            // If a call may be the cause, a pause would let one key delay all others.
-            if worker.is_idle() && self.now < worker.started + MAX_BACKOFF {
-                self.replace_after_backoff();
-            } else {
-                self.backoff = Duration::ZERO;
-                self.replace_at = Some(self.now);
-            }
+            self.mains.handle_loss(&self.workers, &worker, self.now);
         }
         self.enqueue_again(io, worker.abandoned.into_values());
         let running = worker.running.into_values().map(|(task, _)| task);
@@ -422,42 +385,22 @@ impl Pool {
         warn!("a starting worker {what}; trying again");
         self.workers.remove(&id);
         io.kill(id);
-        self.replace_after_backoff();
+        self.mains.retry(self.now);
     }
 
     fn handle_failed_start(&mut self, io: &mut impl Io, worker: Worker, what: &str) {
-        if self.has_saved_code && !worker.is_outdated {
-            self.source = worker.source.other();
-        }
         let why = format!("the code does not start: its worker {what}");
-        let main = self.with_role(Role::Main).next();
+        (self.mains).handle_failed_start(&self.workers, &worker, &why, self.now);
         let mut tasks = worker.unsent;
-        if worker.role == Role::Laggard {
-            tasks.append(&mut self.laggards);
-        } else if worker.role != Role::Successor {
-            warn!("{why}");
-        } else if let Some(main) = main {
-            warn!("{why}; the previous worker keeps running");
-            if !self.workers[&main].abandoned.is_empty() {
-                self.replace_after_backoff();
-            }
-        } else {
-            // The owner of the pool reports a failure of the very first worker.
-            if self.manifest.is_some() {
-                error!("{why}; trying again");
-            }
-            tasks.append(&mut self.fresh);
-            self.outage = Some(why.clone());
-            self.replace_after_backoff();
+        match worker.role {
+            Role::Laggard => tasks.append(&mut self.laggards),
+            Role::Quarantine | Role::Culprit => warn!("{why}"),
+            Role::Successor if self.mains.outage.is_some() => tasks.append(&mut self.fresh),
+            Role::Successor | Role::Copy | Role::Main | Role::Draining => {}
         }
         for task in tasks {
             self.claims.hand_back(io, task, &why);
         }
-    }
-
-    fn replace_after_backoff(&mut self) {
-        self.backoff = (2 * self.backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
-        self.replace_at = Some(self.now + self.backoff);
     }
 
     fn blame(&mut self, io: &mut impl Io, task: Task, what: &str) {
@@ -486,12 +429,13 @@ impl Pool {
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
         self.abandon_runs(io);
         (self.reads).flush(io, &mut self.workers, &self.claims, self.now);
+        self.feed_mains(io);
         let ids: Vec<_> = self.workers.keys().copied().collect();
         for id in ids {
             self.feed(io, id);
             let worker = self.workers.get_mut(&id).expect("it is in the pool");
             let is_needed = match worker.role {
-                Role::Successor | Role::Main => true,
+                Role::Successor | Role::Copy | Role::Main => true,
                 _ if worker.is_draining() => !worker.running.is_empty(),
                 Role::Laggard => !worker.is_idle() || !self.laggards.is_empty(),
                 Role::Draining | Role::Quarantine | Role::Culprit => !worker.is_idle(),
@@ -512,7 +456,8 @@ impl Pool {
         let ends_reclaim = self.abandon_at.take_if(|time| *time <= self.now).is_some();
         let timeout = self.call_timeout;
         let mut overdue = BTreeSet::new();
-        for worker in self.workers.values_mut() {
+        let mut spoiled = Vec::new();
+        for (id, worker) in &mut self.workers {
             let mut has_abandoned =
                 ends_reclaim && worker.abandon_unless(|task| self.claims.is_claimed(task));
             while let Some(task) = worker.abandon_overdue(self.now) {
@@ -531,8 +476,11 @@ impl Pool {
                 has_abandoned = true;
             }
             if has_abandoned && worker.role == Role::Main {
-                self.replace_at = Some(self.now);
+                spoiled.push(*id);
             }
+        }
+        for id in spoiled {
+            self.mains.replace(&mut self.workers, id, self.now);
         }
         // Their other calls may hang too, and would then take the room of all others again.
         for names in overdue {
@@ -543,31 +491,41 @@ impl Pool {
         }
     }
 
-    /// Gives a worker the waiting tasks that it has room for.
+    /// Gives each fresh task to the main worker that has the fewest, while one has room.
+    fn feed_mains(&mut self, io: &mut impl Io) {
+        while let Some(worker) = (self.workers.values_mut())
+            .filter(|worker| worker.role == Role::Main && worker.has_room(self.concurrency))
+            .min_by_key(|worker| worker.load())
+            && let Some(task) = self.fresh.pop_front()
+        {
+            // The server may have sent it for the code before a deploy.
+            let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);
+            if task.is_early && !self.mains.manifest.as_ref().is_some_and(is_allowed) {
+                self.claims.hand_back(io, task, "the type may do I/O");
+            } else {
+                worker.run(io, task, self.now + self.call_timeout);
+            }
+        }
+    }
+
+    /// Gives a worker that isolates tasks the waiting ones that it has room for.
     fn feed(&mut self, io: &mut impl Io, id: WorkerId) {
         let worker = self.workers.get_mut(&id).expect("it is in the pool");
-        let queue = match worker.role {
-            Role::Main => &mut self.fresh,
-            Role::Laggard => &mut self.laggards,
+        match worker.role {
+            Role::Laggard => {
+                while worker.has_room(self.concurrency)
+                    && let Some(task) = self.laggards.pop_front()
+                {
+                    worker.run(io, task, self.now + self.call_timeout);
+                }
+            }
             // After an outage, a new process for each call would take too long.
             role @ (Role::Quarantine | Role::Culprit) => {
                 if worker.is_idle() && !worker.is_draining() && self.assign(id, role) {
                     self.send_next(io, id);
                 }
-                return;
             }
-            Role::Successor | Role::Draining => return,
-        };
-        while worker.has_room(self.concurrency)
-            && let Some(task) = queue.pop_front()
-        {
-            // The server may have sent it for the code before a deploy.
-            let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);
-            if task.is_early && !self.manifest.as_ref().is_some_and(is_allowed) {
-                self.claims.hand_back(io, task, "the type may do I/O");
-            } else {
-                worker.run(io, task, self.now + self.call_timeout);
-            }
+            Role::Successor | Role::Copy | Role::Main | Role::Draining => {}
         }
     }
 
@@ -596,13 +554,8 @@ impl Pool {
     }
 
     fn start_workers(&mut self, io: &mut impl Io) {
-        if self.replace_at.is_some_and(|time| time <= self.now)
-            && (self.count(Role::Draining) < MAX_DRAINING_WORKERS || self.count(Role::Main) == 0)
-        {
-            self.replace_at = None;
-            if self.count(Role::Successor) == 0 {
-                self.start(io, Role::Successor);
-            }
+        while let Some(role) = self.mains.take_due(&self.workers, self.now) {
+            self.start(io, role);
         }
         while !self.suspects.is_empty() && self.count(Role::Quarantine) < MAX_QUARANTINE_WORKERS {
             let id = self.start(io, Role::Quarantine);
@@ -623,15 +576,15 @@ impl Pool {
     fn start(&mut self, io: &mut impl Io, role: Role) -> WorkerId {
         self.last_worker += 1;
         let id = self.last_worker;
-        let worker = Worker::new(id, role, self.source, self.now);
+        let source = self.mains.source(role);
+        let worker = Worker::new(id, role, source, self.now);
         self.workers.insert(id, worker);
-        io.start(id, self.source);
+        io.start(id, source);
         id
     }
 
     fn with_role(&self, role: Role) -> impl Iterator<Item = WorkerId> {
-        let workers = self.workers.iter();
-        workers.filter_map(move |(id, worker)| (worker.role == role).then_some(*id))
+        with_role(&self.workers, role)
     }
 
     fn count(&self, role: Role) -> usize {

@@ -115,6 +115,7 @@ pub fn run(
     let (children, _reaper) = Children::new().map_err(system_failure)?;
     let grid = shell_path(&site.grid);
     let pool = Pool::new(
+        options.workers.into(),
         options.call_timeout,
         options.concurrency.into(),
         format!("--server {}", shell_word(site.servers[0].to_string())),

@@ -1,6 +1,8 @@
 //! Runs a pool against a model of its workers and of a server. A call's handler says what it does.
 
+use super::mains::MAX_DRAINING_WORKERS;
 use super::*;
+use crate::workers::Source;
 use chatroom_entity_protocol::ToWorker;
 
 const STEP: Duration = Duration::from_millis(2);
@@ -19,6 +21,8 @@ struct Process {
     blocked_until: Duration,
     /// How many tasks it has not answered.
     load: usize,
+    /// The version of its code.
+    version: u32,
 }
 
 #[derive(Default)]
@@ -27,6 +31,15 @@ struct Model {
     /// Whether the code on disk does not start.
     is_broken: bool,
     saves_code: bool,
+    /// The versions of the code on disk, and of the saved code.
+    version: u32,
+    saved_version: u32,
+    /// What workers with the saved code say in place of their `hello`.
+    saved_hello: Option<&'static str>,
+    /// How many main workers there are besides the first.
+    copies: usize,
+    /// The version of the code in each run.
+    versions: Vec<u32>,
     /// The load at which a worker declines tasks.
     threads: Option<usize>,
     /// When the service is back for which the handlers `need` and `cling` wait.
@@ -41,17 +54,18 @@ struct Model {
 
 impl Workers for Model {
     fn start(&mut self, worker: WorkerId, source: Source) {
-        let first = if self.is_broken && source == Source::Disk {
-            "exit"
-        } else {
-            "hello\t1\tT"
+        let (failure, version) = match source {
+            Source::Disk => (self.is_broken.then_some("exit"), self.version),
+            Source::Saved => (self.saved_hello, self.saved_version),
         };
+        let first = failure.unwrap_or("hello\t1\tT");
         let process = self.processes.entry(worker).or_default();
+        process.version = version;
         process
             .script
             .push_back((self.now + LOAD_TIME, first.into()));
         let limit = 2 + MAX_QUARANTINE_WORKERS + MAX_CULPRIT_WORKERS + MAX_DRAINING_WORKERS;
-        assert!(self.processes.len() <= limit + MAX_LAGGARD_WORKERS);
+        assert!(self.processes.len() <= limit + MAX_LAGGARD_WORKERS + 6 * self.copies);
     }
 
     fn end(&mut self, worker: WorkerId) {
@@ -89,6 +103,7 @@ impl Workers for Model {
                 }
                 process.load += 1;
                 self.runs += 1;
+                self.versions.push(process.version);
                 self.highest_load = self.highest_load.max(process.load);
             }
         }
@@ -98,7 +113,8 @@ impl Workers for Model {
 }
 
 impl Io for Model {
-    fn save_code(&mut self, _: WorkerId) -> bool {
+    fn save_code(&mut self, worker: WorkerId) -> bool {
+        self.saved_version = self.processes[&worker].version;
         self.saves_code
     }
 
@@ -134,13 +150,27 @@ impl World {
 
     fn with(model: Model) -> Self {
         let mut world = Self {
-            pool: Pool::new(CALL_TIMEOUT, CONCURRENCY, String::new()),
+            pool: Pool::new(1 + model.copies, CALL_TIMEOUT, CONCURRENCY, String::new()),
             model,
             calls: Vec::new(),
             retries: VecDeque::new(),
         };
         world.run(1);
         world
+    }
+
+    fn with_three_mains() -> Self {
+        Self::with(Model {
+            saves_code: true,
+            copies: 2,
+            ..Model::default()
+        })
+    }
+
+    /// Returns the version of the code in each process.
+    fn versions(&self) -> Vec<u32> {
+        let processes = self.model.processes.values();
+        processes.map(|process| process.version).collect()
     }
 
     fn call(&mut self, count: usize, handler: &'static str) {
@@ -182,7 +212,11 @@ impl World {
     }
 
     fn run(&mut self, seconds: u64) {
-        let end = self.model.now + Duration::from_secs(seconds);
+        self.run_for(Duration::from_secs(seconds));
+    }
+
+    fn run_for(&mut self, time: Duration) {
+        let end = self.model.now + time;
         while self.model.now < end {
             self.pool.tick(&mut self.model);
             self.model.now += STEP;
@@ -253,7 +287,7 @@ impl World {
             assert_eq!(call.overruns > 1, hangs, "{faulty}");
         }
         assert!(hangs || self.pool.is_idle());
-        assert!(self.model.processes.len() <= 1 + usize::from(hangs));
+        assert!(self.model.processes.len() <= 1 + self.model.copies + usize::from(hangs));
     }
 
     #[track_caller]
@@ -662,12 +696,129 @@ fn only_a_reload_or_another_manifest_is_a_deploy() {
     assert!(!Arc::ptr_eq(&first, world.pool.manifest().unwrap()));
 
     world.pool.handle_failure(&mut world.model, 3, "exited");
-    world.pool.replace_at = Some(Duration::ZERO);
-    world.pool.tick(&mut world.model);
+    while world.pool.last_worker < 4 {
+        world.run_for(STEP);
+    }
     let line = "manifest\t{\"authorizes\": true}";
     world.pool.handle_message(&mut world.model, 4, line);
     world.run(1);
     assert!(world.pool.manifest().unwrap().authorizes);
+}
+
+#[test]
+fn a_task_goes_to_the_main_worker_that_has_the_fewest_and_room() {
+    let mut world = World::with_three_mains();
+    let loads =
+        |world: &World| Vec::from_iter(world.model.processes.values().map(|each| each.load));
+    world.pool.concurrency = 4;
+    world.call(2, "wait 9");
+    for _ in 0..3 {
+        world.call(1, "wait 0");
+        world.run(1);
+        assert!(world.calls.last().unwrap().answer.ends_with("ok\t3"));
+    }
+    world.call(20, "wait 1");
+    world.pool.tick(&mut world.model);
+    assert_eq!(loads(&world), [4, 4, 4]);
+    world.run(7);
+    world.assert_others_done("");
+    assert_eq!((world.model.highest_load, world.pool.last_worker), (4, 3));
+}
+
+#[test]
+fn a_reload_gives_all_main_workers_one_version_whenever_the_files_change_again() {
+    for (is_broken, reloads) in [(false, false), (false, true), (true, false), (true, true)] {
+        for delay in (1..12).map(|quarters| quarters * LOAD_TIME / 4) {
+            let mut world = World::with_three_mains();
+            world.call(6, "wait 2");
+            world.model.version = 1;
+            world.pool.reload(&mut world.model);
+            world.run_for(delay);
+            (world.model.version, world.model.is_broken) = (2, is_broken);
+            if reloads {
+                world.pool.reload(&mut world.model);
+            }
+            for _ in 0..30 {
+                world.call(3, "wait 1");
+                world.run_for(LOAD_TIME / 5);
+            }
+            world.run(2);
+            world.assert_others_done("");
+            assert_eq!(world.model.runs, world.calls.len());
+            assert!(world.model.versions.is_sorted());
+            let expected = match (reloads, is_broken) {
+                (true, false) => 2,
+                (true, true) if delay < LOAD_TIME => 0,
+                _ => 1,
+            };
+            assert_eq!(world.versions(), [expected; 3], "{delay:?}");
+        }
+    }
+}
+
+#[test]
+fn a_faulty_call_costs_one_main_worker_which_is_replaced_by_the_code_of_the_others() {
+    for faulty in ["exit 0", "exit 1", "block 9999", "wait 9999"] {
+        let mut world = World::with_three_mains();
+        world.model.version = 1;
+        world.call(1, faulty);
+        world.call(30, "wait 2");
+        world.run(110);
+        world.assert_others_done(faulty);
+        world.assert_stuck(faulty);
+        let mains = Vec::from_iter(world.pool.with_role(Role::Main));
+        assert!(matches!(mains[..], [2, 3, _]), "{faulty}: {mains:?}");
+        assert_eq!(world.model.processes[&mains[2]].version, 0);
+    }
+}
+
+#[test]
+fn faulty_calls_in_all_main_workers_leave_them_with_one_version() {
+    for faulty in ["exit 0", "wait 9999"] {
+        let mut world = World::with_three_mains();
+        world.model.version = 1;
+        world.call(3, faulty);
+        world.call(30, "wait 2");
+        world.run(110);
+        world.assert_others_done(faulty);
+        world.assert_stuck(faulty);
+        let mains = world.pool.with_role(Role::Main);
+        let versions = Vec::from_iter(mains.map(|id| world.model.processes[&id].version));
+        assert_eq!(versions, [versions[0]; 3], "{faulty}");
+    }
+}
+
+#[test]
+fn a_copy_that_fails_or_has_other_types_gets_no_task_and_is_tried_again() {
+    for line in ["exit", "hello\t1\tT\tU"] {
+        let mut world = World::with(Model {
+            saves_code: true,
+            copies: 1,
+            saved_hello: Some(line),
+            ..Model::default()
+        });
+        world.call(4, "wait 1");
+        world.run(20);
+        assert!(
+            world
+                .calls
+                .iter()
+                .all(|call| call.answer.ends_with("ok\t1"))
+        );
+        assert!(world.pool.outage().is_none() && world.pool.last_worker < 15);
+        world.model.saved_hello = None;
+        world.run(6);
+        assert_eq!(world.pool.count(Role::Main), 2);
+    }
+}
+
+#[test]
+fn code_that_cannot_be_saved_has_one_main_worker() {
+    let mut world = World::with_three_mains();
+    (world.model.saves_code, world.model.version) = (false, 1);
+    world.pool.reload(&mut world.model);
+    world.run(1);
+    assert_eq!(world.versions(), [1]);
 }
 
 #[test]

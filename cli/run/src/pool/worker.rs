@@ -17,13 +17,23 @@ const STAGGER: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Becomes the main worker once it has loaded its code.
+    /// Replaces the main workers once it has loaded its code.
     Successor,
+    /// Joins the main workers once it has loaded their code.
+    Copy,
     Main,
     Draining,
     Quarantine,
     Culprit,
     Laggard,
+}
+
+pub(super) fn with_role(
+    workers: &BTreeMap<WorkerId, Worker>,
+    role: Role,
+) -> impl Iterator<Item = WorkerId> {
+    let workers = workers.values();
+    workers.filter_map(move |worker| (worker.role == role).then_some(worker.id))
 }
 
 /// A ping that has no answer yet.
@@ -41,7 +51,7 @@ pub(super) struct Worker {
     pub(super) role: Role,
     pub(super) source: Source,
     pub(super) started: Duration,
-    /// What it has declared before its `hello`, if it is a successor.
+    /// What it has declared before its `hello`, if it is a successor or a copy.
     pub(super) manifest: Manifest,
     /// Whether the code was reloaded since its start.
     pub(super) is_outdated: bool,
@@ -95,10 +105,10 @@ impl Worker {
         self.running.is_empty() && self.unsent.is_empty()
     }
 
-    /// Returns whether it only finishes its tasks. A main worker goes on until it has a successor.
+    /// Returns whether it only finishes its tasks. A main worker goes on until it is replaced.
     pub(super) fn is_draining(&self) -> bool {
         match self.role {
-            Role::Successor | Role::Main => false,
+            Role::Successor | Role::Copy | Role::Main => false,
             Role::Draining => true,
             Role::Quarantine | Role::Culprit | Role::Laggard => {
                 self.is_outdated || !self.abandoned.is_empty()
