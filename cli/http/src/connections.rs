@@ -6,12 +6,13 @@ use crate::stream::WriteTimeout;
 use chatroom_tls::Role;
 use futures_lite::future::{or, pending};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, Interest};
+use tokio::io::{AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
@@ -120,8 +121,10 @@ async fn serve(mut socket: TcpStream, site: &Rc<Site>, slots: &Semaphore) {
 /// The end of its input does not tell: it may have shut down only its sending half, and wait for the
 /// response. Only output tells, since a closed socket answers that with a reset.
 async fn gone(socket: &TcpStream, client: &Client, slots: &Semaphore) {
-    // Unread input, such as the last message of TLS, hides the end from `peek`.
-    while let Ok(1..) = socket.peek(&mut [0]).await
+    // Unlike `peek`, this makes no system call after a request that has already been read.
+    let peek = || poll_fn(|context| socket.poll_peek(context, &mut ReadBuf::new(&mut [0])));
+    // Unread input, such as the last message of TLS, hides the end from it.
+    while let Ok(1..) = peek().await
         && let Ok(ready) = socket.ready(Interest::READABLE).await
         && !ready.is_read_closed()
     {

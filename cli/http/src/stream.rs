@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
@@ -54,6 +54,12 @@ impl AsyncRead for WriteTimeout<'_> {
             || self.socket.poll_read_ready(context),
             || self.socket.try_read_buf(buffer),
         );
+        if matches!(read, Poll::Ready(Ok(1..))) && buffer.remaining() > 0 {
+            // That was all. Unless tokio is told, each request costs a second system call.
+            let _ = (self.socket).try_io(Interest::READABLE, || {
+                Err::<(), _>(ErrorKind::WouldBlock.into())
+            });
+        }
         read.map_ok(drop)
     }
 }
