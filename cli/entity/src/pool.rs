@@ -26,6 +26,8 @@ struct State<Job> {
     queue: VecDeque<Job>,
     threads: usize,
     idle: usize,
+    /// Whether an idle thread has been woken, and none has looked at the queue since.
+    is_waking: bool,
 }
 
 impl<Job: Send + 'static> Pool<Job> {
@@ -38,6 +40,7 @@ impl<Job: Send + 'static> Pool<Job> {
             queue: VecDeque::new(),
             threads: 0,
             idle: 0,
+            is_waking: false,
         });
         let pool = Arc::new(Self {
             run: Box::new(run),
@@ -58,10 +61,14 @@ impl<Job: Send + 'static> Pool<Job> {
             return (self.decline)(job);
         }
         state.queue.push_back(job);
-        let is_first = state.queue.len() == 1;
-        drop(state);
-        // The thread that takes a job wakes another for the next one.
-        if is_first {
+        self.wake(state);
+    }
+
+    /// Sees to it that an idle thread looks at the queue. That one wakes another for the next job.
+    fn wake(&self, mut state: MutexGuard<'_, State<Job>>) {
+        if !state.queue.is_empty() && !state.is_waking {
+            state.is_waking = true;
+            drop(state);
             self.queued.notify_one();
         }
     }
@@ -82,11 +89,17 @@ impl<Job: Send + 'static> Pool<Job> {
 
     fn work(self: Arc<Self>) {
         let mut state = self.lock();
+        // A wake-up may have come before this thread could wait for it.
+        state.is_waking = false;
         loop {
-            (state, _) = self
-                .queued
-                .wait_timeout_while(state, IDLE_TIMEOUT, |state| state.queue.is_empty())
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut has_timed_out = false;
+            if state.queue.is_empty() {
+                let waited = self.queued.wait_timeout(state, IDLE_TIMEOUT);
+                let (guard, result) = waited.unwrap_or_else(PoisonError::into_inner);
+                state = guard;
+                state.is_waking = false;
+                has_timed_out = result.timed_out();
+            }
             if let Some(job) = state.queue.pop_front() {
                 let has_spare =
                     state.idle > 1 || state.threads <= self.limit && self.grow(&mut state).is_ok();
@@ -94,18 +107,15 @@ impl<Job: Send + 'static> Pool<Job> {
                     drop(state);
                     (self.decline)(job);
                     state = self.lock();
+                    state.is_waking = false;
                     continue;
                 }
                 state.idle -= 1;
-                let has_more = !state.queue.is_empty();
-                drop(state);
-                if has_more {
-                    self.queued.notify_one();
-                }
+                self.wake(state);
                 (self.run)(job);
                 state = self.lock();
                 state.idle += 1;
-            } else if state.idle > 1 {
+            } else if has_timed_out && state.idle > 1 {
                 state.idle -= 1;
                 state.threads -= 1;
                 return;

@@ -189,12 +189,26 @@ fn take_socket() -> io::Result<File> {
     Err(io::Error::other("workers need Unix sockets"))
 }
 
+/// A thread that waits in `read` would also wake whenever the supervisor has read an answer.
+#[cfg(unix)]
+fn wait_for_input(socket: &File) {
+    use rustix::event::{PollFd, PollFlags, poll};
+    // After an error, `read` waits.
+    let _ = poll(&mut [PollFd::new(socket, PollFlags::IN)], None);
+}
+
+#[cfg(not(unix))]
+const fn wait_for_input(_: &File) {}
+
 struct Input(Mutex<BufReader<File>>);
 
 impl Input {
     /// Returns only complete lines: a task that is cut off before its state would look like a new key.
     fn line(&self) -> Option<String> {
         let mut socket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if socket.buffer().is_empty() {
+            wait_for_input(socket.get_ref());
+        }
         let mut line = String::new();
         socket.read_line(&mut line).ok()?;
         (line.pop() == Some('\n')).then_some(line)

@@ -22,6 +22,8 @@ struct Inbox {
     data: Option<String>,
     is_cancelled: bool,
     has_ended: bool,
+    /// Whether the task has sent a `read`, for whose answer a thread may be waiting.
+    has_asked: bool,
 }
 
 impl Link {
@@ -47,8 +49,13 @@ impl Link {
 
     /// Sends the task's answer. A copy of a map may outlive it, but can read no more.
     pub(super) fn end(&self, answer: String) {
-        self.inbox().has_ended = true;
-        self.changed.notify_all();
+        let mut inbox = self.inbox();
+        inbox.has_ended = true;
+        // This is a system call, even if nobody waits.
+        if inbox.has_asked {
+            self.changed.notify_all();
+        }
+        drop(inbox);
         self.output.send(answer);
     }
 
@@ -57,9 +64,12 @@ impl Link {
     }
 
     fn ask(&self, read: &str) -> Option<String> {
-        if self.inbox().has_ended {
+        let mut inbox = self.inbox();
+        if inbox.has_ended {
             return None;
         }
+        inbox.has_asked = true;
+        drop(inbox);
         let task = self.task;
         self.output
             .send(FromWorker::Read { task, read }.to_string());
