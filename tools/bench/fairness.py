@@ -11,13 +11,11 @@ events and results with an idempotency key, and then deletes them or lets them e
 import argparse
 import contextlib
 import itertools
-import json
 import math
 import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
