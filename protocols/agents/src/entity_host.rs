@@ -41,6 +41,7 @@ mod recent;
 mod reports;
 mod server;
 mod supervisors;
+mod waiting;
 
 pub(crate) use connections::Waiter;
 pub(crate) use gauges::gauges;

@@ -16,7 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_CRASHES, MIN_BACKOFF};
 use chatroom_entity_protocol::reply::Status;
-use chatroom_entity_protocol::{Invocation, Lineage, Origin, Outcome, Task, Ticket};
+use chatroom_entity_protocol::{Invocation, Lineage, Origin, OriginKind, Outcome, Task, Ticket};
 use chatroom_machine::Duration;
 use core::num::NonZeroU64;
 
@@ -360,9 +360,24 @@ impl Entities {
     }
 
     pub(crate) fn is_valid(&self, ticket: u64) -> bool {
+        self.holder_of(ticket).is_some()
+    }
+
+    /// Returns the key that has a ticket, while that is valid.
+    pub(crate) fn holder_of(&self, ticket: u64) -> Option<&str> {
         self.records
             .get(&Kind::Ready.numbered("", ticket))
-            .is_some()
+            .map(text)
+    }
+
+    pub(crate) fn ticket_of(&self, key: &str) -> Option<u64> {
+        Some(self.head(key)?.ticket?.get())
+    }
+
+    /// Returns the kind of origin and the handler of a key's oldest call.
+    pub(crate) fn kind_of_call(&self, key: &str) -> Option<(OriginKind, &str)> {
+        let call = self.oldest_call(key)?;
+        Some((call.caller.origin().kind(), call.invocation.handler))
     }
 
     pub(super) fn holds_ticket(&self, turn: &Turn<'_>, key: &str, ticket: Ticket) -> bool {
@@ -375,8 +390,12 @@ impl Entities {
 
     /// Returns the ticket and the key of each call that may run, oldest first.
     pub(crate) fn tickets(&self) -> impl Iterator<Item = (u64, &str)> {
+        self.tickets_after(0)
+    }
+
+    pub(crate) fn tickets_after(&self, last: u64) -> impl Iterator<Item = (u64, &str)> {
         self.records
-            .starting_at(&[Kind::Ready as u8])
+            .starting_at(&Kind::Ready.numbered("", last + 1))
             .take_while(|pair| Kind::Ready.is_kind_of(pair.key))
             .map(|pair| (number_of(pair.key), text(pair.value)))
     }

@@ -9,11 +9,11 @@ use super::connections::send;
 use super::executors::Executors;
 use super::server::Server;
 use super::supervisors::Supervisors;
+use super::waiting::Place;
 use crate::agent::BucketAddress;
 use crate::entities::traces::trace_of;
 use crate::entities::{Entities, MAX_FIRED};
 use crate::event::Cx;
-use crate::keys::GroupId;
 use crate::reply::Reply;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -25,9 +25,6 @@ use chatroom_machine::Conn;
 const MAX_PLANNING: usize = 64;
 /// After this many sweeps, one a second, a question without an answer is asked again.
 const QUESTION_SWEEPS: u32 = 3;
-
-/// A bucket, with its replica group.
-type Place = (GroupId, u16);
 
 #[derive(Debug, Default)]
 pub(super) struct Agenda {

@@ -4,21 +4,20 @@
 //! applied. This server only remembers which tickets it has handed out, so a new leader, or the new
 //! owner of a bucket of keys, needs nothing from the old one.
 
-use super::batches::{BatchSizes, entity_of, send_task};
+use super::batches::{BatchSizes, send_task};
 use super::declarations::Declarations;
 use super::early::EarlyRuns;
 use super::executors::Executors;
 use super::server::{Server, Shard};
 use super::supervisors::{Run, Supervisors, Work};
+use super::waiting::{Place, Waiting};
 use crate::agent::BucketAddress;
 use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::GroupId;
-use crate::replica::Replica;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::{Batch, Ticket};
-use core::ops::Bound::{Excluded, Unbounded};
 
 /// A run whose report is on its way through the log.
 #[derive(Debug)]
@@ -38,12 +37,9 @@ pub(super) struct Dispatcher {
     growth: BTreeMap<GroupId, usize>,
     /// The runs whose reports may be lost. Their calls are handed out again after a pause.
     unsettled: Vec<Run>,
-    /// The buckets that may have tickets to hand out, each with its replica group.
-    backlog: BTreeSet<(GroupId, u16)>,
-    /// The bucket that was served last. Buckets take turns while the supervisors are busy.
-    cursor: (GroupId, u16),
-    /// Whether tickets were released, so that unchanged buckets may have some to hand out.
-    must_rescan: bool,
+    waiting: Waiting,
+    /// The runs that have ended since the last dispatch, and whose keys may still have a ticket.
+    released: Vec<Run>,
     pub(super) sizes: BatchSizes,
     pub(super) early: EarlyRuns,
 }
@@ -58,130 +54,143 @@ impl Dispatcher {
         executors: &Executors,
         supervisors: &mut Supervisors,
         declarations: &Declarations,
-    ) -> Vec<(GroupId, u16)> {
+    ) -> Vec<Place> {
         if !supervisors.are_present() {
             return Vec::new();
         }
-        let changed = self.collect_changes(server, executors);
-        self.backlog.extend(&changed);
-        for _ in 0..self.backlog.len() {
-            if !supervisors.have_room(cx) {
-                break;
-            }
-            let Some((id, bucket)) = self.next_bucket() else {
-                break;
+        let changed = self.collect(server, executors);
+        let mut passed = 0;
+        while passed < self.waiting.flows()
+            && supervisors.have_room(cx)
+            && let Some(((id, bucket), ticket)) = self.waiting.peek()
+        {
+            let group = server.directory().find_group(id);
+            let group = group.filter(|group| executors.is_local(server, *group));
+            let Some(shard) = group.and_then(|group| server.shard(group, bucket)) else {
+                // Another server or group runs the bucket's calls now, but it may come back.
+                self.start_over(server);
+                return [
+                    changed,
+                    self.dispatch(cx, server, executors, supervisors, declarations),
+                ]
+                .concat();
             };
-            let is_done = match server.directory().find_group(id) {
-                Some(group) if executors.is_local(server, group) => {
-                    self.dispatch_bucket(cx, server, supervisors, declarations, (group, bucket))
-                }
-                Some(group) => {
-                    // All buckets are looked at again when this server next executes the group.
-                    server.mark_changed(group);
-                    true
-                }
-                None => true,
-            };
-            if is_done {
-                self.backlog.remove(&(id, bucket));
+            if self.hand_out(cx, supervisors, declarations, shard, bucket, ticket) {
+                self.waiting.pop();
+                passed = 0;
+            } else {
+                self.waiting.pass();
+                passed += 1;
             }
         }
         changed
     }
 
-    fn collect_changes(
-        &mut self,
-        server: &mut impl Server,
-        executors: &Executors,
-    ) -> Vec<(GroupId, u16)> {
-        let mut changes = Vec::new();
-        if core::mem::take(&mut self.must_rescan) {
-            for group in 0..server.directory().groups.len() {
+    /// Forgets the waiting tickets, and has all buckets looked at again.
+    fn start_over(&mut self, server: &mut impl Server) {
+        self.waiting = Waiting::default();
+        for group in 0..server.directory().groups.len() {
+            server.mark_changed(group);
+        }
+    }
+
+    /// Lets the released and the new tickets wait, and returns the buckets that have changed.
+    fn collect(&mut self, server: &mut impl Server, executors: &Executors) -> Vec<Place> {
+        let mut have_left = false;
+        for Run { address, key, .. } in core::mem::take(&mut self.released) {
+            let Some((group, shard)) = server.group_of(address).zip(server.local_shard(address))
+            else {
+                have_left = true;
+                continue;
+            };
+            let place = (shard.group, address.bucket);
+            if !executors.is_local(server, group) {
+                // The bucket is looked at again when this server next executes the group.
+                self.waiting.forget(place);
                 server.mark_changed(group);
+            } else if let Some(number) = shard.entities.ticket_of(&key) {
+                let epoch = shard.state.buckets[&address.bucket].epoch;
+                self.waiting
+                    .push(place, Ticket { epoch, number }, shard.entities, &key);
             }
         }
+        if have_left {
+            self.start_over(server);
+        }
+        let mut changes = Vec::new();
         for &id in executors.own() {
-            if let Some(group) = server.directory().find_group(id)
-                && executors.is_local(server, group)
-            {
-                let changed = server.take_changed(group).into_iter();
-                changes.extend(changed.map(|bucket| (id, bucket)));
+            let group = server.directory().find_group(id);
+            let Some(group) = group.filter(|group| executors.is_local(server, *group)) else {
+                continue;
+            };
+            for bucket in server.take_changed(group) {
+                changes.push((id, bucket));
+                if let Some(shard) = server.shard(group, bucket) {
+                    let epoch = shard.state.buckets[&bucket].epoch;
+                    self.waiting.collect((id, bucket), epoch, shard.entities);
+                }
             }
         }
         changes
     }
 
-    fn next_bucket(&mut self) -> Option<(GroupId, u16)> {
-        let next = self
-            .backlog
-            .range((Excluded(self.cursor), Unbounded))
-            .next();
-        self.cursor = *next.or(self.backlog.first())?;
-        Some(self.cursor)
-    }
-
-    /// Hands out the tickets of a bucket. Returns `false` if some must wait for a supervisor.
-    fn dispatch_bucket(
+    /// Gives a ticket to a supervisor, unless it needs none. Returns `false` if none has room.
+    fn hand_out(
         &mut self,
         cx: &mut Cx<'_>,
-        server: &impl Server,
         supervisors: &mut Supervisors,
         declarations: &Declarations,
-        (group, bucket): (usize, u16),
+        shard: Shard<'_>,
+        bucket: u16,
+        ticket: Ticket,
     ) -> bool {
-        let Some(Replica { state, .. }) = server.replica(group) else {
-            return true;
-        };
-        let Some(entities) = state.entities(bucket) else {
-            return true;
-        };
-        let agent = server.directory().agent_of(group);
+        let Shard {
+            agent,
+            state,
+            entities,
+            ..
+        } = shard;
         let address = BucketAddress {
             agent: agent.id,
             bucket,
         };
-        let epoch = state.buckets[&bucket].epoch;
-        let shard = Shard {
-            agent,
-            group: server.directory().group(group).id,
-            state,
-            entities,
+        let Some(key) = entities.holder_of(ticket.number) else {
+            return true;
         };
-        let batches = state.format >= Format::V3 && declarations.is_free_of_io(&agent.name);
-        for (number, key) in entities.tickets() {
-            let ticket = Ticket { epoch, number };
-            if self.taken.contains(&(address, ticket)) || self.early.covers(entity_of(address, key))
-            {
-                continue;
-            }
-            let further = if batches {
-                self.sizes.further(shard, address, key)
-            } else {
-                Vec::new()
-            };
-            let run = Run {
-                address,
-                key: key.into(),
-                work: Work::Queued {
-                    ticket,
-                    calls: 1 + further.len(),
-                },
-                began: cx.now(),
-            };
-            let Some((client, id)) = supervisors.assign(cx, &agent.name, run) else {
-                return false;
-            };
-            self.taken.insert((address, ticket));
-            let first = entities
-                .task(&agent.name, key)
-                .expect("a ticket has a call");
-            let batch = Batch {
-                first,
-                is_early: false,
-                further,
-            };
-            send_task(cx, (client, id), batch, state.format);
+        // A key's ticket waits again when a run of that key is released.
+        if ticket.epoch != state.buckets[&bucket].epoch
+            || self.taken.contains(&(address, ticket))
+            || self.early.covers(address, key)
+        {
+            return true;
         }
+        let further = if state.format >= Format::V3 && declarations.is_free_of_io(&agent.name) {
+            self.sizes.further(shard, address, key)
+        } else {
+            Vec::new()
+        };
+        let run = Run {
+            address,
+            key: key.into(),
+            work: Work::Queued {
+                ticket,
+                calls: 1 + further.len(),
+            },
+            began: cx.now(),
+        };
+        let Some((client, id)) = supervisors.assign(cx, &agent.name, run) else {
+            return false;
+        };
+        self.taken.insert((address, ticket));
+        let first = entities
+            .task(&agent.name, key)
+            .expect("a ticket has a call");
+        let batch = Batch {
+            first,
+            is_early: false,
+            further,
+        };
+        send_task(cx, (client, id), batch, state.format);
         true
     }
 
@@ -223,10 +232,10 @@ impl Dispatcher {
         for run in runs {
             if let Work::Queued { ticket, .. } = run.work {
                 self.taken.remove(&(run.address, ticket));
-                self.must_rescan = true;
-            } else if let Some(group) = self.early.end(run.entity()) {
-                self.backlog.insert((group, run.address.bucket));
+            } else {
+                self.early.end(run.entity());
             }
+            self.released.push(run);
         }
     }
 

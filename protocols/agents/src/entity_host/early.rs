@@ -13,9 +13,9 @@ use super::recent::{Ended, Verdict};
 use super::reports::{Checker, Entry};
 use super::server::{Server, Shard};
 use super::supervisors::{Run, Supervisors, Work};
+use crate::agent::BucketAddress;
 use crate::event::Cx;
 use crate::format::Format;
-use crate::keys::GroupId;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -42,7 +42,6 @@ pub(super) struct EarlyRuns {
 struct Early {
     call: Unlogged,
     is_held: bool,
-    group: GroupId,
     id: String,
     time: u64,
     basis: u64,
@@ -115,7 +114,6 @@ impl EarlyRuns {
                 command: request.command.clone(),
             },
             is_held: true,
-            group: shard.group,
             id: format!("e{}-{:x}-{}", server.id(), server.incarnation(), self.count),
             time,
             basis: (shard.entities).basis(epoch, key, call.invocation, call.lineage),
@@ -131,8 +129,9 @@ impl EarlyRuns {
     }
 
     /// Returns whether an entity's ticket should wait for an early run, which will probably void it.
-    pub(super) fn covers(&self, entity: Entity) -> bool {
-        self.runs.contains_key(&entity)
+    pub(super) fn covers(&self, address: BucketAddress, key: &str) -> bool {
+        let early = self.runs.get(&entity_of(address, key));
+        early.is_some_and(|early| early.call.parse().0 == key)
     }
 
     /// Returns whether the local replica still has the entity as a run has seen it.
@@ -195,11 +194,10 @@ impl EarlyRuns {
         })
     }
 
-    /// Forgets a run whose effects have passed the log, or never will. Returns its group, where a ticket
-    /// may wait for that.
-    pub(super) fn end(&mut self, entity: Entity) -> Option<GroupId> {
+    /// Forgets a run whose effects have passed the log, or never will.
+    pub(super) fn end(&mut self, entity: Entity) {
         self.release(entity);
-        self.runs.remove(&entity).map(|early| early.group)
+        self.runs.remove(&entity);
     }
 
     /// Notes that a client's request for an entity without I/O is on its way through the log.

@@ -78,13 +78,17 @@ pub(crate) trait Server {
 
     /// Returns the local replica of the shard that holds a bucket.
     fn local_shard(&self, address: BucketAddress) -> Option<Shard<'_>> {
-        let group = self.group_of(address)?;
+        self.shard(self.group_of(address)?, address.bucket)
+    }
+
+    /// Returns the local replica of a group, if that has the bucket.
+    fn shard(&self, group: usize, bucket: u16) -> Option<Shard<'_>> {
         let state = &self.replica(group)?.state;
         Some(Shard {
             agent: self.directory().agent_of(group),
             group: self.directory().group(group).id,
             state,
-            entities: state.entities(address.bucket)?,
+            entities: state.entities(bucket)?,
         })
     }
 }

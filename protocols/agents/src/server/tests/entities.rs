@@ -2,6 +2,7 @@
 
 mod batches;
 mod data;
+mod fairness;
 mod saved;
 mod work;
 
