@@ -2,7 +2,7 @@
 //!
 //! Normally the *main* workers run all tasks, and a task goes to the one that has the fewest. A main
 //! worker that is [replaced](mains) *drains*: it finishes its tasks and gets no more. A task's
-//! deadline begins when a worker has room for it.
+//! deadline begins when a worker has room for it, and its [`pace`] allows.
 //!
 //! When a worker exits or stops answering, any of its tasks may be the cause. Other main workers
 //! take the fresh tasks, while these *suspects* run again in a *quarantine* worker. They start
@@ -24,6 +24,7 @@
 
 mod claims;
 mod mains;
+mod pace;
 mod reads;
 mod worker;
 
@@ -39,6 +40,7 @@ use chatroom_serve::output::shell_word;
 pub(crate) use claims::Claim;
 use claims::Claims;
 use mains::Mains;
+use pace::Backlog;
 use reads::Reads;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -87,7 +89,7 @@ pub(crate) struct Pool {
     last_worker: WorkerId,
     mains: Mains,
     /// Tasks that wait for room in a main worker.
-    fresh: VecDeque<Task>,
+    fresh: Backlog,
     /// Groups of tasks that each wait for a quarantine worker.
     suspects: VecDeque<VecDeque<Task>>,
     culprits: VecDeque<Task>,
@@ -126,8 +128,9 @@ impl Pool {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        let mut queues = [&self.fresh, &self.culprits, &self.laggards].into_iter();
-        let is_empty = queues.all(VecDeque::is_empty) && self.suspects.is_empty();
+        let mut queues = [&self.culprits, &self.laggards].into_iter();
+        let is_empty =
+            queues.all(VecDeque::is_empty) && self.fresh.is_empty() && self.suspects.is_empty();
         is_empty && self.workers.values().all(Worker::is_idle)
     }
 
@@ -188,7 +191,9 @@ impl Pool {
     pub(crate) fn handle_disconnect(&mut self, io: &mut impl Io, connection: ConnectionId) {
         self.claims.disconnect(connection);
         self.reads.disconnect(connection, self.now);
-        let queues = [&mut self.fresh, &mut self.culprits, &mut self.laggards].into_iter();
+        let claimed = self.claims.keep_claimed(io, self.fresh.take());
+        self.fresh.extend(claimed);
+        let queues = [&mut self.culprits, &mut self.laggards].into_iter();
         let unsent = self.workers.values_mut().map(|worker| &mut worker.unsent);
         for queue in queues.chain(&mut self.suspects).chain(unsent) {
             *queue = self.claims.keep_claimed(io, mem::take(queue));
@@ -234,7 +239,7 @@ impl Pool {
             FromWorker::Read { task, read } => self.reads.add(id, task, read, self.now),
             FromWorker::Emit { .. } => return Err("`emit` only from a job".into()),
             FromWorker::Pong => {
-                worker.note_pong();
+                worker.note_pong(self.now);
                 self.send_next(io, id);
             }
         }
@@ -302,13 +307,14 @@ impl Pool {
             let load = worker.load();
             warn!("a worker's limits allow no further thread; calls wait while it runs {load}");
         }
-        let queue = match worker.role {
-            Role::Successor | Role::Copy | Role::Main | Role::Draining => &mut self.fresh,
-            Role::Quarantine | Role::Culprit => &mut worker.unsent,
-            Role::Laggard => &mut self.laggards,
-        };
         for task in self.claims.keep_claimed(io, [task]) {
-            queue.push_front(task);
+            match worker.role {
+                Role::Successor | Role::Copy | Role::Main | Role::Draining => {
+                    self.fresh.push_front(task)
+                }
+                Role::Quarantine | Role::Culprit => worker.unsent.push_front(task),
+                Role::Laggard => self.laggards.push_front(task),
+            }
         }
     }
 
@@ -395,7 +401,7 @@ impl Pool {
         match worker.role {
             Role::Laggard => tasks.append(&mut self.laggards),
             Role::Quarantine | Role::Culprit => warn!("{why}"),
-            Role::Successor if self.mains.outage.is_some() => tasks.append(&mut self.fresh),
+            Role::Successor if self.mains.outage.is_some() => tasks.extend(self.fresh.take()),
             Role::Successor | Role::Copy | Role::Main | Role::Draining => {}
         }
         for task in tasks {
@@ -484,19 +490,27 @@ impl Pool {
         }
         // Their other calls may hang too, and would then take the room of all others again.
         for names in overdue {
-            self.fresh.make_contiguous().sort_by_cached_key(|task| {
+            let mut tasks = self.fresh.take();
+            tasks.sort_by_cached_key(|task| {
                 let [kind, _, handler] = task.names();
                 names == [kind, handler]
             });
+            self.fresh.extend(tasks);
         }
     }
 
     /// Gives each fresh task to the main worker that has the fewest, while one has room.
     fn feed_mains(&mut self, io: &mut impl Io) {
+        for worker in self.workers.values_mut() {
+            worker.pace.advance(self.now);
+        }
+        let has_room =
+            |worker: &&mut Worker| worker.role == Role::Main && worker.has_room(self.concurrency);
         while let Some(worker) = (self.workers.values_mut())
-            .filter(|worker| worker.role == Role::Main && worker.has_room(self.concurrency))
+            .filter(has_room)
+            .filter(|worker| self.fresh.has(|flow| worker.pace.admits(flow)))
             .min_by_key(|worker| worker.load())
-            && let Some(task) = self.fresh.pop_front()
+            && let Some(task) = self.fresh.pop(|flow| worker.pace.admits(flow))
         {
             // The server may have sent it for the code before a deploy.
             let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);
@@ -505,6 +519,10 @@ impl Pool {
             } else {
                 worker.run(io, task, self.now + self.call_timeout);
             }
+        }
+        if !self.fresh.is_empty() {
+            let paced = self.workers.values_mut().filter(has_room);
+            paced.for_each(Worker::hasten_ping);
         }
     }
 

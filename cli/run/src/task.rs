@@ -3,7 +3,11 @@
 use crate::pool::Claim;
 use chatroom_entity_protocol::{self as protocol, OriginKind};
 use chatroom_serve::output::shell_word;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
+
+/// A hash of a task's type, origin and handler. The tasks of a burst share it, and cost about the same.
+pub(crate) type Flow = u64;
 
 /// How a run has exceeded its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +24,7 @@ pub(crate) struct Task {
     /// that a handler is told, so tasks with equal fields can share a run.
     pub(crate) fields: Rc<str>,
     pub(crate) origin: OriginKind,
+    pub(crate) flow: Flow,
     /// Whether its call is not in the log yet.
     pub(crate) is_early: bool,
     /// Whether it is early or has several calls. If it fails, its server sends the first call alone.
@@ -35,12 +40,16 @@ pub(crate) struct Task {
 impl Task {
     pub(crate) fn parse(fields: &str) -> Option<Self> {
         let batch = protocol::Batch::parse(fields).ok()?;
+        let first = &batch.first;
+        let origin = first.origin.kind();
+        let flow = (first.entity_type, origin as u8, first.invocation.handler);
         Some(Self {
             fields: fields.into(),
-            origin: batch.first.origin.kind(),
+            origin,
+            flow: BuildHasherDefault::<DefaultHasher>::default().hash_one(flow),
             is_early: batch.is_early,
             is_tentative: batch.is_tentative(),
-            crashes: batch.first.crashes,
+            crashes: first.crashes,
             overrun: None,
             reader: None,
         })

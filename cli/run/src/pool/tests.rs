@@ -364,7 +364,8 @@ fn only_answers_to_a_backlog_excuse_a_missing_pong() {
     for (backlog, is_replaced) in [(0, true), (10, false)] {
         let mut world = World::new();
         world.model.processes.get_mut(&1).unwrap().blocked_until = 100 * CALL_TIMEOUT;
-        world.call(backlog, "wait 0");
+        // Calls of one handler would wait in the pool instead.
+        (0..backlog).for_each(|zeros| world.call(1, &"wait 0000000000"[..6 + zeros]));
         world.pool.tick(&mut world.model);
         for number in 1..=10 {
             world.run(1);
@@ -717,8 +718,8 @@ fn a_task_goes_to_the_main_worker_that_has_the_fewest_and_room() {
         world.run(1);
         assert!(world.calls.last().unwrap().answer.ends_with("ok\t3"));
     }
-    world.call(20, "wait 1");
-    world.pool.tick(&mut world.model);
+    world.call(20, "wait 2");
+    world.run(1);
     assert_eq!(loads(&world), [4, 4, 4]);
     world.run(7);
     world.assert_others_done("");
@@ -833,4 +834,24 @@ fn a_hello_needs_the_version_and_plain_names() {
     ] {
         assert!(parse_hello(wrong).is_err(), "{wrong}");
     }
+}
+
+#[test]
+fn a_call_overtakes_a_burst_that_keeps_its_worker_busy() {
+    let mut world = World::new();
+    world.call(1_000, "block 1");
+    world.run(3);
+    let before = world.model.runs;
+    assert!(before <= 8, "the worker has got {before} tasks");
+    world.call(1, "wait 0");
+    world.pool.tick(&mut world.model);
+    assert_eq!(world.model.runs, before + 1);
+}
+
+#[test]
+fn a_whole_window_of_slow_calls_runs_at_once() {
+    let mut world = World::new();
+    world.call(CONCURRENCY, "wait 5");
+    world.run(1);
+    assert_eq!(world.model.highest_load, CONCURRENCY);
 }

@@ -1,5 +1,6 @@
 //! What a pool knows of one worker: its tasks, its room for more, and whether it still answers.
 
+use super::pace::Pace;
 use super::{Io, TICK};
 use crate::task::{Overrun, Task};
 use crate::workers::{START_TIMEOUT, Source, WorkerId};
@@ -73,6 +74,7 @@ pub(super) struct Worker {
     /// How many tasks it can hold. As in congestion control, this falls when it declines a task,
     /// and rises by one with each other message.
     capacity: usize,
+    pub(super) pace: Pace,
 }
 
 impl Worker {
@@ -94,6 +96,7 @@ impl Worker {
             last_number: 0,
             highest_answered: 0,
             capacity: usize::MAX,
+            pace: Pace::default(),
         }
     }
 
@@ -129,6 +132,7 @@ impl Worker {
             task: &*task.fields,
         };
         io.tell_worker(self.id, ToWorker::Task(assignment));
+        self.pace.note_sent(number, task.flow);
         self.running.insert(number, (task, deadline));
     }
 
@@ -141,6 +145,7 @@ impl Worker {
     /// Takes a task that the worker has answered.
     pub(super) fn take(&mut self, number: u64, now: Duration) -> Option<Task> {
         self.capacity = self.capacity.saturating_add(1);
+        self.pace.note_begun(number, now);
         // A worker that is merely working through a backlog gets more time for its pong.
         if number > self.highest_answered {
             self.highest_answered = number;
@@ -158,10 +163,13 @@ impl Worker {
         std::mem::replace(&mut self.capacity, load) == usize::MAX
     }
 
-    pub(super) fn note_pong(&mut self) {
+    pub(super) fn note_pong(&mut self, now: Duration) {
         self.capacity = self.capacity.saturating_add(1);
-        // A late pong says nothing about the tasks that have waited behind its ping.
-        self.heard = self.ping.take().map(|ping| ping.since).or(self.heard);
+        if let Some(ping) = self.ping.take() {
+            // A late pong says nothing about the tasks that have waited behind its ping.
+            self.heard = Some(ping.since);
+            self.pace.note_begun(ping.behind, now);
+        }
     }
 
     pub(super) fn ping_interval(&self, concurrency: usize) -> Duration {
@@ -174,6 +182,11 @@ impl Worker {
 
     pub(super) fn schedule_ping(&mut self, now: Duration, concurrency: usize) {
         self.next_ping = now + self.ping_interval(concurrency);
+    }
+
+    /// Asks to be told when its tasks have begun.
+    pub(super) const fn hasten_ping(&mut self) {
+        self.next_ping = Duration::ZERO;
     }
 
     pub(super) fn ping_if_due(&mut self, io: &mut impl Io, now: Duration) {
