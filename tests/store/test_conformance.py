@@ -7,6 +7,7 @@
 import faulthandler
 import itertools
 import random
+import socket
 import time
 import types
 import unittest
@@ -194,6 +195,41 @@ class Protocol(Programs):
         self.refused(create, "rejected")
         self.assertRegex(self.refused(["@1", 1, "put", self.key, b"2"], "expired"), b"^no session 1")
         self.check(["get", self.key], "none")
+
+    def test_subscription_pushes_changes_until_another_request(self):
+        if self.spans_shards("wait", 100, "subscribe", 1, self.key):
+            return
+        self.refused(["wait", 100, "subscribe", 1, self.key], "expired")
+        self.assertIn(b"subscribe", self.refused(["wait", 0, "subscribe", 1], "invalid"))
+        after = self.other.ask("revision")[1]
+        _, past = self.other.ask("commit", "put", self.key, b"\xff \n")
+        self.check(["wait", 100, "subscribe", int(after), self.key], "changes", past, 1, past, "put", self.key, b"\xff \n")
+        self.same(self.client.receive()[::2], "changes", 0)
+        for value in [b"1", b"2"]:
+            self.other.ask("put", self.second, b"unwatched")
+            _, put = self.other.ask("commit", "put", self.key, value)
+            while (page := self.client.receive())[::2] == [b"changes", b"0"]:
+                self.assertLess(int(page[1]), int(put))
+            self.same(page, "changes", put, 1, put, "put", self.key, value)
+        self.client.send("get", self.key)
+        while (page := self.client.receive())[::2] == [b"changes", b"0"]:
+            pass
+        self.same(page[:2], "error", "unavailable")
+        self.same(self.client.receive(), "value", b"2")
+
+    def test_subscriber_that_does_not_read_falls_behind_alone(self):
+        if self.spans_shards("wait", 100, "subscribe", 1, self.key):
+            return
+        after = int(self.other.ask("revision")[1])
+        self.client.connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
+        self.client.send("wait", 100, "subscribe", after, self.key)
+        # More than the sockets hold, and then more revisions and bytes than the store keeps.
+        for _ in range(200):
+            self.same(self.other.ask("put", self.key, b"x" * (60 << 10)), "ok")
+        while (page := self.client.receive())[0] == b"changes":
+            self.assertEqual(list(map(int, page[3::4])), list(range(after + 1, int(page[1]) + 1)))
+            after = int(page[1])
+        self.same(page[:2], "error", "expired")
 
     def test_pipelined_commands_keep_their_order(self):
         pairs = [(self.prefix + b"%d" % (number % 5), b"%d" % number) for number in range(20)]

@@ -64,6 +64,9 @@ pub(crate) struct Connection {
     /// Each of these is true until the server turns out to lack the feature.
     pub(crate) has_sessions: bool,
     pub(crate) has_long_watches: bool,
+    pub(crate) has_subscriptions: bool,
+    /// Whether the latest reply came from a subscription, so that more follow.
+    pub(crate) is_subscribed: bool,
     has_codes: bool,
     /// Whether the server announces a reply of several lines with `@lines COUNT`.
     counts_lines: bool,
@@ -96,6 +99,8 @@ impl Connection {
             expected: VecDeque::new(),
             has_sessions: true,
             has_long_watches: true,
+            has_subscriptions: true,
+            is_subscribed: false,
             has_codes: false,
             counts_lines: false,
             lines: Vec::new(),

@@ -1,4 +1,4 @@
-//! Watches the store for changes, by long polling.
+//! Watches the store for changes, by a subscription, or by long polling if the server has none.
 
 use crate::link::{Call, Link, Retry};
 use crate::words::{Words, command, frame};
@@ -43,9 +43,10 @@ pub struct Watch {
     after: u64,
     received: std::vec::IntoIter<Change>,
     has_ended: bool,
-    /// How long the server is asked to wait. It doubles while nothing changes.
+    /// How long the server may wait before it replies. It doubles while nothing changes, as the
+    /// server's own wait for a subscription does.
     wait: Duration,
-    /// While a long poll is unanswered: the time at which the watch fails over to another server.
+    /// While the server owes a reply: the time at which the watch fails over to another server.
     reply_due: Option<Instant>,
 }
 
@@ -71,8 +72,8 @@ impl Watch {
         }
         let ends = Instant::now() + LONG_POLL;
         let call = &mut Call::new(self.link.config.timeout, LONG_POLL);
-        if self.reply_due.is_some() {
-            // The reply to an earlier poll's request may be older than the latest changes.
+        // The reply to an earlier poll's request may be older than the latest changes.
+        while self.reply_due.is_some() {
             let changes = self.receive(call, ends)?;
             if !changes.is_empty() || Instant::now() >= ends {
                 return Ok(changes);
@@ -85,8 +86,30 @@ impl Watch {
         let Some(reply) = self.next_reply(call, ends)? else {
             return Ok(Vec::new());
         };
+        let mut changes = Vec::new();
+        // After a bad reply, a subscription's later ones would leave a gap.
+        self.handle(&reply, &mut changes)
+            .inspect_err(|_| self.link.connection = None)?;
+        while let Some(connection) = self.link.connection.as_mut().filter(|it| it.is_subscribed) {
+            let Some(pushed) = connection.take_whole().transpose() else {
+                self.reply_due = Some(self.next_reply_due());
+                break;
+            };
+            // These changes come first. If the error lasts, the next connection gets it too.
+            if pushed
+                .and_then(|reply| self.handle(&reply, &mut changes))
+                .is_err()
+            {
+                self.link.fail_over();
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Appends the changes in a reply to `all`.
+    fn handle(&mut self, reply: &[u8], all: &mut Vec<Change>) -> Result<(), Error> {
         let changes: Vec<_>;
-        (self.after, changes) = Words::parse(&reply, |words| {
+        (self.after, changes) = Words::parse(reply, |words| {
             let (next, count) = (words.named("changes")?, words.number::<u64>()?);
             let changes = (0..count).map(|_| change(words));
             Some((next, changes.collect::<Option<_>>()?))
@@ -96,29 +119,52 @@ impl Watch {
         } else {
             LONG_POLL
         };
-        self.wait = (2 * wait)
-            .min(3 * self.link.config.timeout)
-            .clamp(LONG_POLL, MAX_WAIT);
-        Ok(changes)
+        self.wait = (2 * wait).min(self.max_wait());
+        all.extend(changes);
+        Ok(())
+    }
+
+    fn max_wait(&self) -> Duration {
+        (3 * self.link.config.timeout).clamp(LONG_POLL, MAX_WAIT)
+    }
+
+    fn next_reply_due(&self) -> Instant {
+        Call::new(self.link.config.timeout, self.wait).attempt()
     }
 
     fn request(&self, head: &str) -> Vec<u8> {
         frame(&[&command(&format!("{head} {}", self.after), &[&self.prefix])])
     }
 
+    /// Returns the request to subscribe or, if the server has refused that, a long poll.
+    fn long_request(&mut self) -> Vec<u8> {
+        if self
+            .link
+            .connection
+            .as_ref()
+            .is_some_and(|it| it.has_subscriptions)
+        {
+            self.wait = (2 * LONG_POLL).min(self.max_wait());
+            self.request(&format!("wait {} subscribe", self.max_wait().as_millis()))
+        } else {
+            self.request(&format!("wait {} watch", self.wait.as_millis()))
+        }
+    }
+
     /// Returns the server's next reply to the watch, or `None` if the server still waits for a
     /// change at the time `ends`.
     fn next_reply(&mut self, call: &mut Call, ends: Instant) -> Result<Option<Vec<u8>>, Error> {
-        let timeout = self.link.config.timeout;
-        let request = self.request(&format!("wait {} watch", self.wait.as_millis()));
+        let (due, request) = match self.reply_due.take() {
+            Some(due) => (due, Vec::new()),
+            None => {
+                let request = self.long_request();
+                (self.next_reply_due(), request)
+            }
+        };
         let connection = self.link.connection.as_mut();
         if let Some(connection) = connection.filter(|connection| connection.has_long_watches) {
-            let was_due = self.reply_due.take();
-            let due = was_due.unwrap_or_else(|| Call::new(timeout, self.wait).attempt());
-            let sent = connection.send(
-                if was_due.is_some() { &[] } else { &request },
-                call.attempt(),
-            );
+            let sent = connection.send(&request, call.attempt());
+            connection.is_subscribed = false;
             connection.wait_until(ends);
             let received = sent
                 .map_err(Error::from)
@@ -128,9 +174,12 @@ impl Watch {
                     self.reply_due = Some(due);
                     return Ok(None);
                 }
-                Ok(Some(Ok(reply))) => return Ok(Some(reply)),
+                Ok(Some(Ok(reply))) => {
+                    connection.is_subscribed = connection.has_subscriptions;
+                    return Ok(Some(reply));
+                }
                 Ok(Some(Err(error))) if error.may_be_unsupported() => {
-                    connection.has_long_watches = false
+                    connection.has_long_watches = std::mem::take(&mut connection.has_subscriptions);
                 }
                 Ok(Some(Err(error))) if error.code == ErrorCode::Expired => return Err(error),
                 _ => self.link.fail_over(),

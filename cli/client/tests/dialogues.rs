@@ -65,7 +65,8 @@ fn serve(socket: TcpStream, script: &Mutex<Script>) -> Option<()> {
             thread::sleep(Duration::from_millis(1_500));
             "ok\n".into()
         } else if is_framed {
-            format!("{}-{reply}", reply.len())
+            let frame = |reply: &str| format!("{}-{reply}", reply.len());
+            reply.split(" + ").map(frame).collect()
         } else {
             format!("{reply}\n")
         };

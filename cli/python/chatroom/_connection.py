@@ -43,7 +43,7 @@ class Connection:
         # The pipelined requests that are owed a reply, in order, and whether that is a session.
         self.expected: deque[tuple[Request, bool]] = deque()
         # Each of these is true until the server turns out to lack the feature.
-        self.has_sessions = self.has_long_watches = True
+        self.has_sessions = self.has_long_watches = self.has_subscriptions = True
         self._has_codes = False
         # Whether the server announces replies of several lines with `@lines COUNT`.
         self._counts_lines = False

@@ -1,4 +1,4 @@
-"""Watches the store for changes, by long polling."""
+"""Watches the store for changes, by a subscription, or by long polling if the server has none."""
 
 from __future__ import annotations
 
@@ -39,9 +39,10 @@ class WatchCore(StreamCore[Change]):
         self._prefix = prefix
         # The revision up to which changes were received.
         self._after = after
-        # How long the server is asked to wait. It doubles while nothing changes.
+        # How long the server may wait before it replies. It doubles while nothing changes, as the
+        # server's own wait for a subscription does.
         self._wait = self.held
-        # The connection that owes the reply to a long watch, and when its server is given up.
+        # The connection that owes a reply, and when its server is given up.
         self._waits_on: Connection | None = None
         self._reply_due = 0.0
 
@@ -88,11 +89,15 @@ class WatchCore(StreamCore[Change]):
         self._handle((yield from self.link.ask(self._request(b"watch"), Repeat.FREELY)))
 
     def _listen(self, connection: Connection, ends: float, *, may_wait_longer: bool) -> Steps[None]:
-        """Waits for the reply to a long watch, which stays outstanding if the call `ends` first."""
+        """Waits for a reply to a subscription or long watch, which goes on if the call `ends` first."""
         if self._waits_on is not connection:
+            if connection.has_subscriptions:
+                self._wait = min(2 * self.held, self._max_wait())
+                head = b"wait %d subscribe" % int(self._max_wait() * 1000)
+            else:
+                head = b"wait %d watch" % int(self._wait * 1000)
             self._reply_due = Call(self.link.call.timeout, self._wait).attempt()
-            request = self._request(b"wait %d watch" % int(self._wait * 1000))
-            yield from connection.channel.send(request, self.link.call.attempt())
+            yield from connection.channel.send(self._request(head), self.link.call.attempt())
             self._waits_on = connection
         while (reply := connection.take_reply()) is None:
             until = self._reply_due if may_wait_longer and not self.is_shared else ends
@@ -104,7 +109,28 @@ class WatchCore(StreamCore[Change]):
         try:
             self._handle(connection.accept(reply))
         except UNSUPPORTED:
-            connection.has_long_watches = False
+            if not reply.startswith(b"error "):
+                # After a bad reply, a subscription's later ones would leave a gap.
+                raise
+            connection.has_long_watches, connection.has_subscriptions = connection.has_subscriptions, False
+            return
+        if connection.has_subscriptions:
+            self._take_pushed(connection)
+
+    def _take_pushed(self, connection: Connection) -> None:
+        """Handles the further replies that have arrived, and expects the next."""
+        try:
+            while (reply := connection.take_reply()) is not None:
+                self._handle(reply)
+        except Error:
+            # The changes so far come first. If the error lasts, the next connection gets it too.
+            self.link.leave()
+        else:
+            self._reply_due = Call(self.link.call.timeout, self._wait).attempt()
+            self._waits_on = connection
+
+    def _max_wait(self) -> float:
+        return max(self.held, min(3 * self.link.call.timeout, _MAX_WAIT))
 
     def _request(self, head: bytes) -> bytes:
         return counted(command(b"%b %d" % (head, self._after), self._prefix))
@@ -115,8 +141,7 @@ class WatchCore(StreamCore[Change]):
         changes = [_change(words) for _ in range(words.number())]
         self._received.extend(changes)
         self._after = after
-        wait = 2 * (self.held if changes else self._wait)
-        self._wait = max(self.held, min(wait, 3 * self.link.call.timeout, _MAX_WAIT))
+        self._wait = min(2 * (self.held if changes else self._wait), self._max_wait())
 
 
 def _change(words: Words) -> Change:

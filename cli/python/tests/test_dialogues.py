@@ -54,7 +54,8 @@ class Handler(socketserver.StreamRequestHandler):
                     time.sleep(1.5)
                     reply = "ok"
                 if reply not in {"(silence)", "(nothing)"}:
-                    for char in f"{len(reply)}-{reply}" if is_framed else reply + "\n":
+                    frames = "".join(f"{len(part)}-{part}" for part in reply.split(" + "))
+                    for char in frames if is_framed else reply + "\n":
                         self.wfile.write(char.encode())
 
 

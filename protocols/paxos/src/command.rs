@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant, Role};
 use chatroom_replica::escape::{split_word, to_text};
 use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
+use chatroom_replica::subscriptions::Subscription;
 
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -291,6 +292,13 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
     }
     let trimmed = line.trim_ascii();
     let (word, arguments) = split_word(trimmed).unwrap_or((trimmed, b""));
+    if S::SUBSCRIPTIONS && word == b"wait" && line.len() <= max_len {
+        let query = to_text(line);
+        if let Some(parsed) = Subscription::parse(&query) {
+            let read = Request::Read(Consistency::Linearizable, query.into_owned());
+            return parsed.map(|_| Command::Service(read));
+        }
+    }
     // Don't convert the arguments of the service's commands to text: they may be large values.
     if !word.starts_with(b"crash")
         && !matches!(

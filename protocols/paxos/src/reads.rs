@@ -21,6 +21,7 @@ use chatroom_consensus::Ballot;
 use chatroom_machine::{Conn, Instant};
 use chatroom_replica::read_index::{self, ReadId, Requests, Rounds};
 use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
+use chatroom_replica::subscriptions::{ENDED, Subscription};
 use chatroom_replica::watches::{DEFAULT_WAIT, Watch, Watches};
 
 /// The limit for queries and the commands that wait behind them, in bytes. Beyond it, the
@@ -106,6 +107,8 @@ pub(crate) struct Read {
     pub(crate) watch: Option<Watch>,
     /// Until when the query may wait in that index for its keys to change.
     pub(crate) waits_until: Instant,
+    /// If this is set, each reply to the watch begins another watch.
+    subscription: Option<Subscription>,
     arrived: Instant,
     /// The sequence number of the client's last command before this query, which must complete
     /// first; 0 if none was pending.
@@ -177,7 +180,20 @@ impl Reads {
         } else {
             read.waits_until
         };
-        (blocked.queries == 1 && blocked.held.is_empty()).then_some(deadline)
+        blocked.is_alone().then_some(deadline)
+    }
+
+    /// Counts one of a client's queries as answered. After its last, returns its held commands.
+    fn close_query(&mut self, client: Conn) -> VecDeque<Held> {
+        let mut held = VecDeque::new();
+        if let Some(blocked) = self.blocked.get_mut(&client) {
+            blocked.queries -= 1;
+            if blocked.queries == 0 {
+                held = core::mem::take(&mut blocked.held);
+                self.blocked.remove(&client);
+            }
+        }
+        held
     }
 
     /// Records that a client has closed its sending side, which shortens the wait of its watch.
@@ -225,6 +241,11 @@ impl Read {
 }
 
 impl Blocked {
+    /// Returns whether the client has only one open request.
+    fn is_alone(&self) -> bool {
+        self.queries == 1 && self.held.is_empty()
+    }
+
     /// Returns whether a command may join the queries in the queue.
     const fn admits(&self, command: &Command<'_>) -> bool {
         self.is_open && command.is_query()
@@ -239,7 +260,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         cx: &mut Cx<'_>,
         client: Conn,
         consistency: Consistency,
-        query: Query,
+        mut query: Query,
         since: Instant,
     ) {
         let after = self.requests.last_of(client);
@@ -252,13 +273,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Consistency::Local | Consistency::ReadYourWrites => Some(0),
             Consistency::Linearizable => None,
         };
-        let (watch, wait) = if let Query::Service(text) = &query
+        let (mut watch, mut wait, mut subscription) = (None, None, None);
+        if let Query::Service(text) = &mut query
             && self.state.machine.change_log().is_some()
         {
-            Watch::parse(text).unzip()
-        } else {
-            (None, None)
-        };
+            (watch, wait) = Watch::parse(text).unzip();
+            if S::SUBSCRIPTIONS
+                && let Some(Ok((first, new))) = Subscription::parse(text)
+            {
+                *text = first.to_query();
+                (watch, wait, subscription) = (Some(first), Some(new.wait()), Some(new));
+            }
+        }
         let blocked = self.reads.blocked.entry(client).or_default();
         blocked.queries += 1;
         blocked.is_open = !matches!(query, Query::Change(_));
@@ -267,6 +293,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             query,
             watch,
             waits_until: since + wait.unwrap_or(DEFAULT_WAIT),
+            subscription,
             arrived: since,
             after: after.unwrap_or(0),
             number: 0,
@@ -452,7 +479,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             {
                 self.reads.push_due(read);
             } else {
-                self.complete_read(cx, &read, None);
+                self.answer_read(cx, read);
             }
         }
         let is_due = self.reads.due > 0 && self.audit.is_trusted();
@@ -485,7 +512,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             };
             if !read.awaits_change(cx.now(), &self.state.machine) {
                 self.reads.turns.extend(has_more.then_some(client));
-                self.complete_read(cx, &read, None);
+                self.answer_read(cx, read);
             } else if let Some(Blocked { due, .. }) = self.reads.blocked.get_mut(&client) {
                 due.push_front(read);
                 self.reads.due += 1;
@@ -568,17 +595,42 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
+    /// Answers a query that is due. A subscription then waits for the next changes, unless its reply
+    /// was an error, or its client has sent more or closed its side.
+    fn answer_read(&mut self, cx: &mut Cx<'_>, mut read: Read) {
+        let (Some(subscription), Some(watch), Query::Service(query)) =
+            (&mut read.subscription, &mut read.watch, &read.query)
+        else {
+            return self.complete_read(cx, &read, None);
+        };
+        let client = read.client;
+        let goes_on = if cx.is_framed(client) {
+            self.answer_frame(cx, client, query);
+            let page = self.reads.shared_page.as_ref();
+            page.is_some_and(|page| subscription.advance(watch, &page.frame))
+        } else {
+            let line = self.state.machine.read(query).head;
+            self.reads.written += line.len() + OVERHEAD;
+            self.reply(cx, client, &line);
+            subscription.advance(watch, line.as_bytes())
+        };
+        let blocked = self.reads.blocked.get(&client);
+        if goes_on && blocked.is_some_and(|blocked| blocked.is_alone() && !blocked.is_finished) {
+            read.arrived = cx.now();
+            read.waits_until = cx.now() + subscription.wait();
+            return self.repeat_watch(cx, read);
+        }
+        if goes_on {
+            cx.refuse_with(client, ErrorCode::Unavailable, ENDED);
+        }
+        let held = self.reads.close_query(client);
+        self.run_held(cx, client, held);
+    }
+
     /// Answers a query, or fails it with `error`. After the client's last query, runs its held
     /// commands. The caller must have dequeued the query and subtracted its size.
     fn complete_read(&mut self, cx: &mut Cx<'_>, read: &Read, error: Option<&str>) {
-        let mut held = VecDeque::new();
-        if let Some(blocked) = self.reads.blocked.get_mut(&read.client) {
-            blocked.queries -= 1;
-            if blocked.queries == 0 {
-                held = core::mem::take(&mut blocked.held);
-                self.reads.blocked.remove(&read.client);
-            }
-        }
+        let held = self.reads.close_query(read.client);
         match error {
             Some(reason) => cx.refuse_with(read.client, ErrorCode::Unavailable, reason),
             None => self.answer_query(cx, read.client, &read.query),

@@ -41,11 +41,32 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     fn wake_watches(&mut self) {
         if let Some(log) = self.state.machine.change_log() {
-            for (watch, mut read) in self.reads.watches.wake(log) {
-                read.query = Query::Service(watch.to_query());
-                read.waits_until = Instant::ZERO;
-                self.reads.push_due(read);
+            for (watch, read) in self.reads.watches.wake(log) {
+                self.push_woken(watch, read);
             }
+        }
+    }
+
+    /// Makes a watch due whose keys have changed. Its reply needs no read index.
+    fn push_woken(&mut self, watch: Watch, mut read: Read) {
+        read.query = Query::Service(watch.to_query());
+        (read.watch, read.waits_until) = (Some(watch), Instant::ZERO);
+        self.reads.push_due(read);
+    }
+
+    /// Begins the next watch of a subscription, which has just got a reply.
+    pub(crate) fn repeat_watch(&mut self, cx: &mut Cx<'_>, read: Read) {
+        let Some(mut read) = self.park_watch(cx.now(), read) else {
+            return;
+        };
+        let (Some(watch), Some(log)) = (read.watch.take(), self.state.machine.change_log()) else {
+            return;
+        };
+        if log.is_quiet(&watch) {
+            self.requeue_watch(cx.now(), watch, read);
+            self.request_read_index(cx);
+        } else {
+            self.push_woken(watch, read);
         }
     }
 

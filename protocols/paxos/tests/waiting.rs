@@ -131,6 +131,63 @@ fn a_request_behind_a_held_watch_is_answered_after_it() {
     assert!(replies.ends_with(&expected), "{replies}");
 }
 
+/// Returns a store with a subscriber and another client, and the store's revision.
+fn subscribed(millis: u64) -> (Server<KeyValue>, [Conn; 2], u64) {
+    let mut store = Server::<KeyValue>::alone();
+    let [subscriber, other] = [store.accept(), store.accept()];
+    store.send(other, "revision\n");
+    let reply = store.text(other);
+    let revision = reply["revision ".len()..].trim().parse().expect(&reply);
+    store.send(subscriber, &format!("wait {millis} subscribe {revision}\n"));
+    (store, [subscriber, other], revision)
+}
+
+#[test]
+fn an_idle_subscriber_hears_less_and_less_often() {
+    let (mut store, [subscriber, other], revision) = subscribed(5_000);
+    for millis in [2_000, 4_000, 5_000, 5_000] {
+        store.pass(Duration::from_millis(millis - 100));
+        assert_eq!(store.text(subscriber), "");
+        store.pass(Duration::from_millis(200));
+        assert_eq!(store.text(subscriber), format!("changes {revision} 0\n"));
+    }
+    store.send(other, "put a 1\n");
+    store.pass(Duration::from_millis(2_100));
+    let next = revision + 1;
+    let expected = format!("changes {next} 1 {next} put a 1\nchanges {next} 0\n");
+    assert_eq!(store.text(subscriber), expected);
+}
+
+#[test]
+fn a_subscriber_that_does_not_read_holds_little_and_misses_nothing() {
+    let (mut store, [subscriber, other], _) = subscribed(600_000);
+    let put = format!("put a {}\n", "x".repeat(30_000));
+    for _ in 0..100 {
+        store.send(other, &put);
+        assert_eq!(store.text(other), "ok\n");
+    }
+    let mut queued = 0;
+    while let chunk @ [_, ..] = store.node.pending(subscriber, queued) {
+        queued += chunk.len();
+    }
+    assert!(queued < (256 + 64) << 10, "{queued} bytes");
+    let mut text = String::new();
+    for _ in 0..10 {
+        text += &store.text(subscriber);
+        store.pass(Duration::from_millis(100));
+    }
+    assert_eq!(text.matches(" put a ").count(), 100);
+}
+
+#[test]
+fn a_subscription_fails_without_a_majority() {
+    let mut store = Server::<KeyValue>::new();
+    let client = store.accept();
+    store.send(client, "wait 600000 subscribe 0\n");
+    store.pass(Duration::from_millis(2_100));
+    assert!(store.text(client).starts_with("error no quorum"));
+}
+
 #[test]
 fn pipelined_commands_are_refused_together() {
     let (mut store, mut chat) = (Server::<KeyValue>::new(), Server::<OrderedChat>::new());

@@ -26,6 +26,8 @@ pub mod sessions;
 #[doc(hidden)]
 pub mod state_machine;
 #[doc(hidden)]
+pub mod subscriptions;
+#[doc(hidden)]
 pub mod transfer;
 #[doc(hidden)]
 pub mod units;

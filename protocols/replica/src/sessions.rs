@@ -120,6 +120,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     const FULL: &'static str = S::FULL;
     const BACKUPS: bool = S::BACKUPS;
     const WATCH_ARGUMENTS: bool = S::WATCH_ARGUMENTS;
+    const SUBSCRIPTIONS: bool = S::SUBSCRIPTIONS;
     const INDEXES_PAST: bool = S::INDEXES_PAST;
     const ISSUES_IDS: bool = true;
     const LATEST_RULES: u32 = S::LATEST_RULES;

@@ -112,6 +112,11 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// handles a bare `watch` itself.
     const WATCH_ARGUMENTS: bool = false;
 
+    /// Whether the server offers `subscribe`, for which it repeats the store's `watch`. That needs a
+    /// [`change_log`](Self::change_log).
+    #[doc(hidden)]
+    const SUBSCRIPTIONS: bool = false;
+
     /// Whether the service implements [`past_index`](Self::past_index). Servers then send that
     /// index along with each snapshot.
     const INDEXES_PAST: bool = false;

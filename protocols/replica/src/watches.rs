@@ -45,16 +45,17 @@ impl Watch {
             }
             None => (DEFAULT_WAIT, query),
         };
-        let rest = query.strip_prefix("watch ")?;
-        let (after, prefix) = rest.split_once(' ').unwrap_or((rest, ""));
+        Some((Self::parse_arguments(query.strip_prefix("watch ")?)?, wait))
+    }
+
+    /// Parses `REVISION [PREFIX]`.
+    pub(crate) fn parse_arguments(text: &str) -> Option<Self> {
+        let (after, prefix) = text.split_once(' ').unwrap_or((text, ""));
         let prefix = unescape(prefix.as_bytes()).filter(|_| !prefix.contains(' '))?;
-        Some((
-            Self {
-                after: after.parse().ok()?,
-                prefix: prefix.into(),
-            },
-            wait,
-        ))
+        Some(Self {
+            after: after.parse().ok()?,
+            prefix: prefix.into(),
+        })
     }
 
     /// Returns the query `watch REVISION PREFIX`.

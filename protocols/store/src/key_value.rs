@@ -211,6 +211,7 @@ impl StateMachine for KeyValue {
     const FULL: &'static str = Refusal::Full.tag();
     const BACKUPS: bool = true;
     const WATCH_ARGUMENTS: bool = true;
+    const SUBSCRIPTIONS: bool = true;
     const ISSUES_IDS: bool = true;
     const LATEST_RULES: u32 = 1;
 

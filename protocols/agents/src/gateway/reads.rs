@@ -14,6 +14,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::{self, Vec};
 use chatroom_machine::{Conn, Instant};
+use chatroom_replica::subscriptions::Subscription;
 use chatroom_replica::watches::Watch;
 use chatroom_store::{Scan, ScanPage};
 
@@ -71,6 +72,8 @@ pub(crate) enum ReadKind {
         watch: Watch,
         arrived: Instant,
         deadline: Instant,
+        /// If this is set, each reply begins another watch.
+        subscription: Option<Subscription>,
     },
     Scan(Box<ShardedScan>),
     /// The server's own reply to a request that came behind reads.

@@ -125,6 +125,7 @@ impl Judge {
             "judged progress",
             "answered again in a session",
             "saw a revision again",
+            "answered a subscription",
             "refused a stale revision",
             "wrote at a known revision",
             "saw a lease end",
@@ -245,6 +246,9 @@ impl Judge {
             return Ok(None);
         }
         let request = request?;
+        if request.is_pushed {
+            self.sometimes.hit("answered a subscription");
+        }
         let exchange = Exchange {
             request: &request.line,
             reply,
@@ -340,6 +344,7 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
             sent: context.now,
             history: current,
             operation,
+            is_pushed: false,
         };
         self.replies.push(client, request);
         Ok(())

@@ -25,6 +25,8 @@ const UPLOADER: u8 = 6;
 /// The number of the client, on each host, that gets new session and lease ids after all servers
 /// lost their state. Client 0 keeps using the old ids.
 const NEWCOMER: u8 = 5;
+/// The number of the client, on each host, that subscribes to changes.
+const SUBSCRIBER: u8 = 7;
 
 struct Clients {
     profile: Profile,
@@ -103,6 +105,30 @@ fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
             .on("at")
             .between(first, until.min(builder.heal).max(first));
         builder.say(host, 0, at, line.into_bytes());
+    }
+}
+
+/// Lets a client subscribe, now and then on a new connection, from where the subscriber of any host
+/// has got to. Sometimes it ends its subscription with another request.
+fn add_subscriber(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
+    let choice = builder.choice.on("subscriber").at(host.0.into());
+    let mut after = format!("{{revision {host}/0}}");
+    let mut at = choice.on("first").between(400 * MS, 800 * MS);
+    for i in 0.. {
+        let choice = choice.at(i);
+        let millis = choice.on("wait").between(100, 800);
+        let line = format!("wait {millis} subscribe {after}\n");
+        builder.open(host, SUBSCRIBER, at - 20 * MS);
+        builder.say(host, SUBSCRIBER, at, line.into_bytes());
+        at += choice.on("lasts").between(100 * MS, 2_000 * MS);
+        if at > builder.heal {
+            return;
+        }
+        if choice.on("ends").chance(300) {
+            builder.say(host, SUBSCRIBER, at - 50 * MS, b"revision\n".to_vec());
+        }
+        let other = choice.on("other").below(builder.plan.hosts.into());
+        after = format!("{{changes {other}/{SUBSCRIBER}}}");
     }
 }
 
@@ -258,6 +284,7 @@ impl Commands for Clients {
         if loses_all || builder.choice.on("changes").chance(300) {
             add_changes(builder, host);
             add_lease(builder, host);
+            add_subscriber(builder, host);
         }
         if builder.choice.on("fences").chance(300) {
             add_fencing(builder, host);

@@ -7,7 +7,8 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::Event;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Property: each request gets one reply, in order: an error, or a reply of its kind.
+/// Property: each request gets one reply, in order: an error, or a reply of its kind. A
+/// subscription gets changes until it gets an error.
 pub const REPLY: &str = "reply";
 
 /// An unanswered request.
@@ -20,6 +21,24 @@ pub(super) struct Pending {
     pub(super) history: usize,
     /// The key that the request operates on, and the operation's index among that key's calls.
     pub(super) operation: Option<(String, usize)>,
+    /// Whether this is a `watch` that the server has made for a subscription.
+    pub(super) is_pushed: bool,
+}
+
+impl Pending {
+    /// If this is a subscription that goes on after `reply`, moves it past that reply, and returns
+    /// the `watch` that the reply must answer.
+    fn advance(&mut self, reply: &str) -> Option<Self> {
+        let (wait, after) = self.line.split_once(" subscribe ")?;
+        let (next, _) = reply.strip_prefix("changes ")?.split_once(' ')?;
+        let watch = Self {
+            line: format!("watch {after}"),
+            is_pushed: true,
+            ..self.clone()
+        };
+        self.line = format!("{wait} subscribe {next}");
+        Some(watch)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -93,6 +112,13 @@ impl Replies {
     ) -> Result<Pending, Finding> {
         let connection = self.connections.entry(client).or_default();
         connection.last_reply = now;
+        if let Some(watch) = connection
+            .pending
+            .front_mut()
+            .and_then(|it| it.advance(reply))
+        {
+            return Ok(watch);
+        }
         let why = match connection.pending.pop_front() {
             Some(request) if fits(&request.line, reply) => return Ok(request),
             Some(request) => format!("client {client} got {reply:?} for {:?}", request.line),

@@ -356,6 +356,10 @@ impl Clients<'_> {
                 message,
                 arrived,
             } => return self.log_message(cx, client, address, message, arrived),
+            ReadKind::Watch {
+                subscription: Some(_),
+                ..
+            } => watches::ended(),
             ReadKind::Watch { address, watch, .. } => {
                 let mut message = Vec::from_iter(cx.is_framed(client).then_some(FRAMED));
                 message.extend(watch.to_query().bytes());

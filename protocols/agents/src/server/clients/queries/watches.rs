@@ -13,8 +13,10 @@ use crate::server::clients::Clients;
 use crate::types::unframe;
 use alloc::format;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::{Conn, Duration};
 use chatroom_replica::escape::to_text;
+use chatroom_replica::subscriptions::{ENDED, Subscription};
 use chatroom_replica::watches::{DEFAULT_WAIT, Watch};
 
 /// How long a watch waits at another server before it is sent again. Messages between servers may
@@ -22,8 +24,13 @@ use chatroom_replica::watches::{DEFAULT_WAIT, Watch};
 /// left.
 const REMOTE_WAIT: Duration = Duration::from_millis(1_000);
 
+/// Returns the last reply to a subscription that its client has ended.
+pub(super) fn ended() -> Reply {
+    Reply::Error(ErrorCode::Unavailable, ENDED.into())
+}
+
 impl Clients<'_> {
-    /// Queues a request if it is a watch of a store, and returns whether it is.
+    /// Queues a request if it is a watch of a store or a subscription, and returns whether it is.
     pub(crate) fn queue_watch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -33,22 +40,35 @@ impl Clients<'_> {
         message: &[u8],
     ) -> bool {
         let (request, _) = unframe(message);
-        if (request.starts_with(b"watch ") || request.starts_with(b"wait "))
-            && self.groups.format >= Format::V2
-            && self.groups.directory.agents[agent].kind.is_store()
-            && let Some((watch, wait)) = Watch::parse(&to_text(request))
+        if !(request.starts_with(b"watch ") || request.starts_with(b"wait "))
+            || self.groups.format < Format::V2
+            || !self.groups.directory.agents[agent].kind.is_store()
         {
-            let read = ReadKind::Watch {
-                address,
-                watch,
-                arrived: cx.now(),
-                deadline: cx.now() + wait,
-            };
-            self.gateway.push_read(client, read, message.len());
-            self.throttle(cx);
-            return true;
+            return false;
         }
-        false
+        let query = to_text(request);
+        let (watch, wait, subscription) = match (Watch::parse(&query), Subscription::parse(&query))
+        {
+            (Some((watch, wait)), _) => (watch, wait, None),
+            (_, Some(Ok((watch, subscription)))) => {
+                (watch, subscription.wait(), Some(subscription))
+            }
+            (_, Some(Err(why))) => {
+                self.refuse_request(cx, client, ErrorCode::Invalid, why);
+                return true;
+            }
+            (None, None) => return false,
+        };
+        let read = ReadKind::Watch {
+            address,
+            watch,
+            arrived: cx.now(),
+            deadline: cx.now() + wait,
+            subscription,
+        };
+        self.gateway.push_read(client, read, message.len());
+        self.throttle(cx);
+        true
     }
 
     pub(super) fn start_watch(&mut self, cx: &mut Cx<'_>, client: Conn) {
@@ -98,7 +118,7 @@ impl Clients<'_> {
             return;
         };
         match (result, &mut reads.queue[0].kind) {
-            (QueryResult::Changes(page), _) => self.finish_read(cx, client, Reply::text(page)),
+            (QueryResult::Changes(page), _) => self.answer_watch(cx, client, page),
             (
                 QueryResult::Quiet {
                     revision,
@@ -112,13 +132,42 @@ impl Clients<'_> {
                 if !is_confirmed {
                     self.retry_read(cx, client);
                 } else if *deadline <= cx.now() {
-                    self.finish_read(cx, client, Reply::text(format!("changes {revision} 0")));
+                    self.answer_watch(cx, client, format!("changes {revision} 0").into());
                 } else {
                     reads.failing_since = None;
                     self.gateway.end_batch(client);
                 }
             }
             _ => self.retry_read(cx, client),
+        }
+    }
+
+    /// Answers a client's watch. A subscription then waits for the next changes, unless its reply
+    /// was an error, or its client has sent more or closed its side.
+    fn answer_watch(&mut self, cx: &mut Cx<'_>, client: Conn, page: Vec<u8>) {
+        let Some(reads) = self.gateway.reads(client) else {
+            return;
+        };
+        let is_last = reads.is_finished || reads.queue.len() > 1;
+        if let ReadKind::Watch {
+            watch,
+            arrived,
+            deadline,
+            subscription: Some(subscription),
+            ..
+        } = &mut reads.queue[0].kind
+            && subscription.advance(watch, &page)
+        {
+            (*arrived, *deadline) = (cx.now(), cx.now() + subscription.wait());
+            reads.failing_since = None;
+            self.gateway.end_batch(client);
+            let replies = self.gateway.complete_read(client, Reply::text(page));
+            self.reply(cx, replies);
+            if is_last {
+                self.finish_read(cx, client, ended());
+            }
+        } else {
+            self.finish_read(cx, client, Reply::text(page));
         }
     }
 
