@@ -56,6 +56,9 @@ struct Options {
     #[arg(long, value_delimiter = ',', default_value = "16,64,1024")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(text::SHORTEST as u64..=65_536))]
     bytes: Vec<usize>,
+    /// Run only the store's workloads whose names contain this
+    #[arg(long, value_name = "TEXT")]
+    workload: Option<String>,
     /// How often to repeat each measurement
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -75,6 +78,9 @@ struct Options {
     /// Echo lines, as the other side of a round trip
     #[arg(long, value_name = "PORT", hide = true)]
     echo: Option<u16>,
+    /// Be a server of the floor of the store's workloads
+    #[arg(long, value_name = "ID", hide = true)]
+    bare: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -91,7 +97,7 @@ enum Section {
     Detect,
     /// The replicated log, a bare sync, and etcd and NATS if they are installed
     Replicated,
-    /// The store and etcd under puts and gets of 1 KiB, with many connections and with watchers
+    /// The store, etcd and their floor under puts and gets of 1 KiB, with many connections and with watchers
     Workloads,
     /// Time from the death of a replicated log's leader to the next decision
     Failover,
@@ -116,9 +122,10 @@ fn main() -> ExitCode {
         options.runs = options.runs.min(2);
         options.detections = options.detections.min(5);
     }
-    let done = match options.echo {
-        Some(port) => floor::echo(port),
-        None => grid::end_on_signals().and_then(|()| all(&options)),
+    let done = match (options.echo, options.bare) {
+        (Some(port), _) => floor::echo(port),
+        (_, Some(id)) => replicated::bare::serve(id),
+        (None, None) => grid::end_on_signals().and_then(|()| all(&options)),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -329,12 +336,15 @@ impl Session<'_> {
             return;
         }
         let span = Duration::from_secs(if self.options.quick { 1 } else { 3 });
-        self.on_disk("workloads", |results, store, files| {
-            if !store.is_like_etcd() {
-                return Ok(());
-            }
-            replicated::workloads::measure(results, store, files, span)
-        });
+        let Options { disk, workload, .. } = self.options;
+        let filter = workload.as_deref().unwrap_or_default();
+        let stores = Store::all(&self.subjects).into_iter();
+        for store in stores.filter(Store::is_like_etcd).chain([Store::floor()]) {
+            let name = format!("{}, workloads{}", store.name, store.how);
+            self.attempt(&name, |results| {
+                replicated::workloads::measure(results, &store, &Folder::new(disk)?, span, filter)
+            });
+        }
     }
 
     fn replicated(&mut self) {

@@ -21,12 +21,20 @@ impl Socket {
         })
     }
 
-    /// Sends `head` and `value` as one frame, and returns the rest of a reply that begins with
-    /// `expected`.
     async fn ask(&mut self, head: &str, value: &[u8], expected: &str) -> Res<&[u8]> {
+        self.send(head, value).await?;
+        self.receive(expected).await
+    }
+
+    /// Sends `head` and `value` as one frame.
+    async fn send(&mut self, head: &str, value: &[u8]) -> Res<()> {
         let mut frame = format!("{}-{head}", head.len() + value.len()).into_bytes();
         frame.extend_from_slice(value);
-        self.stream.write_all(&frame).await?;
+        Ok(self.stream.write_all(&frame).await?)
+    }
+
+    /// Returns the rest of the next reply, which must begin with `expected`.
+    async fn receive(&mut self, expected: &str) -> Res<&[u8]> {
         self.reply.clear();
         if self.stream.read_until(b'-', &mut self.reply).await? == 0 {
             return Err("the server closed the connection".into());
@@ -36,7 +44,7 @@ impl Socket {
         let rest = self.reply.strip_prefix(expected.as_bytes());
         rest.ok_or_else(|| {
             format!(
-                "{head:?} was answered with \"{}\"",
+                "the reply \"{}\": expected {expected:?}",
                 self.reply.escape_ascii()
             )
             .into()
@@ -57,7 +65,7 @@ pub(super) struct Framed {
 }
 
 impl Connection for Framed {
-    type Watch = LongPoll;
+    type Watch = Subscription;
 
     async fn open(port: u16) -> Res<Self> {
         let mut socket = Socket::connect(port).await?;
@@ -87,28 +95,19 @@ impl Connection for Framed {
         number(self.socket.ask(&head, b"", "value ").await?, 0)
     }
 
-    async fn watch(port: u16, prefix: String) -> Res<LongPoll> {
+    async fn watch(port: u16, prefix: String) -> Res<Subscription> {
         let mut socket = Socket::connect(port).await?;
         let revision = number(socket.ask("revision", b"", "revision ").await?, 0)?;
-        Ok(LongPoll {
-            socket,
-            prefix,
-            revision,
-        })
+        let head = format!("wait 30000 subscribe {revision} {prefix}");
+        socket.send(&head, b"").await?;
+        Ok(Subscription(socket))
     }
 }
 
-pub(super) struct LongPoll {
-    socket: Socket,
-    prefix: String,
-    revision: usize,
-}
+pub(super) struct Subscription(Socket);
 
-impl Watch for LongPoll {
+impl Watch for Subscription {
     async fn changes(&mut self) -> Res<usize> {
-        let head = format!("wait 10000 watch {} {}", self.revision, self.prefix);
-        let reply = self.socket.ask(&head, b"", "changes ").await?;
-        self.revision = number(reply, 0)?;
-        number(reply, 1)
+        number(self.0.receive("changes ").await?, 1)
     }
 }

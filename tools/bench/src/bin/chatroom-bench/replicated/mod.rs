@@ -1,6 +1,7 @@
 //! The replicated log compared with other stores: three servers each, on one disk, with the same
 //! records and the same number of them in flight.
 
+pub(crate) mod bare;
 mod client;
 mod etcd;
 mod framed;

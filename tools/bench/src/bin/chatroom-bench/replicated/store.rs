@@ -1,5 +1,6 @@
 //! The stores that are compared, and a group of three servers of one store.
 
+use super::bare;
 use super::client::{Client, Ours};
 use super::etcd::Etcd;
 use super::nats::Nats;
@@ -37,6 +38,8 @@ enum Kind {
         subject: Subject,
         voters: usize,
     },
+    /// Only the necessary system calls: see [`bare`].
+    Bare,
     Etcd,
     /// `sync` says when it syncs its writes; `None` is the default, once in some minutes.
     Nats {
@@ -88,6 +91,19 @@ impl Store {
         ours.chain(etcd).chain(nats.into_iter().flatten()).collect()
     }
 
+    /// Returns the floor of the workloads, which is no store.
+    pub(crate) fn floor() -> Self {
+        Self {
+            name: "floor".into(),
+            how: "",
+            kind: Kind::Bare,
+        }
+    }
+
+    pub(super) const fn is_floor(&self) -> bool {
+        matches!(self.kind, Kind::Bare)
+    }
+
     pub(crate) const fn is_ours(&self) -> bool {
         matches!(self.kind, Kind::Ours { .. } | Kind::Agent { .. })
     }
@@ -95,7 +111,7 @@ impl Store {
     pub(crate) const fn voters(&self) -> usize {
         match self.kind {
             Kind::Agent { voters, .. } => voters,
-            Kind::Ours { .. } | Kind::Etcd | Kind::Nats { .. } => SERVERS,
+            Kind::Ours { .. } | Kind::Bare | Kind::Etcd | Kind::Nats { .. } => SERVERS,
         }
     }
 
@@ -106,13 +122,13 @@ impl Store {
             Kind::Ours { durability, .. } => durability == "disk",
             Kind::Agent { voters, .. } => voters == SERVERS,
             Kind::Etcd => true,
-            Kind::Nats { .. } => false,
+            Kind::Bare | Kind::Nats { .. } => false,
         }
     }
 
     pub(super) fn port(&self, id: usize) -> u16 {
         let first = match self.kind {
-            Kind::Ours { .. } | Kind::Agent { .. } => return master_port(id),
+            Kind::Ours { .. } | Kind::Agent { .. } | Kind::Bare => return master_port(id),
             Kind::Etcd => 12_379,
             Kind::Nats { .. } => 14_222,
         };
@@ -128,6 +144,7 @@ impl Store {
         let port = self.port(id);
         Ok(match self.kind {
             Kind::Ours { .. } | Kind::Agent { .. } => Box::new(Ours::connect(port)?),
+            Kind::Bare => return Err("the floor serves only the workloads".into()),
             Kind::Etcd => Box::new(Etcd::connect(port)?),
             Kind::Nats { .. } => Box::new(Nats::connect(port)?),
         })
@@ -165,6 +182,11 @@ impl Store {
                 let mut command = subject.program();
                 command.arg(id.to_string()).arg("--grid").arg(file);
                 command.arg("--state").arg(files);
+                command
+            }
+            Kind::Bare => {
+                let mut command = Command::new(std::env::current_exe()?);
+                command.args(["--bare", &id.to_string()]).current_dir(files);
                 command
             }
             Kind::Etcd => {
@@ -227,6 +249,7 @@ impl Store {
                 let response = send_request(self.port(id), "status\n", b'\n')?;
                 Ok(response.contains("leads=[store]") && response.contains("up=[0,1,2]"))
             }
+            Kind::Bare => Ok(id == 0),
             Kind::Etcd => {
                 let request = "GET /metrics HTTP/1.0\r\n\r\n";
                 let response = send_request(self.port(id), request, 0)?;
@@ -282,6 +305,9 @@ impl<'a> Group<'a> {
 
     /// Waits until one server leads all others and each accepts records. Returns the leader's id.
     pub(super) fn leader(&self) -> Res<usize> {
+        if self.store.is_floor() {
+            return bare::connect(self.store.port(0)).map(|_| 0);
+        }
         let begin = Instant::now();
         loop {
             let leads = |id: &usize| self.store.leads(*id).is_ok_and(|leads| leads);

@@ -53,6 +53,20 @@ enum Workload {
     FanOut { watchers: usize },
 }
 
+impl Workload {
+    /// Returns whether the floor, which keeps no keys, can run this workload.
+    const fn has_floor(self) -> bool {
+        match self {
+            Self::Requests {
+                read_percent,
+                idle_watchers,
+                ..
+            } => read_percent == 0 && idle_watchers == 0,
+            Self::FanOut { .. } => true,
+        }
+    }
+}
+
 const fn requests(connections: usize, read_percent: u8) -> Workload {
     Workload::Requests {
         connections,
@@ -125,20 +139,21 @@ fn key(rank: usize) -> String {
     format!("{PREFIX}{:08x}", (rank as u32).reverse_bits())
 }
 
-/// Runs each workload for `span` against the leader of three new servers.
+/// Runs each workload whose name contains `filter` for `span`, against the leader of three new servers.
 pub(crate) fn measure(
     results: &mut Results,
     store: &Store,
     disk: &Path,
     span: Duration,
+    filter: &str,
 ) -> Res<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
     let group = Group::start(store, disk)?;
-    if store.is_ours() {
-        measure_all::<framed::Framed>(results, store, &group, span)
+    if store.is_ours() || store.is_floor() {
+        measure_all::<framed::Framed>(results, store, &group, span, filter)
     } else {
-        measure_all::<grpc::Grpc>(results, store, &group, span)
+        measure_all::<grpc::Grpc>(results, store, &group, span, filter)
     }
 }
 
@@ -147,6 +162,7 @@ fn measure_all<C: Connection>(
     store: &Store,
     group: &Group<'_>,
     span: Duration,
+    filter: &str,
 ) -> Res<()> {
     let (load, cpu) = (Rc::new(Load::new()), group.cpu()?);
     let subject = &format!("{}{}", store.name, store.how);
@@ -157,6 +173,9 @@ fn measure_all<C: Connection>(
     };
     run(span, fill::<C>(store.port(group.leader()?), &load))?;
     for (name, workload) in WORKLOADS {
+        if !name.contains(filter) || store.is_floor() && !workload.has_floor() {
+            continue;
+        }
         let leader = group.leader()?;
         let (rate, cost) = run(span, async {
             let tasks = start::<C>(workload, store, leader, &load).await?;
