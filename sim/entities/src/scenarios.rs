@@ -298,3 +298,75 @@ fn a_listing_during_a_split_or_merge_has_every_key_or_fails() {
         );
     }
 }
+
+#[test]
+fn a_callback_that_its_batch_has_cancelled_runs_again() {
+    play(
+        1,
+        |_| {},
+        |run| {
+            run.supervise(0);
+            run.request(0, "call|t|Account|ann|begin|{}|c|1|1");
+            let post = "post|gift|0||Account|bob|take|{}|given|{}";
+            run.handle("ann|client|begin|{}", &format!("return|ok|0|{post}"));
+            let take = run.task();
+            run.request(0, "call|t|Account|ann|block|{}|c|2|1");
+            let block = run.task();
+            run.request(0, "call|t|Account|ann|undo|{}|c|3|1");
+            run.finish(&take, "return|ok|1");
+            run.send(block.supervisor, "declare|d|Account||0");
+            run.wait(SECOND);
+            run.finish(&block, "return|ok|0");
+
+            let (supervisor, batch) = run.receive("task");
+            let (number, _) = batch.split_once('|').unwrap();
+            let (_, callback) = batch.split_once("|then|").unwrap();
+            assert!(callback.contains("|callback|given|{}|ok|1|"), "{batch}");
+            let (id, _) = callback.split_once('|').unwrap();
+            let effects = format!("cancel|gift|return|ok|0|then|{id}|state|{{}}|return|ok|0");
+            run.send(supervisor, &format!("done|{number}|{effects}"));
+            let again = run.task().call;
+            assert!(
+                again.starts_with("ann|callback|given|{}||cancelled|"),
+                "{again}"
+            );
+        },
+    );
+}
+
+#[test]
+fn the_time_of_early_runs_goes_on_after_a_split() {
+    play(
+        1,
+        |_| {},
+        |run| {
+            run.supervise(0);
+            run.send(run.supervisors[0], "declare|d|Account||0");
+            run.wait(3 * SETTLE);
+            let times = |run: &mut Scenario<'_>, client| {
+                Vec::from_iter((1..9).map(|key| {
+                    // The first call creates the key's bucket.
+                    let tasks = [1, 2].map(|number| {
+                        let id = format!("{client}{key}|{number}|1");
+                        run.request(0, &format!("call|t|Account|{key}|add|{{}}|{id}"));
+                        let (supervisor, task) = run.receive("task");
+                        let (number, _) = task.split_once('|').unwrap();
+                        run.send(supervisor, &format!("done|{number}|return|ok|0"));
+                        assert_eq!(run.receive("t").1, "ok|0");
+                        task
+                    });
+                    assert!(tasks[1].ends_with("|early"), "{tasks:?}");
+                    tasks[1].split('|').nth(4).unwrap().parse::<u64>().unwrap()
+                }))
+            };
+            let before = times(run, "c");
+            run.reconfigure(|account| account.shards = Some(4));
+            run.wait(SETTLE);
+            let after = times(run, "d");
+            assert!(
+                after.iter().min() > before.iter().max(),
+                "{before:?}, {after:?}"
+            );
+        },
+    );
+}

@@ -14,7 +14,9 @@ use super::records::Kind;
 use super::{Bug, Entities, traces};
 use crate::agent::Turn;
 use crate::keys::{hash, mix};
-use chatroom_entity_protocol::{CallEffects, EarlyRun, Effect, Invocation, Lineage, Task};
+use chatroom_entity_protocol::{
+    CallEffects, Code, EarlyRun, Effect, Invocation, Lineage, Outcome, Task,
+};
 
 impl Entities {
     /// Returns whether the mailbox of `key` is empty.
@@ -31,8 +33,9 @@ impl Entities {
         // A call that has failed runs alone, so that it gets the blame if it fails again.
         let is_stuck = self.head(key).is_some_and(|head| head.is_stuck());
         let calls = self.records.numbered(Kind::Call, key, 0..=u64::MAX);
-        (calls.skip(1).take_while(move |_| !is_stuck))
-            .map(move |(_, call)| Call::decode(call).task(entity_type, key))
+        (calls.skip(1).map(|(_, call)| Call::decode(call)))
+            .take_while(move |call| !is_stuck && may_follow(call))
+            .map(move |call| call.task(entity_type, key))
     }
 
     /// Ends the calls that follow the first of a batch.
@@ -44,7 +47,7 @@ impl Entities {
     ) {
         let ignores_ids = self.injected_bug == Some(Bug::BatchIgnoresCallIds);
         for run in runs {
-            let is_next = |call: Call<'_>| call.id == run.id || ignores_ids;
+            let is_next = |call: Call<'_>| (call.id == run.id || ignores_ids) && may_follow(&call);
             // The limits depend on the earlier calls' effects, so no server could check them before.
             if !self.oldest_call(key).is_some_and(is_next)
                 || self.check_limits(key, &run.effects).is_err()
@@ -107,4 +110,13 @@ impl Entities {
             self.start_oldest(key);
         }
     }
+}
+
+/// Returns whether a call may be a further one of a batch. A cancelled callback keeps its id, so a
+/// run for it may have seen the result that it had before.
+const fn may_follow(call: &Call<'_>) -> bool {
+    let Caller::Callback { result } = call.caller else {
+        return true;
+    };
+    !matches!(result, Outcome::Error(Code::Cancelled, _))
 }

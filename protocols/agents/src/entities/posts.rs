@@ -207,8 +207,8 @@ impl Entities {
         }
     }
 
-    /// Replaces the result of a callback that waits in the mailbox. It can't be running, because
-    /// only a call of the same entity cancels it.
+    /// Replaces the result of a callback that waits in the mailbox. Only a call of the same entity
+    /// cancels it, so it can have run only in that call's batch, which then ends before it.
     fn cancel_result(&mut self, record: &[u8]) {
         let Some(encoded) = self.records.get(record).map(Vec::from) else {
             return;
