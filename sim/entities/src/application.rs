@@ -3,7 +3,7 @@
 use crate::directive::{Directive, Session};
 use crate::effect::Answer;
 use crate::history::{Attempt, History, Version};
-use crate::message::{Address, Reply, Target, Task};
+use crate::message::{Address, Place, Reply, Target, Task};
 use crate::read::Read;
 use crate::{Checked, violated};
 use chatroom_sim::observer::Violation;
@@ -32,6 +32,19 @@ pub(crate) trait Application {
 
     /// Runs a handler. `attempt` counts the earlier runs for the same call.
     fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer>;
+
+    /// Returns whether the code whose turn it is declares the type of a task free of I/O.
+    fn may_run_ahead(&self, task: &Task, history: &History) -> bool;
+
+    /// Returns the answer for the next call of the batch whose first has just [`run`](Self::run), or
+    /// `None` if the worker stops before it.
+    fn run_further(&mut self, task: &Task, history: &History) -> Checked<Option<Answer>>;
+
+    /// Returns whether the operator may purge this further call of a batch. The model can follow
+    /// only if it would change the state.
+    fn may_purge(&self, _task: &Task) -> bool {
+        false
+    }
 
     /// Runs the function of a job. Returns its events, and the code and text for `end`.
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)>;
@@ -121,6 +134,42 @@ pub(crate) trait Application {
             self.check_state(entity, latest)?;
         }
         Ok(())
+    }
+
+    /// Settles all calls that lie behind an entity, now that it is seen with `state`: the current
+    /// one, and those that have run ahead. `next` is the id of its oldest call, unless it is idle.
+    fn catch_up(
+        &mut self,
+        history: &mut History,
+        entity: &Address,
+        state: &str,
+        next: Option<&str>,
+    ) -> Checked {
+        let first = history.entities.get(entity).and_then(|it| it.current);
+        let mut last = first;
+        let mut is_cut = false;
+        for index in history.runs_behind(entity, state, next) {
+            let task = history.ahead[index].task.clone();
+            if is_cut && task.place == Place::Further {
+                continue;
+            }
+            self.settle(history, entity, &task.state)?;
+            is_cut = first.is_some_and(|first| history.has_cancelled(first, &task));
+            if is_cut {
+                history.counts.hit("cancelled a call of a batch");
+            } else {
+                history.deliver_ahead(index)?;
+                last = history.entities[entity].current;
+            }
+        }
+        self.settle(history, entity, state)?;
+        let last = last.map(|last| &history.deliveries[last]);
+        if (last.and_then(|last| last.runs[last.committed?].next)).is_some() {
+            history.counts.hit("cut a batch short");
+        }
+        history.overtake_ahead(entity, next.is_some());
+        let mut unplaced = std::mem::take(&mut history.unplaced).into_iter();
+        unplaced.try_for_each(|(attempt, events)| self.emitted(history, attempt, events))
     }
 
     /// Checks all entities, once no call or timer is pending.

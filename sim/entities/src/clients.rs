@@ -16,8 +16,8 @@ use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
-use replies::{receive_dead_letters, receive_events, receive_summary};
-use std::collections::BTreeMap;
+use replies::{receive_dead_letters, receive_events, receive_state};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a client waits for a reply before it tries the next server as well, unless the plan
 /// sets another time for callers.
@@ -56,6 +56,16 @@ enum Purpose {
     Show {
         delivery: usize,
     },
+    /// Finds out whether an early run has committed, while the entity has so many versions.
+    Look {
+        entity: Address,
+        versions: usize,
+        began_at: u64,
+    },
+    /// Takes the call with this id out of its mailbox.
+    Purge {
+        id: String,
+    },
     /// Retries or skips a stuck call.
     Repair {
         delivery: usize,
@@ -83,6 +93,8 @@ pub(crate) struct Clients {
     feed_tag: u64,
     /// How many deliveries there were when the dead letters were last asked for.
     listed_at: Option<usize>,
+    /// The ids of the calls whose purge has begun.
+    purged: BTreeSet<String>,
 }
 
 impl Clients {
@@ -97,6 +109,7 @@ impl Clients {
             last_tag: 0,
             feed_tag: 0,
             listed_at: None,
+            purged: BTreeSet::new(),
         })
     }
 
@@ -167,6 +180,27 @@ impl Clients {
                 self.begin(Purpose::Repair { delivery }, self.any_host());
             }
         }
+        for (task, _) in history.doubts() {
+            let mut open = self.open.keys();
+            if !open.any(|it| matches!(it, Purpose::Look { entity, .. } if entity == task.entity()))
+            {
+                let look = Purpose::Look {
+                    entity: task.entity().clone(),
+                    versions: history.entities[task.entity()].versions.0.len(),
+                    began_at: history.clock(),
+                };
+                self.begin(look, self.any_host());
+            }
+        }
+    }
+
+    /// Begins the purges that are new.
+    pub(crate) fn purge(&mut self, history: &History) {
+        for id in history.purges.keys() {
+            if self.purged.insert(id.clone()) {
+                self.begin(Purpose::Purge { id: id.clone() }, self.any_host());
+            }
+        }
     }
 
     /// Asks for the dead letters of each entity that had a failed call or a job without a callback.
@@ -218,7 +252,9 @@ impl Clients {
             Purpose::Show { delivery } | Purpose::Repair { delivery } => {
                 history.unsettled().any(|index| index == *delivery)
             }
-            Purpose::Call { .. }
+            Purpose::Look { .. }
+            | Purpose::Purge { .. }
+            | Purpose::Call { .. }
             | Purpose::Result { .. }
             | Purpose::Find { .. }
             | Purpose::Events { .. }
@@ -360,8 +396,22 @@ impl Clients {
                 }
             }
             (Purpose::Show { delivery }, "ok") => {
-                receive_summary(history, application, *delivery, rest)?
+                let entity = history.deliveries[*delivery].task.entity().clone();
+                if history.entity(&entity).current == Some(*delivery) {
+                    receive_state(history, application, &entity, rest)?;
+                }
             }
+            (Purpose::Look { entity, versions, began_at }, "ok") => {
+                self.open.remove(&purpose);
+                let known = history.entity(entity);
+                if known.current.is_none()
+                    && known.versions.0.len() == *versions
+                    && receive_state(history, application, entity, rest)?
+                {
+                    history.entity(entity).looked_at = *began_at;
+                }
+            }
+            (Purpose::Purge { .. }, "ok") => drop(self.open.remove(&purpose)),
             _ => return violated("protocol", format!("{purpose:?} got the reply {message:?}")),
         }
         Ok(())
@@ -408,6 +458,13 @@ fn attempt(
         Purpose::DeadLetters { entity, after } => format!("{}\t{after}", about("dead", entity)),
         Purpose::Feed => subscriber.expect("it has subscribed").request(tag),
         Purpose::Show { delivery } => about("show", history.deliveries[*delivery].task.entity()),
+        Purpose::Look { entity, .. } => about("show", entity),
+        Purpose::Purge { id } => {
+            // A call's id ends with its number in the mailbox.
+            let number = id.rsplit('-').next().unwrap_or_default();
+            let purge = about("purge", &history.purges[id].target.entity);
+            format!("{purge}\t{number}\t{number}")
+        }
         Purpose::Repair { delivery } => {
             let delivery = &history.deliveries[*delivery];
             let crashes = delivery

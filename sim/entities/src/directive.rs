@@ -110,6 +110,8 @@ pub(crate) enum Directive {
     Pass(Span),
     /// This version of the code takes over. For `overlap`, the other one runs calls too.
     Rollout { target: Code, overlap: u64 },
+    /// From now on the built-in application declares that this type may do I/O, or does none.
+    Io { kind: String, io: bool },
     /// The operator gives an entity type this many shards.
     Reshard { kind: String, shards: u16 },
     /// The host's supervisor disconnects for this time.
@@ -150,6 +152,7 @@ impl Directive {
                 Code::New => format!("deploy\t{}", overlap / MS),
                 Code::Old => format!("rollback\t{}", overlap / MS),
             },
+            Self::Io { kind, io } => format!("io\t{kind}\t{io}"),
             Self::Reshard { kind, shards } => format!("reshard\t{kind}\t{shards}"),
             Self::Disconnect(time) => format!("disconnect\t{}", time / MS),
             Self::Add => "add".into(),
@@ -218,6 +221,10 @@ impl Directive {
                 },
                 overlap: time(overlap)?,
             },
+            ["io", kind, io, "", ..] => Self::Io {
+                kind: kind.into(),
+                io: io.parse().ok()?,
+            },
             ["reshard", kind, shards, "", ..] => Self::Reshard {
                 kind: kind.into(),
                 shards: shards
@@ -272,6 +279,7 @@ impl Directive {
             | Self::Wait(_)
             | Self::Pass(_)
             | Self::Rollout { .. }
+            | Self::Io { .. }
             | Self::Reshard { .. }
             | Self::Disconnect(_) => false,
         }
@@ -289,7 +297,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, submit, find, session, past, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, session, past, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, io, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
                     excerpt(&change.to_string())
                 ),
             ),

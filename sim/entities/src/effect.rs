@@ -4,6 +4,7 @@
 use crate::MS;
 use crate::calendar::Schedule;
 use crate::message::{Call, Origin, Reply, Task, errand_tag, fields, tagged, timer_tag};
+use std::collections::VecDeque;
 
 /// Begins the name of the type that has the jobs of a function.
 pub(crate) const JOB_TYPE: &str = "task-";
@@ -284,6 +285,9 @@ impl Errand {
     }
 }
 
+/// The answers for the further calls of a batch, each with its call's id.
+pub(crate) type Further = VecDeque<(String, Answer)>;
+
 /// How one run of a handler ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
@@ -293,17 +297,26 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// Parses a worker's answer to the task with this number.
-    pub(crate) fn parse(line: &str, task: u64) -> Option<Self> {
+    /// Parses a worker's answer to the task with this number, and those for its further calls.
+    pub(crate) fn parse(line: &str, task: u64) -> Option<(Self, Further)> {
         match fields(line) {
             [_, number, _] if number.parse() != Ok(task) => None,
-            ["again", _, reason] => Some(Self::Again(reason.into())),
+            ["again", _, reason] => Some((Self::Again(reason.into()), Further::new())),
             ["done", _, rest] => {
-                let (mut rest, mut effects) = (rest.split('\t'), Vec::new());
-                while let Some(name) = rest.next() {
-                    effects.push(Effect::parse(name, || rest.next().unwrap_or_default())?);
+                let mut rest = rest.split('\t').peekable();
+                let mut calls = Further::new();
+                let mut id = "";
+                loop {
+                    let mut effects = Vec::new();
+                    while let Some(name) = rest.next_if(|name| *name != "then") {
+                        effects.push(Effect::parse(name, || rest.next().unwrap_or_default())?);
+                    }
+                    calls.push_back((id.into(), Self::Done(effects)));
+                    if rest.next().is_none() {
+                        return Some((calls.pop_front()?.1, calls));
+                    }
+                    id = rest.next()?;
                 }
-                Some(Self::Done(effects))
             }
             _ => None,
         }
@@ -311,14 +324,21 @@ impl Answer {
 
     pub(crate) fn encode(&self, Task { number, id, .. }: &Task) -> String {
         match self {
-            Self::Done(effects) => {
-                let effects = effects.iter().enumerate();
-                let effects = effects.map(|(index, effect)| effect.encode(errand_tag(id, index)));
-                format!("done\t{number}\t{}", Vec::from_iter(effects).join("\t"))
-            }
+            Self::Done(_) => format!("done\t{number}\t{}", self.encode_effects(id)),
             Self::Again(reason) => format!("again\t{number}\t{reason}"),
             Self::Crashed => format!("crashed\t{number}\tthe worker exited"),
         }
+    }
+
+    /// Returns the fields of the effects, for the call with this id.
+    pub(crate) fn encode_effects(&self, id: &str) -> String {
+        let effects = self.effects().iter().enumerate();
+        let effects = effects.map(|(index, effect)| effect.encode(errand_tag(id, index)));
+        Vec::from_iter(effects).join("\t")
+    }
+
+    pub(crate) fn deletes(&self) -> bool {
+        self.effects().contains(&Effect::Delete)
     }
 
     pub(crate) fn effects(&self) -> &[Effect] {

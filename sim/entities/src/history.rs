@@ -8,11 +8,13 @@
 //! A full shard may not commit a run. It then refuses a client's call, and *holds* any other, which
 //! clients' calls may overtake.
 
+mod ahead;
 mod effects;
 mod errands;
 mod timers;
 mod versions;
 
+pub(crate) use ahead::Ahead;
 pub(crate) use errands::{Attempt, Begun, LEASE};
 pub(crate) use timers::Timer;
 #[cfg(unix)]
@@ -31,6 +33,7 @@ use crate::search::Search;
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use versions::Versions;
 
 #[derive(Default)]
@@ -44,6 +47,11 @@ pub(crate) struct History {
     pub(crate) deliveries: Vec<Delivery>,
     /// The index of each delivery, by the id of its call.
     ids: BTreeMap<String, usize>,
+    pub(crate) ahead: Vec<Ahead>,
+    /// The calls that the operator takes out of their mailboxes, by id.
+    pub(crate) purges: BTreeMap<String, Call>,
+    /// The events that attempts have emitted while it is unknown which of their owners' come first.
+    pub(crate) unplaced: Vec<(usize, Range<usize>)>,
     pub(crate) entities: BTreeMap<Address, Entity>,
     /// The sends and callbacks that settled calls have caused, less those that were delivered.
     pub(crate) in_flight: i64,
@@ -105,6 +113,8 @@ pub(crate) struct Delivery {
     pub(crate) runs: Vec<Run>,
     /// The index of the run that took effect.
     pub(crate) committed: Option<usize>,
+    /// Whether an early run of its call has ended it instead, under another id.
+    pub(crate) is_superseded: bool,
     /// What the caller must get.
     pub(crate) reply: Option<Reply>,
     /// The timer that made this call, as it was before.
@@ -114,6 +124,7 @@ pub(crate) struct Delivery {
 }
 
 /// One run of a handler.
+#[derive(Clone)]
 pub(crate) struct Run {
     pub(crate) at: u64,
     /// The state in its task.
@@ -121,6 +132,8 @@ pub(crate) struct Run {
     pub(crate) answer: Answer,
     /// Whether the answer was withheld from the servers.
     pub(crate) is_discarded: bool,
+    /// The index of the run ahead that follows it in its batch.
+    pub(crate) next: Option<usize>,
 }
 
 #[derive(Default)]
@@ -131,6 +144,8 @@ pub(crate) struct Entity {
     /// The delivery that the current one may have overtaken.
     held: Option<usize>,
     pub(crate) versions: Versions,
+    /// When the last `show` began that has found it idle while an early run was in doubt.
+    pub(crate) looked_at: u64,
     pub(crate) timers: BTreeMap<String, Timer>,
     /// The index of the errand that has each name.
     errands: BTreeMap<String, usize>,
@@ -163,6 +178,8 @@ pub(crate) enum Entry {
         delivery: usize,
         run: usize,
     },
+    /// The run ahead with this index, until it is known to have committed.
+    Ahead(usize),
     /// The function of the attempt with this index was started.
     Attempt(usize),
     /// An attempt has learnt that its job is cancelled.
@@ -176,6 +193,16 @@ pub(crate) enum Entry {
 }
 
 impl Run {
+    pub(crate) fn new(at: u64, task: &Task, answer: Answer) -> Self {
+        Self {
+            at,
+            state: task.state.clone(),
+            answer,
+            is_discarded: false,
+            next: None,
+        }
+    }
+
     pub(crate) fn may_commit(&self) -> bool {
         !self.is_discarded && matches!(self.answer, Answer::Done(_))
     }
@@ -220,7 +247,7 @@ impl History {
     pub(crate) fn record(&mut self, entry: Entry) {
         let is_run = matches!(
             entry,
-            Entry::Run { .. } | Entry::Attempt(_) | Entry::Query(..)
+            Entry::Run { .. } | Entry::Ahead(_) | Entry::Attempt(_) | Entry::Query(..)
         );
         if is_run && self.rollout.has_old {
             self.versions
@@ -297,6 +324,13 @@ impl History {
         self.entities.values().filter_map(|entity| entity.current)
     }
 
+    /// Returns a call whose result the model may still lack.
+    pub(crate) fn running_call(&self) -> Option<&Call> {
+        let unsettled = self.unsettled().map(|index| &self.deliveries[index].task);
+        let in_doubt = self.doubts().filter(|(_, needs_look)| *needs_look);
+        Some(&unsettled.chain(in_doubt.map(|(task, _)| task)).next()?.call)
+    }
+
     /// Returns the error with which a delivery has ended, at once or by a later reply.
     pub(crate) fn error_of(&self, index: usize) -> Option<&Reply> {
         let delivery = &self.deliveries[index];
@@ -309,7 +343,11 @@ impl History {
     /// Returns the delivery of which `task` is a further attempt, if there is one.
     pub(crate) fn find(&self, task: &Task) -> Checked<Option<usize>> {
         let Some(&index) = self.ids.get(&task.id) else {
-            return Ok(None);
+            let mut further = self.ahead.iter().map(|ahead| &ahead.task);
+            return match further.find(|known| known.id == task.id && known.call != task.call) {
+                Some(known) => unstable(known, task),
+                None => Ok(None),
+            };
         };
         let first = &self.deliveries[index].task;
         let may_be_overtaken = self.has_quota && task.origin != Origin::Client;
@@ -322,13 +360,7 @@ impl History {
             || (&first.lineage.caller, first.date) != (&task.lineage.caller, task.date)
             || (first.state != task.state && !may_be_overtaken && !self.may_lose(task.entity()))
         {
-            return violated(
-                "stable-task",
-                format!(
-                    "two tasks with one id differ: {:?} and {:?}",
-                    first.line, task.line
-                ),
-            );
+            return unstable(first, task);
         }
         Ok(Some(index))
     }
@@ -368,6 +400,7 @@ impl History {
             at: self.clock(),
             runs: Vec::new(),
             committed: None,
+            is_superseded: false,
             reply: None,
             timer,
             version: version.unwrap_or_default(),
@@ -453,6 +486,10 @@ impl History {
         if has_changed {
             return self.unexplained_state(index, state);
         }
+        if (self.ahead.iter()).any(|ahead| ahead.may_end(&delivery.task) && !ahead.is_committed) {
+            delivery.is_superseded = true;
+            return Ok(());
+        }
         if !self.has_quota || !delivery.runs.iter().any(Run::may_commit) {
             return self.end_without_run(index);
         }
@@ -495,4 +532,10 @@ impl History {
             ),
         )
     }
+}
+
+fn unstable<T>(first: &Task, second: &Task) -> Checked<T> {
+    let (first, second) = (&first.line, &second.line);
+    let text = format!("two tasks with one id differ: {first:?} and {second:?}");
+    violated("stable-task", text)
 }

@@ -219,10 +219,21 @@ impl Lineage {
     }
 }
 
+/// Where a call is when its handler runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// First in its mailbox, unless it is a query or a job.
+    First,
+    /// Behind other calls of its batch.
+    Further,
+    /// Not in the log yet.
+    Early,
+}
+
 /// A server's request to run a handler.
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
-    /// The message, without the tag of its arguments.
+    /// The message for this call alone, without the tag of its arguments.
     pub(crate) line: String,
     /// Identifies this attempt on its connection.
     pub(crate) number: u64,
@@ -238,18 +249,51 @@ pub(crate) struct Task {
     pub(crate) lineage: Lineage,
     /// The date at which its timer was due.
     pub(crate) date: Option<u64>,
+    pub(crate) place: Place,
+    /// The other calls of its batch. Their states are not known yet.
+    pub(crate) further: Vec<Self>,
 }
 
 impl Task {
     /// The positions of fields in the message.
     pub(crate) const ID: usize = 4;
     pub(crate) const TIME: usize = 5;
+    const ORIGIN: usize = 7;
     const ARGUMENTS: usize = 9;
     pub(crate) const CODE: usize = 11;
     const DATE: usize = 15;
     pub(crate) const ATTEMPT: usize = 18;
 
+    /// The number of fields of a further call, with its `then`.
+    const FURTHER: usize = 11;
+
     pub(crate) fn parse(line: &str) -> Option<Self> {
+        let all = Vec::from_iter(line.split('\t'));
+        let Some((first, rest @ ["then" | "early", ..])) = all.split_at_checked(Self::DATE + 1)
+        else {
+            return Self::parse_one(line, Place::First);
+        };
+        if all[Self::ORIGIN] == "task" {
+            return Self::parse_one(line, Place::First);
+        }
+        if rest == ["early"] {
+            return Self::parse_one(&first.join("\t"), Place::Early);
+        }
+        let mut task = Self::parse_one(&first.join("\t"), Place::First)?;
+        let entity = first[..Self::ID].join("\t");
+        for call in rest.chunks(Self::FURTHER) {
+            let ["then", id, time, origin, handler, arguments, rest @ ..] = call else {
+                return None;
+            };
+            let rest = rest.join("\t");
+            let line =
+                format!("{entity}\t{id}\t{time}\t0\t{origin}\t{handler}\t{arguments}\t\t{rest}");
+            task.further.push(Self::parse_one(&line, Place::Further)?);
+        }
+        Some(task)
+    }
+
+    fn parse_one(line: &str, place: Place) -> Option<Self> {
         let ["task", number, kind, key, id, time, _, origin, rest] = fields(line) else {
             return None;
         };
@@ -280,12 +324,25 @@ impl Task {
             state: state.into(),
             lineage: Lineage::new(caller, trace),
             date: millis(date),
+            place,
+            further: Vec::new(),
         })
     }
 
     /// Returns the message for a worker, which has `date` unless the server has set one.
     pub(crate) fn line_at(&self, date: u64) -> String {
         self.line_with(Self::DATE, &(self.date.unwrap_or(date) / MS).to_string())
+    }
+
+    /// Returns the same with its further calls.
+    pub(crate) fn batch_at(&self, date: u64) -> String {
+        let mut batch = self.line_at(date);
+        for call in &self.further {
+            let line = call.line_at(date);
+            let [_, _, _, _, id, time, _, origin, handler, arguments, _, rest] = fields(&line);
+            batch += &["", "then", id, time, origin, handler, arguments, rest].join("\t");
+        }
+        batch
     }
 
     /// Changes a field for the worker alone.

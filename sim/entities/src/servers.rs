@@ -23,16 +23,23 @@ use chatroom_sim::trace::{Record, Recorder};
 use exerciser::{Exerciser, KINDS, STORE};
 
 /// The situations that a large sweep must reach, with any profile.
-const EXPECTED: [&str; 21] = [
+const EXPECTED: [&str; 29] = [
     "answered a query without the log",
+    "applied a further call of a batch",
+    "applied an early run",
+    "cancelled a call of a batch",
     "cancelled a post",
     "cancelled a running job",
     "cancelled a timer that was due",
+    "crashed a worker in a batch",
+    "cut a batch short",
     "deleted an entity that owed a reply",
+    "discarded an early run",
     "found keys on several pages",
     "kept a dead letter",
     "kept a job as a dead letter",
     "lost an attempt with its supervisor",
+    "purged a call of a batch",
     "reached a date",
     "refused a call at the quota",
     "repeated a call whose reply was lost",
@@ -44,6 +51,7 @@ const EXPECTED: [&str; 21] = [
     "subscribed before the first event",
     "timed a post out",
     "told a subscriber of a gap",
+    "turned an early task down",
     "went on with a schedule",
 ];
 

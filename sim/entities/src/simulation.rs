@@ -192,7 +192,7 @@ impl Simulation<'_> {
     fn is_idle(&self) -> bool {
         // A skip would end the leases of running jobs.
         let runs_job = self.supervisors.runner.current(&self.history).is_some();
-        self.history.unsettled().next().is_none() && !runs_job
+        self.history.running_call().is_none() && !runs_job
     }
 
     /// Returns whether the run is over, because nothing is pending or the rest is beyond the horizon.
@@ -339,7 +339,7 @@ impl Simulation<'_> {
                 self.clients.send_due(network, &mut self.history);
             }
             Directive::Find(find) => self.clients.find(&mut self.history, host, find),
-            Directive::Past(_) => {}
+            Directive::Past(_) | Directive::Io { .. } => {}
             Directive::Session(session) => self.begin_session(network, session)?,
             Directive::Fault(fault, target) => {
                 self.supervisors.faults.in_force.insert((fault, target));
@@ -412,6 +412,7 @@ impl Simulation<'_> {
         }
         if self.application.is_traceable() {
             self.clients.subscribe(&self.history);
+            self.clients.purge(&self.history);
         }
         self.clients.send_due(network, &mut self.history);
         let may_skip = !network.is_reserved && !self.is_cut_at_horizon();

@@ -1,6 +1,8 @@
 //! The simulated supervisors, one beside each server. They take tasks from their server, run the
 //! application's handlers, and delay or repeat those runs on purpose.
 
+mod ahead;
+
 use crate::application::Application;
 use crate::calendar::Schedule;
 use crate::directive::Fault;
@@ -9,7 +11,7 @@ use crate::endless::{DROPPED_TIMER, end_schedule};
 use crate::faults::{Faults, SLOW_RUN};
 use crate::grid::Grid;
 use crate::history::{Entry, History, Reading, Run};
-use crate::message::{Origin, Task, fields};
+use crate::message::{Origin, Place, Task, fields};
 use crate::network::{JOBS, Network, SUPERVISOR};
 use crate::past::{STAGEHAND, Stage};
 use crate::read::Read;
@@ -18,7 +20,7 @@ use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A call or job that has asked for this many retries is stuck.
 pub(crate) const MAX_RETRIES: usize = 50;
@@ -26,7 +28,7 @@ pub(crate) const MAX_RETRIES: usize = 50;
 /// A task that waits for its run. A connection has at most a window of them.
 struct Queued {
     task: Task,
-    /// `None` for a query.
+    /// `None` for a query or an early task.
     delivery: Option<usize>,
     client: Client,
     connection: Option<u64>,
@@ -57,6 +59,8 @@ pub(crate) struct Supervisors<'a> {
     queue: Vec<Queued>,
     /// When each slow delivery runs.
     slow: BTreeMap<usize, u64>,
+    /// The ids of the calls that have been put off once, since an early run may yet end them.
+    put_off: BTreeSet<String>,
 }
 
 impl<'a> Supervisors<'a> {
@@ -70,6 +74,7 @@ impl<'a> Supervisors<'a> {
             supervisors: vec![Supervisor::default(); plan.hosts.into()],
             queue: Vec::new(),
             slow: BTreeMap::new(),
+            put_off: BTreeSet::new(),
         })
     }
 
@@ -180,7 +185,7 @@ impl<'a> Supervisors<'a> {
         &mut self,
         task: Task,
         client: Client,
-        network: &Network,
+        network: &mut Network,
         history: &mut History,
         application: &mut dyn Application,
     ) -> Checked {
@@ -195,15 +200,31 @@ impl<'a> Supervisors<'a> {
             );
             return Ok(());
         }
+        let mut delay = 0;
         let delivery = if task.origin == Origin::Query {
+            None
+        } else if task.place == Place::Early {
+            delay = self.admit_early(&task, history, application)?;
             None
         } else if let Some(delivery) = history.find(&task)? {
             Some(delivery)
+        } else if self.may_end_without_run(&task, history, application.is_traceable()) {
+            if network.connection(client).is_some() {
+                network.send(client, Answer::Again("not yet".into()).encode(&task));
+            }
+            return Ok(());
         } else {
-            application.settle(history, task.entity(), &task.state)?;
+            application.catch_up(history, task.entity(), &task.state, Some(&task.id))?;
+            delay = self.plan_purge(&task, history, application);
             Some(self.admit(&task, history)?)
         };
+        if application.is_traceable() && application.may_run_ahead(&task, history) {
+            // So that calls queue up behind it, or overtake an early one.
+            let choice = self.choice.on("duration").on(&task.id);
+            delay += u64::from(choice.on("long").chance(500)) * choice.below(100 * MS);
+        }
         let usual = self.opens_at(history.now).max(history.now)
+            + delay
             + self.choice.on(&task.call.encode()).below(10 * MS);
         let slow = delivery.and_then(|delivery| self.slow.get(&delivery));
         self.queue.push(Queued {
@@ -264,8 +285,10 @@ impl<'a> Supervisors<'a> {
             }
             let queued = self.queue.remove(index);
             match queued.delivery {
-                Some(delivery) => {
-                    self.run_call(&queued, delivery, network, history, application)?
+                Some(delivery) => self.run_call(queued, delivery, network, history, application)?,
+                None if queued.task.place == Place::Early => {
+                    let answer = self.run_early(&queued, history, application)?;
+                    network.send(queued.client, answer.encode(&queued.task));
                 }
                 None => self.run_query(&queued, network, history, application)?,
             }
@@ -293,7 +316,7 @@ impl<'a> Supervisors<'a> {
 
     fn run_call(
         &mut self,
-        queued: &Queued,
+        mut queued: Queued,
         delivery: usize,
         network: &mut Network,
         history: &mut History,
@@ -303,20 +326,24 @@ impl<'a> Supervisors<'a> {
         let first_result = runs.iter().position(Run::may_commit);
         let repeats = runs.is_empty() && self.faults.has(Fault::Repeat, &queued.task.call.target);
         let races = application.is_traceable();
+        let further = std::mem::take(&mut queued.task.further);
         if repeats && !races {
-            self.run(queued, delivery, history, application)?
+            self.run(&queued, delivery, history, application)?
                 .is_discarded = true;
         }
-        let run = self.run(queued, delivery, history, application)?;
-        let answer = match first_result {
+        if races || first_result.is_none() {
+            queued.task.further = ahead::followers(further, delivery, history, races);
+        }
+        let run = self.run(&queued, delivery, history, application)?;
+        let message = match first_result {
             // Nothing would tell which result the servers commit, so the first always wins.
             Some(first) if !races => {
                 run.is_discarded = true;
-                &history.deliveries[delivery].runs[first].answer
+                (history.deliveries[delivery].runs[first].answer).encode(&queued.task)
             }
-            _ => &run.answer,
+            _ => self.run_batch(&queued.task, delivery, history, application)?,
         };
-        network.send(queued.client, answer.encode(&queued.task));
+        network.send(queued.client, message);
         if repeats && races {
             self.disconnect(network, queued.client.host, history.now);
         }
@@ -344,24 +371,10 @@ impl<'a> Supervisors<'a> {
             }
             None => queued.answer(attempt, history, application)?,
         };
-        let delivery = &mut history.deliveries[index];
+        let failures = history.deliveries[index].failures();
         let verdict = match &mut answer {
-            Answer::Done(effects) => {
-                if let Some(stage) = &self.stage {
-                    stage.translate(task.entity(), effects, &mut history.past, application);
-                }
-                let today = history.calendar.start + at;
-                if history.rounds.limit(task, attempt == 0, effects, today) {
-                    history.counts.hit(DROPPED_TIMER);
-                }
-                history.calendar.is_needed |= effects.iter().any(
-                    |effect| matches!(effect, Effect::Timer { due, .. } if !matches!(due, Due::After(_))),
-                );
-                effects
-                    .iter()
-                    .try_for_each(|effect| self.check_effect(task, effect, application))
-            }
-            Answer::Again(reason) if delivery.failures() + 1 >= MAX_RETRIES => violated(
+            Answer::Done(effects) => self.prepare(task, attempt, effects, history, application),
+            Answer::Again(reason) if failures + 1 >= MAX_RETRIES => violated(
                 "stuck",
                 format!(
                     "{} can't run: {reason} (still after {MAX_RETRIES} attempts)",
@@ -374,13 +387,31 @@ impl<'a> Supervisors<'a> {
             }
             Answer::Crashed => Ok(()),
         };
-        delivery.runs.push(Run {
-            at,
-            state: task.state.clone(),
-            answer,
-            is_discarded: false,
-        });
-        verdict.map(|()| &mut delivery.runs[attempt])
+        let runs = &mut history.deliveries[index].runs;
+        runs.push(Run::new(at, task, answer));
+        verdict.map(|()| &mut runs[attempt])
+    }
+
+    /// Makes the effects of a run fit for the servers, and checks them.
+    fn prepare(
+        &self,
+        task: &Task,
+        attempt: usize,
+        effects: &mut Vec<Effect>,
+        history: &mut History,
+        application: &mut dyn Application,
+    ) -> Checked {
+        if let Some(stage) = &self.stage {
+            stage.translate(task.entity(), effects, &mut history.past, application);
+        }
+        let today = history.date();
+        if history.rounds.limit(task, attempt == 0, effects, today) {
+            history.counts.hit(DROPPED_TIMER);
+        }
+        history.calendar.is_needed |= effects.iter().any(
+            |effect| matches!(effect, Effect::Timer { due, .. } if !matches!(due, Due::After(_))),
+        );
+        (effects.iter()).try_for_each(|effect| self.check_effect(task, effect, application))
     }
 
     fn check_effect(

@@ -75,21 +75,21 @@ pub(super) fn receive_dead_letters(
     last
 }
 
-/// Handles the reply to a `show` that was sent after the first task of `delivery`.
-pub(super) fn receive_summary(
+/// Handles the reply to a `show` that is newer than all that the model knows of the entity. Returns
+/// whether that is idle.
+pub(super) fn receive_state(
     history: &mut History,
     application: &mut dyn Application,
-    delivery: usize,
+    address: &Address,
     reply: &str,
-) -> Checked {
+) -> Checked<bool> {
     let [state, status, _, timers, deferred, last, _] = fields(reply);
-    let address = history.deliveries[delivery].task.entity().clone();
-    if status != "idle" || history.entity(&address).current != Some(delivery) {
-        return Ok(());
+    if status != "idle" {
+        return Ok(false);
     }
-    application.settle(history, &address, state)?;
-    history.end_held(&address)?;
-    let entity = &history.entities[&address];
+    application.catch_up(history, address, state, None)?;
+    history.end_held(address)?;
+    let entity = &history.entities[address];
     // Servers owe no reply to a send without a callback, and a task does not say if it has one.
     let owed = entity
         .deferred
@@ -110,5 +110,5 @@ pub(super) fn receive_summary(
             ),
         );
     }
-    Ok(())
+    Ok(true)
 }

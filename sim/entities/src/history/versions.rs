@@ -3,7 +3,7 @@
 
 use super::History;
 use crate::effect::Effect;
-use crate::message::{Origin, Task};
+use crate::message::{Origin, Place, Task};
 use crate::read::{Maps, Read, edit_map};
 use std::rc::Rc;
 
@@ -62,27 +62,36 @@ impl History {
         let Some(entity) = self.entities.get(task.entity()) else {
             return read.data(&Maps::new(), &[]);
         };
+        if task.place == Place::Early {
+            return read.data(&entity.versions.latest().maps, &entity.events);
+        }
         if task.origin != Origin::Query {
             let version = &self.deliveries[self.ids[&task.id]].version;
             return read.data(&version.maps, &entity.events[..version.events]);
         }
-        // A query may see a call that the model has not settled yet.
+        // A query may see calls that the model has not settled yet.
+        let ahead = self.runs_behind(task.entity(), &task.state, None);
+        let mut runs = Vec::from_iter(ahead.into_iter().map(|index| &self.ahead[index].run));
+        let state = runs.first().map_or(&task.state, |run| &run.state);
         let current = entity.current.map(|current| &self.deliveries[current]);
-        let run = current.and_then(|call| Some(&call.runs[call.run_that_leaves(&task.state)?]));
-        let effects = run.map_or(&[][..], |run| run.answer.effects());
-        if run.is_none() && entity.state != task.state {
+        let first = current.and_then(|call| Some(&call.runs[call.run_that_leaves(state)?]));
+        runs.splice(..0, first);
+        if runs.is_empty() && entity.state != task.state {
             let mut versions = entity.versions.0.iter();
             if let Some(version) = versions.rfind(|version| version.state == task.state) {
                 return read.data(&version.maps, &entity.events[..version.events]);
             }
         }
         let mut events = entity.events.clone();
-        for effect in effects {
-            if let Effect::Event(event) = effect {
-                events.push(event.clone());
+        let mut maps = Rc::clone(&entity.versions.latest().maps);
+        for effects in runs.iter().map(|run| run.answer.effects()) {
+            maps = maps_after(&maps, effects);
+            for effect in effects {
+                if let Effect::Event(event) = effect {
+                    events.push(event.clone());
+                }
             }
         }
-        let maps = maps_after(&entity.versions.latest().maps, effects);
         read.data(&maps, &events)
     }
 }

@@ -151,7 +151,7 @@ fn parse_call(Address { kind, key }: &Address, handler: &str, arguments: &str) -
 }
 
 fn parse_effect(text: &str) -> Option<Effect> {
-    match Answer::parse(&format!("done\t0\t{text}"), 0)?.effects() {
+    match Answer::parse(&format!("done\t0\t{text}"), 0)?.0.effects() {
         [effect] => Some(effect.clone()),
         _ => None,
     }

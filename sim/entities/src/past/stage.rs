@@ -13,7 +13,9 @@ use crate::directive::ClientCall;
 use crate::effect::{Answer, Due, Effect, Errand, ErrandKind};
 use crate::grid::Grid;
 use crate::history::{Entry, History, Run};
-use crate::message::{Address, Call, Lineage, Origin, Reply, Target, Task, errand_tag, timer_tag};
+use crate::message::{
+    Address, Call, Lineage, Origin, Place, Reply, Target, Task, errand_tag, timer_tag,
+};
 use crate::network::Network;
 use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
@@ -293,7 +295,12 @@ impl Stage {
     ) -> Checked<Option<String>> {
         let is_new = |entity: &Address| application.is_new(entity);
         let is_withheld = history.past.misses(task.entity(), is_new);
-        if !is_withheld && task.call.target.handler != HANDLER {
+        let is_ours = is_withheld || task.call.target.handler == HANDLER;
+        // The calls that refill a mailbox must join it in their order.
+        if task.place == Place::Early && (is_ours || history.now < self.opens_at(history.now)) {
+            return Ok(Some(Answer::Again(String::new()).encode(task)));
+        }
+        if !is_ours {
             return Ok(None);
         }
         if task.origin == Origin::Query {
@@ -307,7 +314,7 @@ impl Stage {
                 history.deliveries[delivery].runs[0].answer.encode(task),
             ));
         }
-        application.settle(history, task.entity(), &task.state)?;
+        application.catch_up(history, task.entity(), &task.state, Some(&task.id))?;
         let delivery = history.deliver(task)?;
         let effects = if is_withheld {
             vec![Effect::Defer]
@@ -321,13 +328,8 @@ impl Stage {
         };
         let answer = Answer::Done(effects);
         let message = answer.encode(task);
-        let at = history.clock();
-        history.deliveries[delivery].runs.push(Run {
-            at,
-            state: task.state.clone(),
-            answer,
-            is_discarded: false,
-        });
+        let run = Run::new(history.clock(), task, answer);
+        history.deliveries[delivery].runs.push(run);
         Ok(Some(message))
     }
 
@@ -378,6 +380,13 @@ impl Stage {
 
     /// Makes a task for the application what it would have been on the backup's servers.
     pub(crate) fn adapt(&mut self, task: &mut Task, past: &Past) {
+        let mut further = task.further.iter();
+        if let Some(ours) = further.position(|call| call.call.target.handler == HANDLER) {
+            task.further.truncate(ours);
+        }
+        for call in &mut task.further {
+            self.adapt(call, past);
+        }
         // A new entity shares the log time of the others of its type.
         let mut entities = past.entities.iter();
         let peer = entities.find(|(entity, _)| entity.kind == task.entity().kind);

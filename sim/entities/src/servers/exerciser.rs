@@ -13,12 +13,13 @@ use crate::effect::{Answer, Due, Effect, JOB_TYPE};
 use crate::feed;
 use crate::grid::{HISTORY, QUOTA};
 use crate::history::{Attempt, History};
-use crate::message::{Address, Call, Origin, Reply, Target, Task};
+use crate::message::{Address, Call, Origin, Place, Reply, Target, Task};
 use crate::read::Read;
 use crate::{Checked, MS, SECOND};
 use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 pub(super) const KINDS: [&str; 2] = ["Left", "Right"];
 /// The name of a `kv` agent, and of the route to it.
@@ -45,6 +46,8 @@ pub(super) struct Exerciser {
     audit: Audit,
     /// Which of the [`FIELDS`] have an index by now.
     indexed: [bool; FIELDS.len()],
+    /// Whether each type may do I/O by now, once the plan has said so.
+    io: BTreeMap<String, bool>,
     declarations: Vec<String>,
     /// The plan's future additions and removals of the feed, in order.
     feed_changes: Vec<Directive>,
@@ -253,6 +256,7 @@ impl Exerciser {
                     .all(|note| !plan.notes.contains_key(note.name)),
             audit: Audit::new(features, plan.seed),
             indexed: std::array::from_fn(|index| features.indexes && index == 0),
+            io: BTreeMap::new(),
             declarations: Vec::new(),
             oracle: Oracle::new(plan)?,
             quota: Quota::new(plan)?,
@@ -267,13 +271,22 @@ impl Exerciser {
     }
 
     fn declare(&mut self) {
-        let mut declared = String::from(if self.features.queries { PEEK } else { "" }) + "\t1";
+        let queries = if self.features.queries { PEEK } else { "" };
+        let mut indexes = String::new();
         for (field, _) in FIELDS.iter().zip(self.indexed).filter(|(_, has)| *has) {
-            declared += &format!("\t{}\t{}\t{}", field.name, field.collation, field.default);
+            indexes += &format!("\t{}\t{}\t{}", field.name, field.collation, field.default);
         }
-        let kinds = KINDS.iter().filter(|_| declared != "\t1");
-        let declarations = kinds.map(|kind| format!("declare\tdeclare\t{kind}\t{declared}"));
+        let declarations = KINDS.iter().filter_map(|kind| {
+            let io = self.io.get(*kind).copied();
+            let is_needed = io.is_some() || !queries.is_empty() || !indexes.is_empty();
+            let io = u8::from(io.unwrap_or(true));
+            is_needed.then(|| format!("declare\tdeclare\t{kind}\t{queries}\t{io}{indexes}"))
+        });
         self.declarations = declarations.collect();
+    }
+
+    fn is_free_of_io(&self, task: &Task) -> bool {
+        self.io.get(&task.entity().kind) == Some(&false)
     }
 
     /// Draws the effects of an ordinary run, with those for the plan's features.
@@ -292,6 +305,18 @@ impl Exerciser {
             effects.len()
         };
         effects.splice(place..place, extras);
+        if self.is_free_of_io(task) && choice.on("hurries").chance(500) {
+            // Such timers join batches, in which an earlier call often replaces or cancels them.
+            effects.push(match depth {
+                Some(_) => Effect::Timer {
+                    name: NAMES[0].into(),
+                    due: Due::After(choice.on("hurry").below(20) * MS),
+                    handler: unheard_handler(choice.on("hurry")),
+                    arguments: arguments(choice.on("hurry"), 0),
+                },
+                None => Effect::Cancel(NAMES[0].into()),
+            });
+        }
         effects
     }
 }
@@ -319,7 +344,10 @@ impl Application for Exerciser {
 
     fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer> {
         let choice = choice_for(task);
-        let own = choice.on("attempt").at(attempt as u64);
+        let own = match task.place {
+            Place::First => choice.on("attempt").at(attempt as u64),
+            Place::Further | Place::Early => choice.on("ahead").at(history.ahead.len() as u64),
+        };
         let awaits_removal = self.feed_changes.contains(&Directive::Remove);
         let mut answer = match (&*task.call.target.handler, attempt) {
             ("poison", _) | ("crash", 0..3) => Answer::Crashed,
@@ -364,6 +392,23 @@ impl Application for Exerciser {
         Ok(answer)
     }
 
+    fn may_run_ahead(&self, task: &Task, _: &History) -> bool {
+        self.is_free_of_io(task)
+    }
+
+    fn run_further(&mut self, task: &Task, history: &History) -> Checked<Option<Answer>> {
+        let stops = choice_for(task).at(history.now).on("stops").chance(100);
+        if stops || !self.is_free_of_io(task) {
+            return Ok(None);
+        }
+        self.run(task, 0, history).map(Some)
+    }
+
+    fn may_purge(&self, task: &Task) -> bool {
+        // A full shard renumbers the calls that are overtaken.
+        task.origin == Origin::Client && task.call.target.handler == "step" && !self.has_quota
+    }
+
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {
         let earlier = history.attempts.iter();
         let earlier =
@@ -384,6 +429,10 @@ impl Application for Exerciser {
             for (field, is_indexed) in FIELDS.iter().zip(&mut self.indexed) {
                 *is_indexed |= find.uses(field.name);
             }
+            self.declare();
+        }
+        if let Directive::Io { kind, io } = directive {
+            self.io.insert(kind.clone(), *io);
             self.declare();
         }
         if self.feed_changes.first() == Some(directive) {

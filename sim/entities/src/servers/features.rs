@@ -4,7 +4,7 @@
 use super::{exerciser, fields};
 use crate::calendar::MAX_SKEW;
 use crate::directive::{ClientCall, Directive};
-use crate::generate::{add, moment, some};
+use crate::generate::{add, any_host, moment, some};
 use crate::grid::Note;
 use crate::message::Lineage;
 use crate::{MS, SECOND};
@@ -77,6 +77,9 @@ pub(super) fn add_features(plan: &mut Plan, calls: &mut Vec<ClientCall>, choice:
             add(plan, choice, &Directive::Find(find));
         }
     }
+    if choice.on("batches").chance(500) {
+        add_batches(plan, choice.on("batches"));
+    }
     for (index, made) in (0..).zip(calls) {
         let choice = choice.on("call").at(index);
         made.is_submitted = has("submits") && choice.on("submits").chance(500);
@@ -90,6 +93,42 @@ pub(super) fn add_features(plan: &mut Plan, calls: &mut Vec<ClientCall>, choice:
         for choice in some(choice.on("peeks"), 8) {
             let call = exerciser::call(exerciser::PEEK, 0, choice);
             add(plan, choice, &Directive::Call(call.into()));
+        }
+    }
+}
+
+/// Declares types free of I/O, perhaps takes that back for a while, and makes bursts of calls to single
+/// entities, which fill their mailboxes.
+fn add_batches(plan: &mut Plan, choice: Choice) {
+    let declare = |kind: &str, io| Directive::Io {
+        kind: kind.into(),
+        io,
+    };
+    for kind in exerciser::KINDS {
+        if choice.on(kind).chance(850) {
+            declare(kind, false).add_to(plan, 0, Host(0));
+        }
+    }
+    // Only a call that finds its entity idle, at the server that executes it, runs early.
+    for choice in some(choice.on("singles"), 12) {
+        let call = exerciser::any_call(choice, choice, 0);
+        add(plan, choice, &Directive::Call(call.into()));
+    }
+    for burst in some(choice.on("bursts"), 2) {
+        let at = moment(plan, burst);
+        for choice in (0..burst.on("calls").between(2, 6)).map(|index| burst.at(index)) {
+            let call = Directive::Call(exerciser::any_call(burst, choice, 1).into());
+            call.add_to(plan, at + choice.below(60) * MS, any_host(plan, choice));
+        }
+        if burst.on("deploys").chance(300) {
+            let kind = exerciser::any_entity(burst).kind;
+            let at = at + burst.on("deploy").below(30) * MS;
+            declare(&kind, true).add_to(plan, at, Host(0));
+            declare(&kind, false).add_to(
+                plan,
+                at + burst.on("undo").below(SECOND / MS) * MS,
+                Host(0),
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Checks the servers' guarantees that span entities and clients, at the end of a run in which
 //! every call has arguments of its own.
 
+mod ahead;
 mod jobs;
 mod lineage;
 mod posts;
@@ -51,7 +52,8 @@ impl Oracle {
         let mut unexplained = Unexplained::new();
         for (index, delivery) in history.deliveries.iter().enumerate() {
             let call = &delivery.task.call;
-            if history.may_lose(&call.target.entity) || delivery.has_code("full") {
+            let is_void = delivery.has_code("full") || delivery.is_superseded;
+            if is_void || history.may_lose(&call.target.entity) {
                 continue;
             }
             let is_tagged = delivery.timer.is_some() || delivery.task.errand.is_some();
@@ -62,6 +64,7 @@ impl Oracle {
                 self.counts.hit("two results of a call raced");
             }
         }
+        ahead::check(history, &mut self.counts)?;
         timers::check(history, self.tolerance, &mut self.counts)?;
         posts::check(history, self.tolerance, &mut self.counts)?;
         jobs::check(history, self.tolerance, &mut self.counts)?;
@@ -104,6 +107,10 @@ impl Oracle {
                 && may_have_skipped(history, call)
             {
                 self.counts.hit("skipped a call");
+            } else if !unexplained.contains_key(call)
+                && ahead::explains(history, request, &mut self.counts)?
+            {
+                // It has ended without a delivery.
             } else if call.target.handler == PEEK && code == "ok" {
                 // It may have run without the log, so its reply is judged among the reads.
                 unexplained.remove(call);
@@ -249,9 +256,9 @@ fn check_progress(history: &History, address: &Address, entity: &Entity) -> Chec
 
 /// Returns whether a client's call that the model takes for refused may have been skipped instead.
 fn may_have_skipped(history: &History, call: &Call) -> bool {
-    let mut deliveries = history.deliveries.iter();
-    deliveries.any(|delivery| delivery.task.call == *call)
-        && history.entities[&call.target.entity].may_skip
+    let delivered = history.deliveries.iter().map(|delivery| &delivery.task);
+    let mut tasks = delivered.chain(history.ahead.iter().map(|ahead| &ahead.task));
+    tasks.any(|task| task.call == *call) && history.entities[&call.target.entity].may_skip
 }
 
 /// Checks that each committed send arrived in order, and that its callback got its result.

@@ -66,8 +66,8 @@ impl Simulation<'_> {
         if self.operator.is_busy() || self.must_relocate {
             return Some(Pending::Operator);
         }
-        if let Some(delivery) = history.unsettled().next() {
-            return Some(Pending::Result(&history.deliveries[delivery].task.call));
+        if let Some(call) = history.running_call() {
+            return Some(Pending::Result(call));
         }
         if let Some(attempt) = self.supervisors.runner.current(history) {
             return Some(Pending::Result(&attempt.task.call));

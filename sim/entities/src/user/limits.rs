@@ -75,6 +75,10 @@ impl Limits {
         })
     }
 
+    pub(super) const fn are_lowered(&self) -> bool {
+        self.state.is_some() || self.quota.is_some()
+    }
+
     /// Returns the lines that tell a story's reader of the lowered limits.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         let state = self.state.map(|bytes| {

@@ -6,8 +6,8 @@ mod fold;
 mod phrase;
 
 use super::columns::wrap;
-use crate::history::{Entry, History};
-use crate::message::Origin;
+use crate::history::{Ahead, Entry, History};
+use crate::message::{Origin, Task};
 use crate::rollout::Code;
 use crate::{DAY, HOUR, MS, SECOND};
 use fold::Passage;
@@ -90,21 +90,31 @@ fn tell(history: &History, position: usize, reason: &str) -> (&'static str, Phra
         Entry::Saved(entity) => ("backup", describe::saved(&history.past, entity, reason)),
         Entry::Cancelled(text) => ("cancel", Phrase::text(text)),
         Entry::Attempt(index) => ("task", describe::attempt(&history.attempts[*index])),
-        Entry::Query(task, answer) => ("query", describe::query(task, answer.as_ref())),
+        Entry::Query(task, answer) => ("query", describe::alone(task, answer.as_ref(), "")),
+        Entry::Ahead(index) => {
+            let Ahead { task, run, .. } = &history.ahead[*index];
+            (
+                cause(task),
+                describe::alone(task, Some(&run.answer), reason),
+            )
+        }
         Entry::Run { delivery, run } => {
             let task = &history.deliveries[*delivery].task;
-            let cause = match task.origin {
-                _ if *run > 0 => "repeat",
-                Origin::Client => "client",
-                Origin::Entity => "send",
-                Origin::Timer { .. } if task.date.is_some() => "date",
-                Origin::Timer { .. } => "timer",
-                Origin::Query => "query",
-                Origin::Job(_) => "task",
-                Origin::Callback(_) => "callback",
-            };
+            let cause = if *run > 0 { "repeat" } else { cause(task) };
             (cause, describe::run(history, *delivery, *run, reason))
         }
+    }
+}
+
+const fn cause(task: &Task) -> &'static str {
+    match task.origin {
+        Origin::Client => "client",
+        Origin::Entity => "send",
+        Origin::Timer { .. } if task.date.is_some() => "date",
+        Origin::Timer { .. } => "timer",
+        Origin::Query => "query",
+        Origin::Job(_) => "task",
+        Origin::Callback(_) => "callback",
     }
 }
 

@@ -4,7 +4,7 @@ use super::columns::wrap;
 use super::overflow::Growth;
 use super::{ApplicationTest, Backup, Coverage, Totals};
 use crate::effect::{Answer, Effect};
-use crate::history::{Entry, History};
+use crate::history::{Ahead, Entry, History};
 use crate::message::{Address, Origin, Reply, Task};
 use crate::rollout::Code;
 use chatroom_manifest::Manifest;
@@ -102,6 +102,10 @@ impl Summary {
                     let answer = delivery.runs.get(*run).map(|run| &run.answer);
                     let ending = late_error.unwrap_or_else(|| Ending::of_answer(answer));
                     (&delivery.task, ending, *run > 0)
+                }
+                Entry::Ahead(index) => {
+                    let Ahead { task, run, .. } = &history.ahead[*index];
+                    (task, Ending::of_answer(Some(&run.answer)), true)
                 }
                 Entry::Attempt(index) => {
                     let attempt = &history.attempts[*index];

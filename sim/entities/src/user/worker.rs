@@ -8,13 +8,14 @@ use super::workload::{Begun, MAX_STEPS, generate};
 use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
 use crate::directive::{Directive, Session};
-use crate::effect::{Answer, Effect};
+use crate::effect::{Answer, Effect, Further};
 use crate::history::{Attempt, History, Version};
 use crate::message::{Address, Origin, Reply, Target, Task, fields};
 use crate::read;
 use crate::rollout::Code;
 use crate::{Checked, violated};
 use chatroom_sim::observer::Violation;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -25,6 +26,7 @@ use std::time::Duration;
 pub(super) const INVARIANT: &str = "invariant";
 pub(super) const NO_EXCEPTION: &str = "no-exception";
 pub(super) const NO_NETWORK: &str = "no-network";
+const NO_IO: &str = "no-io";
 pub(super) const SERVABLE: &str = "servable";
 /// A `check` of no type, which tells only whether a handler has raised an exception.
 pub(super) const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
@@ -60,6 +62,8 @@ pub(super) struct Run {
     /// The handlers and tasks that have failed, in order.
     pub(super) failures: Vec<(Code, String)>,
     pub(super) sessions: Vec<Begun>,
+    /// What the worker has answered for the further calls of the last task.
+    further: Further,
 }
 
 pub(super) struct Worker {
@@ -207,7 +211,7 @@ impl Worker {
         // With two versions, an empty declaration may have to replace the other's.
         let declaring = types.filter(|(_, declared)| {
             let has_queries = declared.handlers.values().any(|handler| handler.query);
-            has_queries || !declared.indexes.is_empty() || self.has_old()
+            has_queries || !declared.indexes.is_empty() || !declared.io || self.has_old()
         });
         let declarations = declaring.map(|(name, declared)| declared.declaration(name, "declare"));
         (self.serving, self.declarations) = (code, declarations.collect());
@@ -223,21 +227,27 @@ impl Worker {
         generate(self.process(code), seed, count)
     }
 
-    /// Has a task run by the version whose turn it is, and returns the events that it has emitted
-    /// and its answer.
-    fn perform(&mut self, task: &Task, history: &History) -> Checked<(Vec<String>, Answer)> {
-        let code = if self.run.is_control {
+    /// Returns the version whose turn it is.
+    const fn code(&self, history: &History) -> Code {
+        if self.run.is_control {
             Code::Old
         } else {
             history.rollout.running
-        };
+        }
+    }
+
+    /// Has a task run by the version whose turn it is, and returns the events that it has emitted
+    /// and its answer.
+    fn perform(&mut self, task: &Task, history: &History) -> Checked<(Vec<String>, Answer)> {
+        let code = self.code(history);
         self.run.running = code;
+        self.run.further.clear();
         self.limits.failure = None;
         self.run.have_run.insert(code);
         for session in &mut self.run.sessions {
             session.observe(code);
         }
-        let Target { entity, handler } = &task.call.target;
+        let entity = task.entity();
         // Clients can't know which version they reach, so their calls don't wait for the other.
         let is_clients = matches!(task.origin, Origin::Client | Origin::Query);
         if is_clients && !self.greeting(code).kinds.contains(&entity.kind) {
@@ -246,7 +256,17 @@ impl Worker {
         }
         // The servers stand still while the worker runs, so the model answers its reads.
         let data = |read: &read::Read| history.answer(task, read);
-        let (events, answer) = self.converse(code, task, history.date(), &data)?;
+        let mut task = Cow::Borrowed(task);
+        if !task.further.is_empty() && !self.may_run_ahead(&task, history) {
+            task.to_mut().further.clear();
+        }
+        let (events, answer) = self.converse(code, &task, history.date(), &data)?;
+        self.note_failure(&task, &answer)?;
+        Ok((events, answer))
+    }
+
+    fn note_failure(&mut self, task: &Task, answer: &Answer) -> Checked {
+        let Target { entity, handler } = &task.call.target;
         if matches!(answer.effects(), [Effect::Return(reply)] if reply.code == "failed") {
             let name = format!("{}.{handler}", entity.kind);
             if self.may_fail()
@@ -258,9 +278,9 @@ impl Worker {
                 let warning = format!("the old code raises an exception by itself, in {name}");
                 self.warnings.insert(warning);
             }
-            self.run.failures.push((code, name));
+            self.run.failures.push((self.run.running, name));
         }
-        Ok((events, answer))
+        Ok(())
     }
 
     /// Sends a task, and answers its reads with `data`.
@@ -272,7 +292,7 @@ impl Worker {
         data: &dyn Fn(&read::Read) -> String,
     ) -> Checked<(Vec<String>, Answer)> {
         let (timeout, process) = (self.timeout, self.process(code));
-        let mut request = format!("{}\n", task.line_at(date));
+        let mut request = format!("{}\n", task.batch_at(date));
         let mut events = Vec::new();
         loop {
             let line = process.exchange(&request, timeout, "running a handler")?;
@@ -283,7 +303,8 @@ impl Worker {
             } else if is_own && verb == "emit" && events.len() < MAX_EVENTS {
                 request.clear();
                 events.push(rest.into());
-            } else if let Some(answer) = Answer::parse(&line, task.number) {
+            } else if let Some((answer, further)) = Answer::parse(&line, task.number) {
+                self.run.further = further;
                 return Ok((events, answer));
             } else {
                 // Whatever else it sends would be taken for the answers to later messages.
@@ -380,6 +401,25 @@ impl Application for Worker {
         Ok(self.limits.apply(task, attempt, answer, history))
     }
 
+    fn may_run_ahead(&self, task: &Task, history: &History) -> bool {
+        let manifest = &self.greeting(self.code(history)).manifest;
+        // A lowered limit fails a call only after the worker has run the next one on its state.
+        manifest.is_free_of_io(&task.entity().kind) && !self.limits.are_lowered()
+    }
+
+    fn run_further(&mut self, task: &Task, history: &History) -> Checked<Option<Answer>> {
+        let Some((id, answer)) = self.run.further.pop_front() else {
+            return Ok(None);
+        };
+        if id != task.id {
+            let expected = format!("`then {}`, the next call of its batch", task.id);
+            return violated("protocol", unexpected(&format!("then {id}"), &expected));
+        }
+        self.limits.failure = None;
+        self.note_failure(task, &answer)?;
+        Ok(Some(self.limits.apply(task, 0, answer, history)))
+    }
+
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {
         let (events, answer) = self.perform(&attempt.task, history)?;
         match (&answer, answer.effects()) {
@@ -404,9 +444,15 @@ impl Application for Worker {
         }
     }
 
-    fn emitted(&mut self, history: &mut History, attempt: usize, events: Range<usize>) -> Checked {
-        let attempt = &history.attempts[attempt];
-        let Some(starter) = history.starter(attempt) else {
+    fn emitted(&mut self, history: &mut History, index: usize, events: Range<usize>) -> Checked {
+        let attempt = &history.attempts[index];
+        // The events of all calls that have committed with its starter come first.
+        let is_known = |starter: &usize| {
+            let delivery = &history.deliveries[*starter];
+            delivery.committed.is_some() || delivery.runs.iter().all(|run| run.next.is_none())
+        };
+        let Some(starter) = history.starter(attempt).filter(is_known) else {
+            history.unplaced.push((index, events));
             return Ok(());
         };
         let mut cancelled = history.errands.iter().filter(|job| job.cancelled.is_some());
@@ -435,7 +481,11 @@ impl Application for Worker {
         let violation = self
             .check_world(self.run.running, &History::default())
             .err()?;
-        matches!(fields(&violation.text), [NO_EXCEPTION | NO_NETWORK, _]).then_some(violation)
+        matches!(
+            fields(&violation.text),
+            [NO_EXCEPTION | NO_NETWORK | NO_IO, _]
+        )
+        .then_some(violation)
     }
 
     fn begin_session(&mut self, session: &Session, history: &History) -> Checked<Steps> {

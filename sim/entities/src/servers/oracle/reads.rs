@@ -2,7 +2,7 @@
 
 use crate::feed;
 use crate::history::{Entity, History, Reading, Request, Version};
-use crate::message::{Address, Origin, fields};
+use crate::message::{Address, Origin, Place, fields};
 use crate::read::Read;
 use crate::search::Search;
 use crate::servers::exerciser::{PEEK, digest};
@@ -14,7 +14,10 @@ use std::collections::BTreeSet;
 
 pub(super) fn check(history: &History, retains_all: bool, counts: &mut Sometimes) -> Checked {
     for reading in &history.readings {
-        check_reading(history, reading, retains_all)?;
+        // An early run that has read another version must not commit.
+        if reading.task.place != Place::Early || history.is_delivered(&reading.task.id) {
+            check_reading(history, reading, retains_all)?;
+        }
     }
     for request in &history.requests {
         if request.made.call.target.handler == PEEK {
@@ -26,7 +29,12 @@ pub(super) fn check(history: &History, retains_all: bool, counts: &mut Sometimes
 }
 
 /// Returns the states that an entity may have had at some time from `from` to `to`.
-fn states_between<'a>(history: &'a History, entity: &Address, from: u64, to: u64) -> Vec<&'a str> {
+pub(super) fn states_between<'a>(
+    history: &'a History,
+    entity: &Address,
+    from: u64,
+    to: u64,
+) -> Vec<&'a str> {
     let Some(entity) = history.entities.get(entity) else {
         return vec![""];
     };

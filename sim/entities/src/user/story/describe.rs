@@ -32,9 +32,10 @@ pub(super) fn run(history: &History, index: usize, run: usize, reason: &str) -> 
     phrase
 }
 
-pub(super) fn query(task: &Task, answer: Option<&Answer>) -> Phrase {
+/// Describes a run that is no delivery.
+pub(super) fn alone(task: &Task, answer: Option<&Answer>, reason: &str) -> Phrase {
     let mut phrase = subject(task);
-    add_answer(&mut phrase, task, answer, "");
+    add_answer(&mut phrase, task, answer, reason);
     phrase
 }
 

@@ -1,7 +1,7 @@
 //! Keeps a story short, by folding what repeats itself, such as polling and retries, into one line.
 
 use crate::effect::{Answer, Effect};
-use crate::history::{Entry, History, Run};
+use crate::history::{Ahead, Entry, History, Run};
 use crate::message::{Origin, Task};
 use crate::rollout::Code;
 use std::collections::BTreeMap;
@@ -33,8 +33,11 @@ struct Likeness<'h> {
 }
 
 pub(super) fn passages(history: &History) -> Vec<Passage> {
-    let positions = 0..history.timeline.len();
-    let entries = Vec::from_iter(positions.map(|position| likeness(history, position)));
+    // A handler without I/O leaves no trace if its run is discarded.
+    let is_told = |position: &usize| !matches!(history.timeline[*position].1, Entry::Ahead(index) if !history.ahead[index].is_open());
+    let told = Vec::from_iter((0..history.timeline.len()).filter(is_told));
+    let entry = |index: usize| &history.timeline[told[index]].1;
+    let entries = Vec::from_iter(told.iter().map(|position| likeness(history, *position)));
     let mut is_hidden = vec![false; entries.len()];
     // First what repeats for one entity, and then what repeats for many.
     for ignores_subject in [false, true] {
@@ -45,17 +48,23 @@ pub(super) fn passages(history: &History) -> Vec<Passage> {
     if fold(&entries, &is_hidden).len() > TARGET {
         // The last line is the violation itself.
         let earlier = is_hidden[..entries.len() - 1].iter_mut();
-        for (is_hidden, (_, entry)) in earlier.zip(&history.timeline) {
-            *is_hidden |= is_uneventful(history, entry);
+        for (index, is_hidden) in earlier.enumerate() {
+            *is_hidden |= is_uneventful(history, entry(index));
         }
     }
     if fold(&entries, &is_hidden).len() > MAX_LINES {
         let shown = Vec::from_iter((0..entries.len()).filter(|position| !is_hidden[*position]));
         for &position in shown.iter().rev().skip(TARGET / 2).rev().skip(TARGET / 2) {
-            is_hidden[position] = !is_rollout(&history.timeline[position].1);
+            is_hidden[position] = !is_rollout(entry(position));
         }
     }
-    fold(&entries, &is_hidden)
+    let mut passages = fold(&entries, &is_hidden);
+    for passage in &mut passages {
+        if let Passage::One(position) = passage {
+            *position = told[*position];
+        }
+    }
+    passages
 }
 
 /// Returns whether a timer has at most planned its entity's next one.
@@ -157,6 +166,10 @@ fn likeness(history: &History, position: usize) -> Likeness<'_> {
         Entry::Step(cause, text) => of_text(cause, text),
         Entry::Query(task, answer) => {
             of_run(task, &task.entity().key, code, outcome(answer.as_ref()))
+        }
+        Entry::Ahead(index) => {
+            let Ahead { task, run, .. } = &history.ahead[*index];
+            of_run(task, &task.entity().key, code, outcome(Some(&run.answer)))
         }
         Entry::Attempt(index) => {
             let attempt = &history.attempts[*index];
