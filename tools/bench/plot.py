@@ -12,7 +12,7 @@ from matplotlib import rc_context
 from matplotlib.figure import Figure
 
 OURS = {"std": "Chatroom, std", "smol": "Chatroom, smol"}
-NAMES = {"floor": "raw sockets", **OURS}
+NAMES = {"floor": "raw sockets", "floor with client": "raw sockets with a client", **OURS}
 CASE = {"section": "throughput", "what": "CPU per delivery", "n": 16, "bytes": 64, "all": False}
 
 

@@ -50,25 +50,36 @@ fn pair() -> Res<(TcpStream, TcpStream)> {
 }
 
 /// One thread keeps `count` lines of `bytes` and writes them to each of `peers` sockets, in large
-/// batches; a thread for each socket reads, counts and keeps them.
-pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize) -> Res<FanOut> {
+/// batches; a thread for each socket reads, counts and keeps them. If there is a `client`, the
+/// first thread reads the lines from its socket, as a server must; otherwise it has them already.
+pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize, client: bool) -> Res<FanOut> {
     let lines = (BATCH / (bytes + 1)).max(1);
     let line = |number| "x".repeat(crate::text::length(number, bytes)) + "\n";
-    let batch = (0..lines).map(line).collect::<String>().into_bytes();
+    let mut batch = (0..lines).map(line).collect::<String>().into_bytes();
     let rounds = count.div_ceil(lines);
     let pairs: Vec<_> = (0..peers).map(|_| pair()).collect::<Res<_>>()?;
     let (mut near, far): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
     let (mut own, count) = (Sink::default(), rounds * lines);
     let deliveries = count * (peers + 1);
+    let burst = batch.repeat(if client { rounds } else { 0 });
+    let (mut sending, mut receiving) = pair()?;
     warm_memory(deliveries * (bytes + 1));
-    deliver(&Cpu::own(), far, b'\n', count, deliveries, || {
-        for _ in 0..rounds {
-            own.keep(&batch);
-            for socket in &mut near {
-                socket.write_all(&batch)?;
+    std::thread::scope(|scope| {
+        let (own, burst) = (&mut own, &burst);
+        deliver(&Cpu::own(), far, b'\n', count, deliveries, move || {
+            // If this fails, so does reading.
+            scope.spawn(move || sending.write_all(burst));
+            for _ in 0..rounds {
+                if client {
+                    receiving.read_exact(&mut batch)?;
+                }
+                own.keep(&batch);
+                for socket in &mut near {
+                    socket.write_all(&batch)?;
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     })
 }
 

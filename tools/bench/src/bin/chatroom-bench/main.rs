@@ -252,10 +252,13 @@ impl Session<'_> {
 
     /// Measures how fast raw sockets and brokers deliver `count` messages of one sender.
     fn baselines(&mut self, name: &str, case: Case, count: usize) {
-        self.attempt(name, |results| {
-            floor::fan_out(case.n - 1, case.bytes, count)?.add_to(results, "floor", case);
-            Ok(())
-        });
+        for (subject, client) in [("floor", false), ("floor with client", true)] {
+            self.attempt(name, |results| {
+                let fan_out = floor::fan_out(case.n - 1, case.bytes, count, client)?;
+                fan_out.add_to(results, subject, case);
+                Ok(())
+            });
+        }
         let disk = self.options.disk.clone();
         for broker in Broker::installed() {
             self.attempt(&format!("{}, {name}", broker.name), |results| {
