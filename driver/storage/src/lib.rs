@@ -42,6 +42,7 @@
 //!
 //! Space after a log's end is preallocated by writing zeros, which later batches overwrite. A sync
 //! then has no metadata to write, so it is faster and seldom waits for the file system's journal.
+//! That is left out while batches are large.
 //!
 //! # Torn batches and corruption
 //!
@@ -81,6 +82,7 @@ mod disk;
 mod error;
 mod extent;
 mod format;
+mod preallocation;
 mod spares;
 mod store;
 #[cfg(any(test, feature = "testing"))]

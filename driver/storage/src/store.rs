@@ -23,6 +23,7 @@ use crate::format::{
     BLOCK_PAYLOAD, BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks,
     encode_header,
 };
+use crate::preallocation::Preallocation;
 use crate::spares::Spares;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -32,12 +33,6 @@ use chatroom_machine::{Volume, VolumeId, VolumeKind};
 
 /// Once a segment has this many bytes, the next batch begins another.
 pub const SEGMENT_SIZE: u64 = 8 << 20;
-
-/// The sizes in bytes by which a segment is preallocated with zeros. Overwriting zeros changes no
-/// file system metadata, which makes a sync faster. The first size that holds four batches like the
-/// current one is used. Larger batches get no preallocation, since their data dominates the cost of
-/// the sync.
-const PREALLOCATION_SIZES: [u64; 2] = [64 << 10, 1 << 20];
 
 /// The suffix of a file that will replace another, until it is renamed.
 const TEMP_SUFFIX: &str = ".new";
@@ -75,6 +70,7 @@ pub struct Store<D> {
     /// The names and lengths of the segments to remove, whose records were all discarded.
     unneeded: VecDeque<(String, u64)>,
     spares: Spares,
+    preallocation: Preallocation,
     /// Whether a segment was removed, or became a spare, since the directory was last synced.
     removed: bool,
 }
@@ -163,6 +159,7 @@ impl<D: Disk> Store<D> {
             segment: SEGMENT_SIZE,
             unneeded: VecDeque::new(),
             spares: Spares::default(),
+            preallocation: Preallocation::default(),
             removed: false,
         };
         let mut names = store.disk.list().map_err(Error::Disk)?;
@@ -481,7 +478,8 @@ impl<D: Disk> Store<D> {
             .filter(|part| part.kind == VolumeKind::Log);
         let appended = logs.map(|part| part.bytes.len().next_multiple_of(BLOCK_SIZE));
         let appended = appended.sum::<usize>() as u64;
-        if let Some(chunk) = preallocation_for(appended).map(|chunk| chunk.min(self.segment))
+        let chunk = self.preallocation.size_for(appended);
+        if let Some(chunk) = chunk.map(|chunk| chunk.min(self.segment))
             && self.spares.is_due(appended, chunk)
         {
             if core::mem::take(&mut self.removed) {
@@ -563,9 +561,10 @@ impl<D: Disk> Store<D> {
         let offset = log.length;
         log.length += bytes.len() as u64;
         log.batches += 1;
+        self.preallocation.note_batch(bytes.len() as u64);
         if log.length > log.reserved {
             log.reserved = log.length;
-            if let Some(reserve) = preallocation_for(bytes.len() as u64) {
+            if let Some(reserve) = self.preallocation.size_for(bytes.len() as u64) {
                 log.reserved += reserve.min(self.segment.saturating_sub(log.length));
                 bytes.resize((log.reserved - offset) as usize, 0);
             }
@@ -589,13 +588,6 @@ impl<D: Disk> Store<D> {
             log.segments.pop_front();
         }
     }
-}
-
-/// Returns how many bytes to preallocate for batches of this size, if any.
-fn preallocation_for(bytes: u64) -> Option<u64> {
-    PREALLOCATION_SIZES
-        .into_iter()
-        .find(|reserve| bytes <= reserve / 4)
 }
 
 fn segment_name(volume: &Volume, first: u64) -> String {
