@@ -264,14 +264,10 @@ impl EntityHost {
         request: &EntityRequest<'_>,
     ) -> bool {
         self.submit_released(cx, server);
-        self.is_free_of_io(server, request) && {
-            let runners = (&self.executors, &mut self.supervisors);
-            (self
-                .dispatcher
-                .early
-                .start(cx, server, runners, waiter, request))
-            .is_some()
-        }
+        self.is_free_of_io(server, request)
+            && (self.dispatcher.early)
+                .start(cx, server, &mut self.supervisors, waiter, request)
+                .is_some()
     }
 
     /// Logs a request, after any earlier call of its entity.

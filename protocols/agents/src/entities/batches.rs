@@ -18,6 +18,10 @@ use chatroom_entity_protocol::{
     CallEffects, Code, EarlyRun, Effect, Invocation, Lineage, Outcome, Task,
 };
 
+/// By how many milliseconds the time that an early run was told may precede its call's admission. A
+/// call is held for at most a second, but the clock of a replica may be further behind.
+const MAX_LEAD: u64 = 2_000;
+
 impl Entities {
     /// Returns whether the mailbox of `key` is empty.
     pub(crate) fn is_idle(&self, key: &str) -> bool {
@@ -95,7 +99,10 @@ impl Entities {
         };
         // The result of a call to a full shard must be judged with its ticket.
         let holds = matches!(call.caller, Caller::Client { uses_reserve, .. } if !uses_reserve)
-            && run.time <= call.time
+            && call
+                .time
+                .checked_sub(run.time)
+                .is_some_and(|lead| lead <= MAX_LEAD)
             && run.basis == self.basis(turn.epoch, key, call.invocation, call.details.lineage)
             && self.head(key).is_some_and(|head| !head.is_stuck())
             && self.check_limits(key, &effects).is_ok();

@@ -3,12 +3,12 @@
 //! The call is *held* while its handler runs, and then logged together with the effects, so that one
 //! sync serves both. Holding it is only a matter of speed: it may be logged at any moment, and is as
 //! soon as anything else must follow it. The log decides whether the effects
-//! [still apply](crate::entities::Entities::basis).
+//! [still apply](crate::entities::Entities::basis), so any server with a replica and a supervisor may do
+//! this for its own clients.
 
 use super::Waiter;
 use super::batches::{Entity, entity_of, send_task};
 use super::calls::{EntityRequest, Unlogged};
-use super::executors::Executors;
 use super::recent::{Ended, Verdict};
 use super::reports::{Checker, Entry};
 use super::server::{Server, Shard};
@@ -75,7 +75,7 @@ impl EarlyRuns {
         &mut self,
         cx: &mut Cx<'_>,
         server: &impl Server,
-        (executors, supervisors): (&Executors, &mut Supervisors),
+        supervisors: &mut Supervisors,
         waiter: &Waiter,
         request: &EntityRequest<'_>,
     ) -> Option<()> {
@@ -88,11 +88,13 @@ impl EarlyRuns {
             .ok()?;
         let (group, shard) = server.group_of(address).zip(server.local_shard(address))?;
         let entity = entity_of(address, key);
+        let replica = server.replica(group)?;
         let can_run = self.runs.len() < MAX_RUNS
             && !self.runs.contains_key(&entity)
             && !self.arriving.contains_key(&entity)
             && shard.state.format >= Format::V3
-            && executors.is_local(server, group)
+            && replica.takes_results()
+            && !server.is_stopping()
             && shard.entities.is_idle(key)
             && !shard.entities.has_had(key, call)
             && shard.has_room_for(0);
@@ -103,10 +105,10 @@ impl EarlyRuns {
             work: Work::Early,
             began: cx.now(),
         };
-        let time = server.replica(group)?.log_time(cx.now()) / 1_000;
+        let bucket = &shard.state.buckets[&address.bucket];
+        let time = replica.log_time(cx.now()).wrapping_add(bucket.offset) / 1_000;
         let assigned = supervisors.assign(cx, &shard.agent.name, run)?;
         self.count += 1;
-        let epoch = shard.state.buckets[&address.bucket].epoch;
         let early = Early {
             call: Unlogged {
                 waiter: waiter.clone(),
@@ -116,7 +118,7 @@ impl EarlyRuns {
             is_held: true,
             id: format!("e{}-{:x}-{}", server.id(), server.incarnation(), self.count),
             time,
-            basis: (shard.entities).basis(epoch, key, call.invocation, call.lineage),
+            basis: (shard.entities).basis(bucket.epoch, key, call.invocation, call.lineage),
         };
         let batch = Batch {
             first: early.task(shard),

@@ -21,7 +21,7 @@ pub(crate) struct Bucket {
     pub(crate) epoch: u64,
     /// The bucket's time minus the group's log time, in microseconds and wrapping. It keeps the
     /// bucket's clock continuous when it moves between groups.
-    pub(super) offset: u64,
+    pub(crate) offset: u64,
     /// The last applied message of each sender, for deduplication. A sending agent has one position
     /// per epoch, with the most recently active epoch last. An entry without positions records an id
     /// that this agent had before it was restored.

@@ -2,6 +2,7 @@
 
 use super::{ask, report};
 use crate::entities::Entities;
+use crate::entities::timers::MINUTE;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::string::String;
@@ -20,27 +21,38 @@ fn run_early(host: &Alone<Entities>, time: u64) -> String {
 
 #[test]
 fn an_early_run_applies_only_to_its_own_call_on_the_entity_that_it_has_seen() {
-    for (meanwhile, call, time, holds) in [
-        ("", "add|{}|c|3|1", 0, true),
-        ("|state|{}", "add|{}|c|3|1", 0, false),
-        ("|put|m|k|2", "add|{}|c|3|1", 0, false),
-        ("|clear|m", "add|{}|c|3|1", 0, false),
-        ("|event|1", "add|{}|c|3|1", 0, false),
-        ("", "take|{}|c|3|1", 0, false),
-        ("", "add|{\"n\":1}|c|3|1", 0, false),
-        ("", "add|{}|c|3|1|bob", 0, false),
-        ("", "add|{}|c|3|1", 1 << 40, false),
+    for (meanwhile, call, holds) in [
+        ("", "add|{}|c|3|1", true),
+        ("|state|{}", "add|{}|c|3|1", false),
+        ("|put|m|k|2", "add|{}|c|3|1", false),
+        ("|clear|m", "add|{}|c|3|1", false),
+        ("|event|1", "add|{}|c|3|1", false),
+        ("", "take|{}|c|3|1", false),
+        ("", "add|{\"n\":1}|c|3|1", false),
+        ("", "add|{}|c|3|1|bob", false),
     ] {
         let host = &mut Alone::default();
         ask(host, "call|ann|fill|{}|c|1|1");
         report(host, "done", "return|ok|0|put|m|k|1");
-        let early = run_early(host, time);
+        let early = run_early(host, 0);
         ask(host, "call|ann|other|{}|c|2|1");
         report(host, "done", &format!("return|ok|0{meanwhile}"));
         ask(host, &format!("call|ann|{call}"));
         let expected = if holds { "ok|7 ok" } else { "ok" };
-        assert_eq!(ask(host, &early), expected, "{meanwhile} {call} {time}");
+        assert_eq!(ask(host, &early), expected, "{meanwhile} {call}");
         assert_eq!(host.agent.is_idle("ann"), holds);
+    }
+}
+
+#[test]
+fn an_early_run_applies_only_if_it_was_told_about_the_right_time() {
+    for (time, holds) in [(57_000, false), (59_000, true), (61_000, false)] {
+        let host = &mut Alone::default();
+        host.wait(MINUTE);
+        let early = run_early(host, time);
+        ask(host, "call|ann|add|{}|c|1|1");
+        ask(host, &early);
+        assert_eq!(host.agent.is_idle("ann"), holds, "{time}");
     }
 }
 

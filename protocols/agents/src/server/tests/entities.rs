@@ -37,7 +37,11 @@ impl Grid {
     }
 
     fn news(&mut self, client: End) -> Vec<String> {
-        let lines = self.read(client, 300);
+        self.news_within(client, 300)
+    }
+
+    fn news_within(&mut self, client: End, millis: u64) -> Vec<String> {
+        let lines = self.read(client, millis);
         self.clients.get_mut(&client).unwrap().read.clear();
         let lines = lines.iter().map(|line| line.trim_end().replace('\t', "|"));
         lines.filter(|line| line != "w|ok").collect()

@@ -1,16 +1,32 @@
 //! Batches and early runs, for types without I/O.
 
+use super::super::STEP;
 use super::{End, Grid};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::Batch;
 
+/// These take little time, since a server releases its held calls once a second.
+impl Grid {
+    fn hear(&mut self, client: End) -> Vec<String> {
+        let mut steps = (0..12).map(|_| self.news_within(client, STEP));
+        steps.find(|news| !news.is_empty()).unwrap_or_default()
+    }
+
+    fn tell(&mut self, client: End, message: &str) -> Vec<String> {
+        self.say(client, &(message.replace('|', "\t") + "\n"));
+        self.hear(client)
+    }
+}
+
 /// A client and a supervisor at one server.
 struct Pair {
     grid: Grid,
     client: End,
     supervisor: End,
+    /// A client of another server.
+    other: End,
     last_call: u64,
 }
 
@@ -55,14 +71,22 @@ impl Sent {
 impl Pair {
     fn new(io: u8) -> Self {
         let mut grid = Grid::with_entities();
+        let other = grid.greet(2);
         let (client, supervisor) = (grid.greet(1), grid.supervise(1));
-        grid.exchange(supervisor, &format!("declare|w|A||{io}"));
-        Self {
+        grid.tell(supervisor, &format!("declare|w|A||{io}"));
+        let mut pair = Self {
             grid,
             client,
             supervisor,
+            other,
             last_call: 0,
-        }
+        };
+        // A bucket exists from its first call on.
+        pair.call("begin");
+        pair.grid.run(300);
+        let task = pair.task();
+        assert_eq!(pair.report(&task.done(&["return|ok|0"])), ["begin|ok|0"]);
+        pair
     }
 
     /// Calls handlers of `ann` at once. Each one's name is also its tag.
@@ -77,7 +101,7 @@ impl Pair {
     }
 
     fn task(&mut self) -> Sent {
-        let tasks = self.grid.news(self.supervisor);
+        let tasks = self.grid.hear(self.supervisor);
         assert_eq!(tasks.len(), 1, "{tasks:?}");
         Sent::parse(&tasks[0])
     }
@@ -86,8 +110,7 @@ impl Pair {
     fn report(&mut self, message: &str) -> Vec<String> {
         let line = message.replace('|', "\t") + "\n";
         self.grid.say(self.supervisor, &line);
-        self.grid.say(self.supervisor, "ping\tw\n");
-        self.grid.news(self.client)
+        self.grid.hear(self.client)
     }
 
     /// Returns the task that follows the first of some calls.
@@ -100,8 +123,7 @@ impl Pair {
 
     /// Returns how many calls the mailbox has, without releasing a held one.
     fn logged(&mut self) -> String {
-        let other = self.grid.greet(2);
-        let shown = self.grid.exchange(other, "show|s|A|ann").concat();
+        let shown = self.grid.tell(self.other, "show|s|A|ann").concat();
         shown.split('|').nth(4).unwrap().into()
     }
 }
@@ -132,7 +154,30 @@ fn a_single_call_is_logged_with_its_effects_and_keeps_the_id_that_its_handler_sa
         pair.report(&task.done(&[&effects])),
         ["wake|ok|2", "wait|ok|1"]
     );
-    assert_eq!(pair.grid.news(pair.supervisor), [""; 0]);
+    assert_eq!(pair.grid.hear(pair.supervisor), [""; 0]);
+}
+
+#[test]
+fn of_two_servers_that_run_early_on_one_state_only_the_first_commits() {
+    let mut pair = Pair::new(0);
+    let (client, supervisor) = (pair.other, pair.grid.supervise(2));
+    pair.grid.tell(supervisor, "declare|w|A||0");
+    pair.grid.tell(client, "call|late|A|ann|add|{}|d|1|1");
+    let late = Sent::parse(&pair.grid.hear(supervisor)[0]);
+    pair.call("add");
+    let first = pair.task();
+    assert!(late.is_early && first.is_early);
+    assert_eq!(
+        pair.report(&first.done(&["return|ok|1|state|1"])),
+        ["add|ok|1"]
+    );
+    let mut again = pair
+        .grid
+        .tell(supervisor, &late.done(&["return|ok|1|state|1"]));
+    again.extend(pair.grid.hear(pair.supervisor));
+    assert_eq!(pair.grid.hear(client), [""; 0]);
+    let again = Sent::parse(&again[0]);
+    assert_eq!((again.is_early, &*again.state), (false, "1"));
 }
 
 #[test]
@@ -148,8 +193,8 @@ fn queued_calls_run_together_and_each_ends_on_its_own() {
     assert_eq!(pair.report(&done), ["a|ok|1", "b|refused|no", "c|ok|3"]);
     let rest = pair.task();
     assert_eq!((rest.handlers(), &*rest.state), ("d".into(), "3"));
-    let recent = pair.grid.exchange(pair.client, "recent|r|A|ann").concat();
-    assert_eq!(recent.matches("|client|").count(), 4, "{recent}");
+    let recent = pair.grid.tell(pair.client, "recent|r|A|ann").concat();
+    assert_eq!(recent.matches("|client|").count(), 5, "{recent}");
 }
 
 #[test]
@@ -157,10 +202,9 @@ fn a_batch_ends_before_a_call_that_has_left_the_mailbox_or_needs_a_verdict() {
     let mut pair = Pair::new(0);
     let batch = pair.queue("a b c");
     let number = batch.calls[1].0.rsplit('-').next().unwrap();
-    let other = pair.grid.greet(2);
     pair.grid
-        .exchange(other, &format!("purge|p|A|ann|{number}|{number}"));
-    assert!(pair.grid.news(pair.client)[0].starts_with("b|failed|"));
+        .tell(pair.other, &format!("purge|p|A|ann|{number}|{number}"));
+    assert!(pair.grid.hear(pair.client)[0].starts_with("b|failed|"));
     let done = batch.done(&[
         "return|ok|1|state|1",
         "return|ok|2|state|2",
@@ -188,7 +232,7 @@ fn a_batch_that_crashes_blames_no_call_and_the_next_ones_start_small() {
     for handlers in ["a", "b c", "d e f g"] {
         let batch = pair.task();
         assert_eq!(batch.handlers(), handlers);
-        assert_eq!(pair.grid.exchange(pair.client, "keys|k|A|stuck"), ["k|ok"]);
+        assert_eq!(pair.grid.tell(pair.client, "keys|k|A|stuck"), ["k|ok"]);
         pair.report(&batch.done(&["return|ok|0"; 4]));
     }
 }
@@ -208,7 +252,7 @@ fn an_early_run_that_is_handed_back_or_slow_lets_its_call_into_the_log() {
     pair.grid.run(1_000);
     assert_eq!(pair.logged(), "1");
     assert_eq!(pair.report(&slow.done(&["return|ok|2"])), ["b|ok|2"]);
-    assert_eq!(pair.grid.news(pair.supervisor), [""; 0]);
+    assert_eq!(pair.grid.hear(pair.supervisor), [""; 0]);
 }
 
 #[test]
@@ -216,7 +260,7 @@ fn a_call_is_not_lost_with_its_client_or_its_supervisor() {
     let mut pair = Pair::new(0);
     pair.call("a");
     assert!(pair.task().is_early);
-    assert_eq!(pair.grid.exchange(pair.client, "bye|b"), ["b|ok"]);
+    assert_eq!(pair.grid.tell(pair.client, "bye|b"), ["b|ok"]);
     assert_eq!(
         pair.logged(),
         "1",
@@ -224,5 +268,6 @@ fn a_call_is_not_lost_with_its_client_or_its_supervisor() {
     );
     pair.grid.run(7_000);
     pair.supervisor = pair.grid.supervise(1);
+    pair.grid.run(300);
     assert_eq!(pair.task().handlers(), "a");
 }
