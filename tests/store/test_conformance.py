@@ -203,7 +203,8 @@ class Protocol(Programs):
         self.assertIn(b"subscribe", self.refused(["wait", 0, "subscribe", 1], "invalid"))
         after = self.other.ask("revision")[1]
         _, past = self.other.ask("commit", "put", self.key, b"\xff \n")
-        self.check(["wait", 100, "subscribe", int(after), self.key], "changes", past, 1, past, "put", self.key, b"\xff \n")
+        self.client.send("wait", 100, "subscribe", int(after), self.key)
+        self.same(self.client.receive(), "changes", past, 1, past, "put", self.key, b"\xff \n")
         self.same(self.client.receive()[::2], "changes", 0)
         for value in [b"1", b"2"]:
             self.other.ask("put", self.second, b"unwatched")

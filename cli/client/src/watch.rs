@@ -180,6 +180,7 @@ impl Watch {
                 }
                 Ok(Some(Err(error))) if error.may_be_unsupported() => {
                     connection.has_long_watches = std::mem::take(&mut connection.has_subscriptions);
+                    return self.next_reply(call, ends);
                 }
                 Ok(Some(Err(error))) if error.code == ErrorCode::Expired => return Err(error),
                 _ => self.link.fail_over(),
