@@ -143,6 +143,7 @@ class Enforcement(unittest.TestCase):
             logger.error("text", stack_info=True)
             print("text", flush=True)
             sys.stderr.write("text")
+            sys.__stderr__.write("")
             traceback.print_stack()
             warnings.warn("text", stacklevel=1)
             importlib.import_module("lazily_imported")

@@ -222,5 +222,5 @@ def _use_of_file(file: Any) -> str | None:
     for stream in (sys.stdout, sys.stderr):
         if file is stream or file is getattr(stream, "buffer", None):
             return None
-    name = getattr(file, "name", descriptor)
+    name = descriptor if descriptor <= 2 else getattr(file, "name", descriptor)
     return None if _is_harmless(name, is_written=is_written) else f"uses the file {_shown(name)}"
