@@ -114,8 +114,9 @@ class InjectedBugs(unittest.TestCase):
         )
         correct = (ROOT / "examples/rooms/rooms.py").read_text()
         wrong = correct.replace("self.messages += 1", "self.messages = counters.increment(ctx.key)")
-        patch = (correct, "import chatroom.testing\n" + wrong + service)
-        self.find("rooms", patch, "numbers_have_no_gap", r"repeat +Room")
+        wrong = "import chatroom.testing\n" + wrong + service
+        self.find("rooms", (correct, wrong.replace("(io=False)", "")), "numbers_have_no_gap", r"repeat +Room")
+        self.find("rooms", (correct, wrong), "no-io", r"say calls the mock of rooms.counters.*rooms.py:\d+")
 
 
 class Command(unittest.TestCase):
