@@ -41,7 +41,8 @@ local function measure()
       opened_at = moment
       sent_before = sent
     end
-  elseif not is_closed and moment >= opened_at + seconds then
+  elseif not is_closed and moment >= opened_at + seconds and (sent - sent_before) % clients == 0 then
+    -- Replies may come in waves of all clients, so only whole waves are counted.
     is_closed = true
     io.write(string.format("rate %f\n", (sent - sent_before) / (moment - opened_at)))
   end
