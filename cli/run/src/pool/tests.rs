@@ -855,3 +855,32 @@ fn a_whole_window_of_slow_calls_runs_at_once() {
     world.run(1);
     assert_eq!(world.model.highest_load, CONCURRENCY);
 }
+
+#[test]
+fn an_early_task_runs_only_in_code_that_is_declared_free_of_io() {
+    let early = "7\tT\tkey\te1\t0\t0\tclient\th\t{}\t\t\t\t\t\t\tearly\twait 0";
+    for (io, runs) in [(true, 0), (false, 1)] {
+        let mut world = World::new();
+        let manifest = Manifest::parse(&format!(r#"{{"types":{{"T":{{"io":{io}}}}}}}"#));
+        world.pool.mains.manifest = Some(Arc::new(manifest.unwrap()));
+        world.offer(1, early);
+        world.pool.tick(&mut world.model);
+        assert_eq!(world.model.runs, runs);
+        assert_eq!(world.model.answers.concat().starts_with("again\t7"), io);
+    }
+}
+
+#[test]
+fn a_batch_is_never_blamed_and_ends_before_a_wrong_schedule() {
+    let batch =
+        "7\tT\tkey\ta\t0\t0\tclient\th\t{}\t\t\t\t\t\t\tthen\tb\t0\tclient\th\t{}\t\t\t\t\twait 9";
+    let mut world = World::new();
+    world.offer(1, batch);
+    world.pool.tick(&mut world.model);
+    world.say("done\t1\tdefer\tthen\tb\tdefer\tevery\tt\tnever\tUTC\t0\th\t{}");
+    world.offer(1, batch);
+    world.pool.tick(&mut world.model);
+    world.pool.handle_failure(&mut world.model, 1, "exited");
+    assert_eq!(world.model.answers, ["done\t7\tdefer", "again\t7\t"]);
+    assert!(world.pool.is_idle());
+}

@@ -9,9 +9,9 @@ use chatroom_entity_protocol::read::{History, Items, Read};
 use chatroom_entity_protocol::reply::{self, Batch, DeadLetter, Events, Summary};
 use chatroom_entity_protocol::testing::{Answer, Question};
 use chatroom_entity_protocol::{
-    AgentCall, Assignment, Code, Command, Effect, EffectKind, Failure, FromWorker, GREETING,
-    GREETING_FRAMES, Hello, Inbound, OperationKind, Origin, Outcome, Report, Syntax, Task, TaskId,
-    ToWorker, Wakeup,
+    AgentCall, Assignment, CallEffects, Code, Command, Effect, EffectKind, Failure, FromWorker,
+    GREETING, GREETING_FRAMES, Hello, Inbound, OperationKind, Origin, Outcome, Report, Syntax,
+    Task, TaskId, ToWorker, Wakeup,
 };
 
 fn tabs(text: &str) -> String {
@@ -151,6 +151,7 @@ fn each_command_keeps_its_text_and_needs_its_syntax() {
         ("again|ann|1|7|why", None),
         ("crashed|ann|1|7|why", None),
         ("full|ann|1|7|why", Some(unknown("full"))),
+        ("early|ann|12|e1|5|return|ok|5", Some(unknown("early"))),
         ("forget|c", Some(unknown("forget"))),
         ("index|owner|plain|null", Some(unknown("index"))),
         ("unindex|owner", Some(unknown("unindex"))),
@@ -391,4 +392,34 @@ fn each_result_keeps_its_text() {
     let numbered = Vec::from_iter(Events::parse("7\ta\tb").unwrap().numbered());
     assert_eq!(numbered, [(6, "a"), (7, "b")]);
     assert!(Events::parse("1\ta\tb").is_err());
+}
+
+#[test]
+fn a_batch_has_further_calls_and_its_done_has_their_effects() {
+    let first = "A|ann|1|5|0|client|add|{}|{\"n\":1}||";
+    let further = "then|2|6|callback|paid|{}|refused|no|bob||9|then|3|7|timer|ring|{}|||||";
+    for (rest, is_early, ids) in [
+        ("".into(), false, ""),
+        ("||||early".into(), true, ""),
+        (format!("||||{further}"), false, "23"),
+    ] {
+        let text = tabs(&format!("{first}{rest}"));
+        let batch = chatroom_entity_protocol::Batch::parse(&text).unwrap();
+        assert_eq!(batch.to_string(), text);
+        assert_eq!(batch.first, Task::parse(&text).unwrap());
+        assert_eq!(batch.is_early, is_early);
+        assert_eq!(String::from_iter(batch.further.iter().map(|it| it.id)), ids);
+    }
+    // A value may look like the word between two calls.
+    let done =
+        tabs("return|refused|then|then|2|defer|send|B|k|h|{}|||then|3|defer|defer|then|4|defer");
+    let mut calls = CallEffects::parse_each(&done);
+    for (id, so_far) in [
+        ("", "return|refused|then"),
+        ("2", "return|refused|then|then|2|defer|send|B|k|h|{}||"),
+    ] {
+        let call = calls.next().unwrap().unwrap();
+        assert_eq!((call.id, call.so_far), (id, &*tabs(so_far)));
+    }
+    assert!(calls.next().unwrap().is_err() && calls.next().is_none());
 }
