@@ -88,8 +88,9 @@ def call_all(client: Master, size: int, handler: str, arguments: dict[str, objec
         caller.call([("Item", str(n), handler, arguments) for n in range(at, min(at + BATCH, size))])
 
 
-def probe(host: str, kind: str, handler: str, size: int) -> list[float]:
+def probe(host: str, target: tuple[str, str], size: int) -> list[float]:
     """Calls one key until the burst is over, and returns the latencies in order of length."""
+    kind, handler = target
     name, latencies = os.urandom(12).hex(), []
     with contextlib.closing(Master(connect(host, MASTERS), timeout=120)) as client:
         client.ask("@grid entities")
@@ -116,7 +117,7 @@ def burst(name: str, host: str, client: Master, args: argparse.Namespace) -> Non
         assert time.time() < due - 0.2, "the timers were not set in time: raise --delay"
         time.sleep(due - 0.2 - time.time())
     with ThreadPoolExecutor() as pool:
-        results = list(pool.map(lambda target: probe(host, *target, args.size), PROBES.values()))
+        results = list(pool.map(lambda target: probe(host, target, args.size), PROBES.values()))
     cells = (f"{each[math.ceil(0.99 * len(each)) - 1] * 1000:.0f} / {each[-1] * 1000:.0f}" for each in results)
     print(f"{name:20}{time.time() - due:10.1f}", *(f"{cell:>15}" for cell in cells), flush=True)
 
