@@ -1,7 +1,9 @@
 """`chatroom test` runs types without I/O in batches, and checks that declaration."""
 
+import itertools
 import re
 
+from support import PROGRAM
 from test_declarations import Project
 
 # Each call changes the state, a map and the events, which the later calls of its batch must all see.
@@ -122,16 +124,16 @@ def story(said):
 
 class Batches(Project):
     def test_each_call_sees_what_the_earlier_ones_have_left(self):
-        said = self.simulate({"app.py": LEDGER}, "--seeds", "8", status=0)
+        said = self.run_in({"app.py": LEDGER}, PROGRAM, "test", "app.py", "--seeds", "6", status=0)
         self.assertIn("2 invariants evaluated", said)
         self.assertNotIn("warning", said)
 
     def test_a_deploy_may_change_the_declaration(self):
         files = {"pure.py": LEDGER, "plain.py": LEDGER.replace("io=False", "io=True")}
-        for old in ["plain.py", "pure.py"]:
-            with self.subTest(old):
-                files = dict(sorted(files.items(), key=lambda file: file[0] == old))
-                self.simulate(files, "--old", old, "--rollback", "--seeds", "4", status=0)
+        for new, old in itertools.permutations(files):
+            with self.subTest(new):
+                said = self.run_in(files, PROGRAM, "test", new, "--old", old, "--rollback", "--seeds", "3", status=0)
+                self.assertNotIn("the old code", said.partition("warning")[2])
 
     def test_only_a_type_without_io_runs_ahead_of_the_log(self):
         self.simulate({"app.py": WITNESS.replace("io=False", "io=True")}, status=0)

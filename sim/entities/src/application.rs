@@ -155,17 +155,18 @@ pub(crate) trait Application {
             }
             self.settle(history, entity, &task.state)?;
             is_cut = first.is_some_and(|first| history.has_cancelled(first, &task));
-            if is_cut {
-                history.counts.hit("cancelled a call of a batch");
-            } else {
+            if !is_cut {
                 history.deliver_ahead(index)?;
                 last = history.entities[entity].current;
             }
         }
         self.settle(history, entity, state)?;
         let last = last.map(|last| &history.deliveries[last]);
-        if (last.and_then(|last| last.runs[last.committed?].next)).is_some() {
+        if let Some((first, rest)) = first.zip(last.and_then(|it| it.runs[it.committed?].next)) {
             history.counts.hit("cut a batch short");
+            if history.has_cancelled(first, &history.ahead[rest].task) {
+                history.counts.hit("cancelled a call of a batch");
+            }
         }
         history.overtake_ahead(entity, next.is_some());
         let mut unplaced = std::mem::take(&mut history.unplaced).into_iter();

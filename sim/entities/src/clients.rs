@@ -8,7 +8,7 @@ use crate::directive::ClientCall;
 use crate::effect::{Answer, unmark};
 use crate::feed::Subscriber;
 use crate::grid;
-use crate::history::{Feed, History, Request};
+use crate::history::{Delivery, Feed, History, Request};
 use crate::message::{Address, Reply, fields};
 use crate::network::{CLIENTS, Network};
 use crate::search::{Find, Search};
@@ -173,7 +173,8 @@ impl Clients {
     /// Asks whether the calls that have run have also ended, and repairs those that are stuck.
     pub(crate) fn inspect(&mut self, history: &History) {
         for delivery in history.unsettled() {
-            if !history.deliveries[delivery].runs.is_empty() {
+            let Delivery { task, runs, .. } = &history.deliveries[delivery];
+            if !runs.is_empty() || history.ahead.iter().any(|ahead| ahead.may_end(task)) {
                 self.begin(Purpose::Show { delivery }, self.any_host());
             }
             if history.deliveries[delivery].failures() >= FAILURES_BEFORE_REPAIR {

@@ -310,7 +310,7 @@ impl Exerciser {
             effects.push(match depth {
                 Some(_) => Effect::Timer {
                     name: NAMES[0].into(),
-                    due: Due::After(choice.on("hurry").below(20) * MS),
+                    due: Due::After(choice.on("hurry").below(60) * MS),
                     handler: unheard_handler(choice.on("hurry")),
                     arguments: arguments(choice.on("hurry"), 0),
                 },

@@ -109,20 +109,23 @@ fn add_batches(plan: &mut Plan, choice: Choice) {
             declare(kind, false).add_to(plan, 0, Host(0));
         }
     }
-    // Only a call that finds its entity idle, at the server that executes it, runs early.
-    for choice in some(choice.on("singles"), 12) {
-        let call = exerciser::any_call(choice, choice, 0);
-        add(plan, choice, &Directive::Call(call.into()));
+    // Only a call that finds its entity idle runs early. Two at different servers do so on one state.
+    for group in some(choice.on("pairs"), 8) {
+        for index in 0..group.on("calls").between(1, 2) {
+            let call = Directive::Call(exerciser::any_call(group, group.at(index), 0).into());
+            let host = Host((any_host(plan, group).0 + index as u16) % plan.hosts);
+            call.add_to(plan, moment(plan, group), host);
+        }
     }
     for burst in some(choice.on("bursts"), 2) {
         let at = moment(plan, burst);
-        for choice in (0..burst.on("calls").between(2, 6)).map(|index| burst.at(index)) {
+        for choice in (0..burst.on("calls").between(3, 8)).map(|index| burst.at(index)) {
             let call = Directive::Call(exerciser::any_call(burst, choice, 1).into());
-            call.add_to(plan, at + choice.below(60) * MS, any_host(plan, choice));
+            call.add_to(plan, at + choice.below(150) * MS, any_host(plan, choice));
         }
         if burst.on("deploys").chance(300) {
             let kind = exerciser::any_entity(burst).kind;
-            let at = at + burst.on("deploy").below(30) * MS;
+            let at = at + burst.on("deploy").below(60) * MS;
             declare(&kind, true).add_to(plan, at, Host(0));
             declare(&kind, false).add_to(
                 plan,
