@@ -364,7 +364,8 @@ impl Application for Exerciser {
             ("read" | BLOCK, _) => Answer::Done(vec![Effect::Return(ok(choice))]),
             (IGNORE, _) => Answer::Done(vec![state(own), Effect::Defer]),
             // Nothing would tell whether a full shard has held back such a run, so it must not grow.
-            ("delete", _) if self.has_quota => {
+            // Only such a plain deletion can run early.
+            ("delete", _) if self.has_quota || !self.io.is_empty() && choice.chance(500) => {
                 Answer::Done(vec![Effect::Delete, Effect::Return(ok(choice))])
             }
             ("delete", _) => Answer::Done([vec![Effect::Delete], step(task, choice)].concat()),

@@ -50,6 +50,8 @@ impl Supervisors<'_> {
         // A deletion hides which runs have preceded it, so only one batch of a call may have it.
         let may_delete = (runs.iter().flat_map(|run| history.rest_of_batch(run)))
             .all(|index| !history.ahead[index].run.answer.deletes());
+        // Nor may a batch return to the empty state, which a full shard also leaves by refusing it.
+        let may_delete = may_delete && !(history.has_quota && task.state.is_empty());
         let mut message = runs[attempt].answer.encode(task);
         let mut batch = Vec::<usize>::new();
         for call in &task.further {
@@ -208,6 +210,10 @@ impl Supervisors<'_> {
 fn is_telling(ahead: &Ahead, history: &History, is_traceable: bool) -> bool {
     if !ahead.changes_state() {
         return is_traceable && matches!(ahead.run.answer.effects(), [Effect::Return(_)]);
+    }
+    // A run from the mailbox leaves the same state, so nothing else may depend on which commits.
+    if is_traceable && ahead.run.answer.deletes() && ahead.run.answer.effects().len() > 2 {
+        return false;
     }
     let alike = history
         .early_changes(ahead.task.entity())
