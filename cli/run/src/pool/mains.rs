@@ -153,6 +153,11 @@ impl Mains {
         if was_reloaded || self.manifest.as_deref() != Some(&manifest) {
             self.manifest = Some(Arc::new(manifest));
         }
+        // A failure no longer replaces all main workers, so a worker that isolates its calls must
+        // not get other code than they have.
+        if self.wanted > 1 && self.has_saved_code {
+            self.source = Source::Saved;
+        }
         self.copies = Start::at_once(now);
         self.outage = None;
     }

@@ -770,6 +770,7 @@ fn a_faulty_call_costs_one_main_worker_which_is_replaced_by_the_code_of_the_othe
         let mains = Vec::from_iter(world.pool.with_role(Role::Main));
         assert!(matches!(mains[..], [2, 3, _]), "{faulty}: {mains:?}");
         assert_eq!(world.model.processes[&mains[2]].version, 0);
+        assert!(!world.model.versions.contains(&1), "{faulty}");
     }
 }
 
@@ -785,7 +786,7 @@ fn faulty_calls_in_all_main_workers_leave_them_with_one_version() {
         world.assert_stuck(faulty);
         let mains = world.pool.with_role(Role::Main);
         let versions = Vec::from_iter(mains.map(|id| world.model.processes[&id].version));
-        assert_eq!(versions, [versions[0]; 3], "{faulty}");
+        assert_eq!(versions, [0; 3], "{faulty}");
     }
 }
 
