@@ -342,6 +342,7 @@ impl Pool {
             self.mains.handle_loss(&self.workers, &worker, self.now);
         }
         self.enqueue_again(io, worker.abandoned.into_values());
+        let lost = worker.running.len();
         let running = worker.running.into_values().map(|(task, _)| task);
         let mut tasks = self.claims.keep_claimed(io, running);
         if worker.is_alone && worker.last_number == 1 {
@@ -360,7 +361,7 @@ impl Pool {
             }
             self.suspects.push_back(last.into_iter().collect());
         } else {
-            warn!("the worker {what}; calls to run again: {}", tasks.len());
+            warn!("the worker {what}; calls to run again: {lost}");
             self.suspects.push_back(tasks);
         }
         self.suspects.retain(|group| !group.is_empty());

@@ -72,6 +72,10 @@ impl Task {
             return "in the gateway's hook".into();
         }
         let [kind, key, handler] = self.names();
-        format!("{kind} {}: in {handler}", shell_word(key))
+        let key = shell_word(key);
+        match protocol::Batch::parse(&self.fields).map_or(0, |batch| batch.further.len()) {
+            0 => format!("{kind} {key}: in {handler}"),
+            further => format!("{kind} {key}: in a batch of {} calls", 1 + further),
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Decides how many calls of an entity without I/O go into one task.
 //!
 //! A batch takes what waits, unless the entity's last one was cut short. Then its size starts from
-//! the number of calls that did end, and doubles. So slow calls are not sent again and again, and a
-//! call that crashes its worker is alone after a few batches.
+//! the number of calls that did end, and doubles, so slow calls are not sent again and again. The calls
+//! of a batch that has failed run one by one, so one that crashes its worker does so only once more.
 
 use super::connections::send;
 use super::server::{Server, Shard};
@@ -47,9 +47,17 @@ pub(super) fn send_task(
     send(cx, supervisor, Assignment { id, task }.to_string().into());
 }
 
-/// The busy entities whose batches are limited, each with its key and its limit.
+/// The busy entities whose batches are limited.
 #[derive(Debug, Default)]
-pub(super) struct BatchSizes(BTreeMap<Entity, (String, usize)>);
+pub(super) struct BatchSizes(BTreeMap<Entity, Limit>);
+
+#[derive(Debug)]
+struct Limit {
+    key: String,
+    size: usize,
+    /// How many calls must end before the size grows.
+    suspects: usize,
+}
 
 impl BatchSizes {
     /// Returns the calls that join the oldest one of `key`.
@@ -60,7 +68,7 @@ impl BatchSizes {
         key: &'a str,
     ) -> Vec<Task<'a>> {
         let limit = self.0.get(&entity_of(address, key));
-        let limit = limit.map_or(MAX_BATCH, |(_, limit)| *limit);
+        let limit = limit.map_or(MAX_BATCH, |limit| limit.size);
         let mut bytes = 0;
         let fits = |task: &Task<'_>| {
             bytes += task.invocation.arguments.len();
@@ -76,20 +84,27 @@ impl BatchSizes {
     /// Notes that `ended` of the calls that were `sent` in one task have effects to log.
     pub(super) fn note(&mut self, address: BucketAddress, key: &str, sent: usize, ended: usize) {
         if ended < sent {
-            self.0
-                .insert(entity_of(address, key), (key.into(), ended.max(1)));
+            let limit = Limit {
+                key: key.into(),
+                size: ended.max(1),
+                suspects: if ended == 0 { sent } else { 0 },
+            };
+            self.0.insert(entity_of(address, key), limit);
         } else if !self.0.is_empty()
-            && let Some((_, limit)) = self.0.get_mut(&entity_of(address, key))
+            && let Some(limit) = self.0.get_mut(&entity_of(address, key))
         {
-            *limit = MAX_BATCH.min((2 * sent).max(*limit));
+            limit.suspects = limit.suspects.saturating_sub(ended);
+            if limit.suspects == 0 {
+                limit.size = MAX_BATCH.min(limit.size.max(2 * sent));
+            }
         }
     }
 
     /// Forgets the entities that have no calls left.
     pub(super) fn sweep(&mut self, server: &impl Server) {
-        self.0.retain(|(address, _), (key, _)| {
+        self.0.retain(|(address, _), limit| {
             let shard = server.local_shard(*address);
-            shard.is_some_and(|shard| !shard.entities.is_idle(key))
+            shard.is_some_and(|shard| !shard.entities.is_idle(&limit.key))
         });
     }
 }

@@ -225,11 +225,13 @@ fn a_batch_ends_before_a_call_that_has_left_the_mailbox_or_needs_a_verdict() {
 }
 
 #[test]
-fn a_batch_that_crashes_blames_no_call_and_the_next_ones_start_small() {
+fn a_batch_that_crashes_blames_no_call_and_its_calls_then_run_one_by_one() {
     let mut pair = Pair::new(0);
-    let batch = pair.queue("a b c d e f g h");
+    let batch = pair.queue("a b c");
+    pair.call("d e f g h i j");
+    pair.grid.run(100);
     pair.report(&format!("crashed|{}|why", batch.number));
-    for handlers in ["a", "b c", "d e f g"] {
+    for handlers in ["a", "b", "c", "d e", "f g h i"] {
         let batch = pair.task();
         assert_eq!(batch.handlers(), handlers);
         assert_eq!(pair.grid.tell(pair.client, "keys|k|A|stuck"), ["k|ok"]);
