@@ -56,6 +56,8 @@ pub(super) struct Mains {
     source: Source,
     pub(super) has_saved_code: bool,
     pub(super) manifest: Option<Arc<Manifest>>,
+    /// Whether the last start from the code on disk has failed.
+    is_disk_broken: bool,
     /// Whether a reload has yet to yield a main worker.
     is_reloading: bool,
     /// Why there is no main worker, if the last attempt to start one has failed.
@@ -133,13 +135,14 @@ impl Mains {
         worker.role = Role::Main;
         self.source = worker.source;
         let names = Vec::from_iter(manifest.types.keys().map(String::as_str)).join(", ");
-        if self.source == Source::Saved {
-            warn!("the previous code serves {names} in a new worker, until the next reload");
-        } else {
+        if self.source == Source::Disk {
             self.has_saved_code = io.save_code(successor);
-            if self.manifest.is_some() {
-                info!("a new worker serves {names}");
-            }
+            self.is_disk_broken = false;
+        }
+        if self.is_disk_broken {
+            warn!("the previous code serves {names} in a new worker, until the next reload");
+        } else if self.manifest.is_some() {
+            info!("a new worker serves {names}");
         }
         if self.wanted > 1 && !self.has_saved_code {
             warn!(
@@ -220,6 +223,7 @@ impl Mains {
             warn!("{why}; the other main workers keep running (--workers)");
             return self.copies.after_backoff(now);
         }
+        self.is_disk_broken |= failed.source == Source::Disk;
         if self.has_saved_code && !failed.is_outdated {
             self.source = failed.source.other();
         }
