@@ -51,7 +51,6 @@ mod tests;
 mod timers;
 pub(crate) mod traces;
 
-pub(crate) use dates::MAX_FIRED;
 pub(crate) use findings::Findings;
 #[cfg(not(feature = "_server-only"))]
 pub use flawed::ENTITY_BUGS;
@@ -60,6 +59,7 @@ pub(crate) use indexes::Definition;
 pub(crate) use inspect::list_prefix;
 pub(crate) use search::{search, still_building};
 pub(crate) use sizes::OVERHEAD;
+pub(crate) use timers::MAX_DUE;
 
 use crate::agent::{Agent, Key, Origin, Turn};
 use crate::agent_type::AgentType;

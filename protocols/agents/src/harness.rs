@@ -51,6 +51,8 @@ pub struct Alone<A> {
     answered: BTreeSet<u64>,
     /// Whether to panic if the agent reads an attribute that it has not declared.
     checks_attributes: bool,
+    /// How many more buckets its shard is said to have.
+    pub(crate) other_buckets: usize,
     /// The replies to the messages that [`loop_back`](Self::loop_back) has delivered, with their ports.
     #[cfg(test)]
     own_replies: Vec<(String, Vec<u8>)>,
@@ -138,6 +140,7 @@ impl<A: Agent> Alone<A> {
             index,
             now: self.now,
             used_by_others: 0,
+            buckets: 1 + self.other_buckets,
             port,
             sender: &sender,
             attributes: &self.attributes,

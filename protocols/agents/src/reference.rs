@@ -935,6 +935,7 @@ impl Reference {
             index: observed.index,
             now: observed.now,
             used_by_others: 0,
+            buckets: 1,
             port: &observed.port,
             sender,
             attributes: &settings.attributes,

@@ -29,6 +29,8 @@ pub struct Turn<'a> {
     pub(crate) now: Duration,
     /// For a type with a quota, how many bytes of the shard's quota its other buckets use.
     pub(crate) used_by_others: usize,
+    /// How many buckets the shard has, which share the time of one value of its log.
+    pub(crate) buckets: usize,
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
     pub(crate) attributes: &'a BTreeMap<Arc<str>, Arc<str>>,

@@ -6,6 +6,7 @@
 
 use super::dated::{Dated, Stage, index_key};
 use super::records::{Kind, name_of, number_of, owner_of};
+use super::timers::due_at_a_time;
 use super::timers::{MINUTE, Timer};
 use super::{Bug, Entities};
 use crate::agent::Turn;
@@ -13,8 +14,6 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::dates::{Plan, Schedule};
 use chatroom_entity_protocol::{Invocation, Lineage};
 
-/// How many timers one command fires. The rest need another, so that other work goes on.
-pub(crate) const MAX_FIRED: usize = 64;
 /// A schedule that fires at most this many milliseconds late has missed no date.
 const GRACE: u64 = 2_000;
 /// A clock that goes back by more milliseconds than this has been corrected, and schedules follow
@@ -126,7 +125,7 @@ impl Entities {
 
     /// Fires the first timers that are due `today`.
     pub(super) fn fire_dates(&mut self, turn: &Turn<'_>, today: u64) {
-        for _ in 0..MAX_FIRED {
+        for _ in 0..due_at_a_time(turn) {
             let Some(record) = self.first_due(today).map(Vec::from) else {
                 break;
             };

@@ -78,6 +78,19 @@ fn an_idempotency_key_is_small_and_lasts_for_the_retention_after_each_attempt() 
 }
 
 #[test]
+fn the_buckets_of_a_shard_share_the_timers_that_fire_at_a_time() {
+    for (others, fired) in [(0, 64), (63, 8)] {
+        let host = &mut Alone::<Entities>::default();
+        host.other_buckets = others;
+        ask(host, "call|ann|set|{}|c|1|1");
+        let timers = String::from_iter((0..100).map(|name| format!("|at|{name}|5|ring|{{}}")));
+        report(host, "done", &format!("return|ok|0{timers}"));
+        ask(host, "date|9");
+        assert_eq!(host.agent.count_calls(), fired);
+    }
+}
+
+#[test]
 fn timers_with_one_delay_fire_in_the_order_in_which_they_were_set() {
     let host = &mut Alone::default();
     ask(host, "call|ann|h|{}|c|1|1");

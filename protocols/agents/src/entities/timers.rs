@@ -19,8 +19,19 @@ use chatroom_machine::Duration;
 
 pub(super) const MINUTE: Duration = Duration::from_millis(60_000);
 pub(super) const HOUR: Duration = MINUTE.times(60);
-/// How many deadlines one alarm handles. The rest get another alarm, so that other work goes on.
-const MAX_DUE: usize = 64;
+/// How many deadlines or dates one bucket handles at a time, and how many all buckets of a shard do.
+/// The rest wait for the next value of the log, so that other work goes on.
+pub(crate) const MAX_DUE: usize = 64;
+const MAX_DUE_IN_SHARD: usize = 512;
+
+/// Returns the bucket's share of these.
+pub(super) fn due_at_a_time(turn: &Turn<'_>) -> usize {
+    if turn.format >= Format::V3 {
+        MAX_DUE.min(MAX_DUE_IN_SHARD.div_ceil(turn.buckets))
+    } else {
+        MAX_DUE
+    }
+}
 
 /// Returns the deadline `delay` from now, rounded up to a multiple of `step`. Records with rounded
 /// deadlines share their alarms, and a refresh seldom changes the index of deadlines.
@@ -168,7 +179,7 @@ impl Entities {
 
     pub(super) fn handle_alarm(&mut self, turn: &mut Turn<'_>) {
         self.alarms.pop();
-        for _ in 0..MAX_DUE {
+        for _ in 0..due_at_a_time(turn) {
             let record = match self.records.next_deadline() {
                 Some((due, record)) if due <= turn.now().as_micros() => Vec::from(record),
                 Some(_) | None => break,

@@ -12,7 +12,7 @@ use super::supervisors::Supervisors;
 use super::waiting::Place;
 use crate::agent::BucketAddress;
 use crate::entities::traces::trace_of;
-use crate::entities::{Entities, MAX_FIRED};
+use crate::entities::{Entities, MAX_DUE};
 use crate::event::Cx;
 use crate::reply::Reply;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -129,7 +129,7 @@ impl Watch {
     /// earlier ones have run, so that clients' calls do not queue behind them all.
     fn begin_firing(&mut self, entities: &Entities, today: u64) -> bool {
         entities.first_due(today).is_some()
-            && (self.has_news || entities.tickets().nth(MAX_FIRED).is_none())
+            && (self.has_news || entities.tickets().nth(MAX_DUE).is_none())
             && self.steps.insert(Step::Firing)
     }
 }

@@ -146,6 +146,7 @@ impl State {
                 index,
                 now,
                 used_by_others: 0,
+                buckets: 1,
                 port: "",
                 sender,
                 attributes: &self.settings.attributes,

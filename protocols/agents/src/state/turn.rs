@@ -70,7 +70,7 @@ impl State {
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        let used = self.used();
+        let (used, buckets) = (self.used(), self.buckets.len());
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());
         };
@@ -90,6 +90,7 @@ impl State {
             index: bucket.handled,
             now,
             used_by_others,
+            buckets,
             port,
             sender: probed.as_ref().unwrap_or(sender),
             attributes: &self.settings.attributes,
@@ -441,6 +442,7 @@ pub(crate) fn read(
         index: at.index,
         now: at.now,
         used_by_others: 0,
+        buckets: 1,
         port: "",
         sender: &Address::new(Origin::Timer),
         attributes: &settings.attributes,

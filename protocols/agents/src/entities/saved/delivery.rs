@@ -36,6 +36,7 @@ impl SavedBucket {
             index: 0,
             now: Duration::from_micros(self.now),
             used_by_others: 0,
+            buckets: 1,
             port: &message.port,
             sender: &Address::new(Origin::Agent(message.from, message.reply_port)),
             attributes: &BTreeMap::new(),
