@@ -179,6 +179,10 @@ impl Entities {
 
     pub(super) fn handle_alarm(&mut self, turn: &mut Turn<'_>) {
         self.alarms.pop();
+        // Otherwise a bucket would take its share once for each alarm that it has ever set.
+        if self.has_due_alarm(turn) {
+            return;
+        }
         for _ in 0..due_at_a_time(turn) {
             let record = match self.records.next_deadline() {
                 Some((due, record)) if due <= turn.now().as_micros() => Vec::from(record),
@@ -217,10 +221,17 @@ impl Entities {
     pub(super) fn set_alarm(&mut self, turn: &mut Turn<'_>) {
         if let Some((due, _)) = self.records.next_deadline()
             && self.alarms.last().is_none_or(|next| due < *next)
+            && !self.has_due_alarm(turn)
         {
             self.alarms.push(due);
             let delay = due.saturating_sub(turn.now().as_micros());
             turn.wake(Duration::from_micros(delay), Wakeup::Alarm.to_string());
         }
+    }
+
+    /// Returns whether an alarm is about to fire, and may handle all deadlines that are due.
+    fn has_due_alarm(&self, turn: &Turn<'_>) -> bool {
+        let now = turn.now().as_micros();
+        turn.format >= Format::V3 && self.alarms.last().is_some_and(|next| *next <= now)
     }
 }

@@ -1,6 +1,7 @@
 //! Reads, indexes, `find`, queries, and the recent runs.
 
 use super::{End, Grid, calls};
+use crate::entities::Entities;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -239,4 +240,26 @@ fn recent_runs_are_listed_by_key_and_by_trace() {
     );
     let chain = recent(&format!("||{}", &paying.trace[3..35]));
     assert_eq!(Recent::parse_page(&chain).unwrap(), [taking, paying]);
+}
+
+#[test]
+fn alarms_that_are_due_together_fire_one_step_of_timers() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    grid.commit(client, supervisor, "ann", "state|{}");
+    // Each call sets its timers a millisecond before the last one's, and so a further alarm.
+    let due = grid.now.as_micros() / 1_000 + 9_000;
+    for call in 1..=3 {
+        let delay = due - call - grid.now.as_micros() / 1_000;
+        let timers = (0..40).map(|name| format!("timer|{call}-{name}|{delay}|ring|{{}}"));
+        grid.commit(client, supervisor, "ann", &Vec::from_iter(timers).join("|"));
+    }
+    let mut fired = (0..1_000).map(|_| {
+        grid.run(10);
+        let replicas = grid.nodes[&1].protocol().groups.replicas.iter().flatten();
+        let buckets = replicas.flat_map(|it| (0..64).filter_map(|at| it.state.entities(at)));
+        buckets.map(Entities::count_calls).sum::<usize>()
+    });
+    assert_eq!(fired.find(|calls| *calls > 0), Some(512 / 32));
+    assert_eq!(fired.last(), Some(120));
 }
