@@ -257,7 +257,8 @@ fn alarms_that_are_due_together_fire_one_step_of_timers() {
     let mut fired = (0..1_000).map(|_| {
         grid.run(10);
         let replicas = grid.nodes[&1].protocol().groups.replicas.iter().flatten();
-        let buckets = replicas.flat_map(|it| (0..64).filter_map(|at| it.state.entities(at)));
+        let states = replicas.map(|it| &it.state);
+        let buckets = states.flat_map(|it| it.buckets.keys().filter_map(|at| it.entities(*at)));
         buckets.map(Entities::count_calls).sum::<usize>()
     });
     assert_eq!(fired.find(|calls| *calls > 0), Some(512 / 32));
