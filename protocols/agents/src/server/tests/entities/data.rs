@@ -1,7 +1,7 @@
 //! Reads, indexes, `find`, queries, and the recent runs.
 
 use super::{End, Grid, calls};
-use crate::entities::Entities;
+use crate::entities::{Entities, MAX_DUE};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -261,6 +261,6 @@ fn alarms_that_are_due_together_fire_one_step_of_timers() {
         let buckets = states.flat_map(|it| it.buckets.keys().filter_map(|at| it.entities(*at)));
         buckets.map(Entities::count_calls).sum::<usize>()
     });
-    assert_eq!(fired.find(|calls| *calls > 0), Some(512 / 32));
+    assert_eq!(fired.find(|calls| *calls > 0), Some(MAX_DUE));
     assert_eq!(fired.last(), Some(120));
 }
