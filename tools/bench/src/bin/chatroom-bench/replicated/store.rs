@@ -38,7 +38,7 @@ enum Kind {
         subject: Subject,
         voters: usize,
     },
-    /// Only the necessary system calls: see [`bare`].
+    /// Only the necessary system calls: see [`mod@bare`].
     Bare,
     Etcd,
     /// `sync` says when it syncs its writes; `None` is the default, once in some minutes.
