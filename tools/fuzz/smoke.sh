@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs every fuzz target for some time: tools/fuzz/smoke.sh [SECONDS], 20 by default.
 # Needs cargo-fuzz (cargo install cargo-fuzz). A stable compiler is enough: no sanitizer is used, as
-# this project has no unsafe code. With 0 seconds the targets are only built.
+# the fuzzed code has nothing unsafe. With 0 seconds the targets are only built.
 set -eu
 cd "$(dirname "$0")"
 seconds=${1:-20}
