@@ -37,11 +37,22 @@ fn files(folder: &Path, without: &[&str]) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
+/// Returns the files in a folder and in all below it, except Python's caches.
+fn tree(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = files(folder, &["pyc"])?;
+    for path in entries(folder)? {
+        if path.is_dir() && !path.ends_with("__pycache__") {
+            found.extend(tree(&path)?);
+        }
+    }
+    Ok(found)
+}
+
 /// Returns the lab's files. Cases are in tests/, and in each of its folders that has a script.
 fn lab() -> io::Result<Vec<PathBuf>> {
     let tests = Path::new("tests");
     let mut found = Vec::from(PROGRAMS.map(PathBuf::from));
-    found.extend(files(Path::new("lab"), &["pyc"])?);
+    found.extend(tree(Path::new("lab"))?);
     let mut folders = entries(tests)?;
     folders.retain(|path| path.is_dir());
     for folder in folders.iter().map(PathBuf::as_path).chain([tests]) {
