@@ -1,0 +1,129 @@
+"""A correct solution to each lab, as a student might hand it in, and bugs to plant in it.
+
+This file also runs under Python 2.7. The servers need Python 3.8.
+"""
+import os
+import sys
+
+HERE = os.path.dirname(os.path.abspath(__file__))
+
+# For each lab and bug, the replacements in the lab's source that plant it.
+BUGS = {
+    "chat": {
+        # The command is split at every blank.
+        "first_word_only": [('"msg", text)', '"msg", text.split()[0])')],
+        # Peers are dialled only at the start, so one with a lower id that starts later stays unknown.
+        "dials_once": [
+            ("        self.dial(range(self.pid))\n", ""),
+            ("self.serve_master(port)", "self.serve_master(port)\n        self.dial(range(self.pid))"),
+        ],
+        # An open socket counts as a sign of life.
+        "no_timeout": [("time.monotonic() - self.heard[peer] < SUSPICION", "True")],
+        # A peer that has timed out is not taken back when its heartbeats return.
+        "suspected_for_good": [
+            ("self.heard[sender] =", "if self.is_alive(sender):\n            self.heard[sender] ="),
+        ],
+        # Messages for a dead peer are queued, and reach its next life.
+        "queues_for_the_dead": [
+            ("self.log = []", "self.log = []\n        self.queued = {}"),
+            ('"msg", text)', '''"msg", text)
+        for peer in set(self.heard) - set(self.links):
+            self.queued.setdefault(peer, []).append(text)'''),
+            ("def link_up(self, peer):", '''def link_up(self, peer):
+        for text in self.queued.pop(peer, []):
+            self.send([peer], "msg", text)'''),
+        ],
+        # A text that is in the log already is taken for a duplicate.
+        "equal_texts_dropped": [
+            ("sender, text):", "sender, text):\n        if text in self.log:\n            return"),
+        ],
+    },
+    "paxos": {
+        # A server that missed a decision never asks for it.
+        "no_catching_up": [('self.send(set(range(self.n)) - {self.pid}, "length", len(self.log))', "pass")],
+        # A restarted server relies on its peers, which fails once all have restarted.
+        "nothing_on_disk": [("load(pid, [[], {}, {}, 0])", "[], {}, {}, 0")],
+        # The quorum is one too small, so both sides of a partition can decide.
+        "half_is_a_majority": [("n // 2 + 1", "max(1, n // 2)")],
+        # A message that is sent again after its decision gets a second slot.
+        "known_id_proposed_again": [("if message in decided:", "if False:")],
+        # A proposal that loses its slot to another is not made again.
+        "loser_gives_up": [
+            ("self.requests.pop(value[0], None)", """self.requests.pop(value[0], None)
+        if self.attempt and self.requests:
+            del self.requests[next(iter(self.requests))]"""),
+        ],
+        # A leader proposes its own value, whatever the acceptors have accepted.
+        "accepted_values_ignored": [("if earlier:", "if False:"), ("elif slot in self.accepted:", "elif False:")],
+    },
+    "chain": {
+        # A delete enters the history, but not the playlist.
+        "delete_not_applied": [('if update[0] == "add" else "NONE"', 'if update[0] == "add" else url')],
+        # A new head takes the history as speculative, and its stable history begins empty.
+        "stable_history_not_copied": [("        self.stable = stable\n", "")],
+        # An acknowledgement goes back by one replica only.
+        "ack_not_passed_on": [
+            ("self.stable = count\n", "self.stable = count\n        if self.successor():\n            return\n"),
+        ],
+        # A new successor is not sent the updates that died with the old one.
+        "no_resending": [
+            ("            self.pass_on(index)",
+             "            if not self.successor():\n                self.pass_on(index)"),
+        ],
+        # A replica that becomes the tail leaves its speculative updates as they are.
+        "new_tail_does_not_ack": [
+            ("            self.pass_on(index)",
+             "            if self.successor():\n                self.pass_on(index)"),
+        ],
+        # A repair relies on sending again, and a successor that has the update already appends it twice.
+        "resent_update_applied_twice": [
+            ("        if index < len(self.history):\n            return\n", ""),
+            ('self.send(self.predecessor(), "ack", self.stable)',
+             "if not max(self.successor(), default=-1) < peer < self.pid:\n            return"),
+        ],
+    },
+    "commit": {
+        # The coordinator counts the participants' votes, but not its own.
+        "own_vote_ignored": [(" and own_vote:", ":")],
+        # A server recovers from its own log, and lacks what it missed until the next transaction.
+        "no_catching_up": [("up=up, history=history, ", "up=up, ")],
+        # A restarted server relies on its peers, which fails after a total failure.
+        "nothing_on_disk": [("load(pid, EMPTY_LOG)", "EMPTY_LOG")],
+        # A participant that dies before its vote is left out of the count.
+        "missing_vote_is_yes": [("self.answers.get(pid, False)", "self.answers.get(pid, True)")],
+        # Termination aborts unless somebody has committed, although the dead coordinator may have.
+        "committable_aborts": [("if committable:", "if False:")],
+        # After a total failure, the first server to return goes on from its own log.
+        "last_to_fail_not_awaited": [("return last <= {self.pid, *self.reports}", "return True")],
+    },
+}
+
+
+def read(name):
+    with open(os.path.join(HERE, name)) as source:
+        return source.read()
+
+
+def hand_in(folder, lab, bug=None):
+    """Writes a submission for `lab` into `folder`, with the bug of that name if one is given. Returns `folder`."""
+    server = read(lab + ".py")
+    for old, new in BUGS[lab][bug] if bug else []:
+        assert server.count(old) == 1, "%s: %r is %d times in %s.py, not once" % (bug, old, server.count(old), lab)
+        server = server.replace(old, new)
+    # `python3` may be a version manager's script, which takes longer to start than the server.
+    python = os.path.realpath(sys.executable) if sys.version_info >= (3, 8) else "python3"
+    files = {
+        "process": '#!/bin/sh\nexec "%s" -S %s.py "$@"\n' % (python, lab),
+        "stopall": "#!/bin/sh\nrm -f state-*\n",
+        "network.py": read("network.py"),
+        lab + ".py": server,
+    }
+    if not os.path.isdir(folder):
+        os.makedirs(folder)
+    for name, text in files.items():
+        path = os.path.join(folder, name)
+        with open(path, "w") as target:
+            target.write(text)
+        if text.startswith("#!"):
+            os.chmod(path, 0o755)
+    return folder
