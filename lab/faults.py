@@ -6,17 +6,44 @@ noticed it. Python 2.7 and 3, as master.py.
 """
 from __future__ import print_function
 
+import contextlib
 import errno
 import fcntl
+import itertools
+import os
 import signal
 import socket
 
+import journal
+import process_tree
+import socket_table
 from master import LabError, TimedOut, dial, names, now, poll, ready
+from socket_table import TCP
 
 SILENCE_LIMIT = 2.0     # one second to notice silence, and one for a busy machine
 ANSWER_LIMIT = 0.5      # every question has at least this long for its answer
 STRANGER_LIMIT = 1.0    # how long a stranger waits for its connection to be closed
+STOP_LIMIT = 10.0       # how long the processes of a paused server may take to stop
 FLOOD = 200             # connections of a flood
+
+
+def not_applied(master, why):
+    """Returns the error for a fault that could not be applied. It ends a script, which gets no mark."""
+    master.journal.record(journal.FAILURE, why)
+    master.aborted = not master.interactive
+    return LabError(b"Master or testcase error!", why)
+
+
+def check_links(master):
+    """Brings the relays up to date. Raises LabError unless the links are as the script has made them."""
+    relays = master.relays
+    if relays.failure:
+        raise not_applied(master, relays.failure)
+    with master.signals:
+        relays.refresh()
+    if relays.cuts and not relays.used:
+        for server in master.running():
+            link_addresses(master, server)
 
 
 def await_views(master, seconds, after):
@@ -41,8 +68,17 @@ def await_views(master, seconds, after):
 
 def pause(master, command):
     server = master.server(command.pid)
-    server.signal(signal.SIGSTOP)
+    tree = server.tree if master.foreign else process_tree.ProcessTree(server.process.pid, master.mark)
+
+    def stopped():
+        server.signal(signal.SIGSTOP)   # again each time, for processes that were forked meanwhile
+        return not process_tree.has_proc() or tree.is_stopped()
+
     server.paused = True
+    if not poll(stopped, master.limit(STOP_LIMIT)):
+        if now() >= master.deadline:
+            raise TimedOut()
+        raise not_applied(master, "server %d still runs %g s after SIGSTOP" % (server.pid, STOP_LIMIT))
     await_views(master, SILENCE_LIMIT, "%d pause" % command.pid)
 
 
@@ -72,35 +108,71 @@ def directions(master, command):
 
 def cut(master, command):
     links = directions(master, command)     # first, since it checks that there are relays
-    master.relays.cut(links)
+    with master.signals:
+        master.relays.cut(links)
+    check_links(master)
     await_views(master, SILENCE_LIMIT, "%d cut %d" % (command.pid, command.n))
 
 
 def heal(master, command):
     links = directions(master, command)
-    master.relays.heal(links)
+    with master.signals:
+        master.relays.heal(links)
     await_views(master, master.options.start_limit, "%d heal %d" % (command.pid, command.n))
 
 
-def link_address(master, server):
-    return master.host, master.base_port() + server.pid
+def link_addresses(master, server):
+    """Returns the kind, family and address of each link port. A server that only dials has none. Raises
+    LabError if no fault can reach its links."""
+    if not (master.foreign and process_tree.has_proc()):
+        return [(TCP, socket.AF_INET, (master.host, master.base_port() + server.pid))]
+    inodes = server.tree.sockets()
+    with server.network, contextlib.closing(socket_table.SocketTable()) as table:
+        ports = table.link_ports(inodes, server.address[1])
+        if not ports and inodes & socket_table.named_unix_sockets():
+            raise not_applied(master, "server %d listens for its peers on a Unix socket: faults reach only TCP and"
+                                      " UDP" % server.pid)
+    return [(port.kind, port.family, (reachable_address(port), port.number)) for port in ports]
+
+
+def reachable_address(port):
+    if port.address == "::":
+        return "::1" if port.ipv6_only else "::ffff:127.0.0.1"
+    return "127.0.0.1" if port.address == "0.0.0.0" else port.address
+
+
+def refused(master, server, address, error):
+    """Returns the error for a link port that takes no connection."""
+    why = "server %d does not accept connections on its link port %d: %s" % (server.pid, address[1], error)
+    if master.foreign and not process_tree.has_proc():
+        return not_applied(master, why + "; other ports can be found only with the /proc of Linux")
+    return LabError(b"Master or testcase error!", why)
 
 
 def stranger(master, command):
-    """Connects to the link port, sends one line, and waits until the server closes the
-    connection."""
+    """Sends one line to each link port."""
     server = master.server(command.pid)
-    address = link_address(master, server)
+    for kind, family, address in link_addresses(master, server):
+        if kind == TCP:
+            send_line(master, server, address, command.text)
+            continue
+        with server.network, contextlib.closing(socket.socket(family, kind)) as sender:
+            # The server may be bound to a broadcast address, or to a group, for which nothing leaves the machine.
+            sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 0)
+            sender.sendto(command.text + b"\n", address)
+
+
+def send_line(master, server, address, text):
+    """Connects, sends one line, and waits until the server closes the connection."""
     until = master.limit(STRANGER_LIMIT)
     try:
         with server.network:
             connection = dial(address[0], address[1], until)
     except socket.error as error:
-        raise LabError(b"Master or testcase error!",
-                       "server %d does not accept connections on its link port %d: %s"
-                       % (server.pid, address[1], error))
+        raise refused(master, server, address, error)
     try:
-        connection.sendall(command.text + b"\n")
+        connection.sendall(text + b"\n")
         connection.shutdown(socket.SHUT_WR)
         while True:
             ready(connection, until)
@@ -113,17 +185,17 @@ def stranger(master, command):
 
 
 def flood(master, command):
-    """Opens connections to the link port, which send nothing and stay open until the run ends."""
+    """Opens connections to the TCP link ports, which send nothing and stay open until the run ends."""
     server = master.server(command.pid)
+    listeners = [(family, address) for kind, family, address in link_addresses(master, server) if kind == TCP]
     with server.network:
-        for _ in range(FLOOD):
-            connection = socket.socket()
+        for family, address in itertools.islice(itertools.cycle(listeners), FLOOD):
+            connection = socket.socket(family)
             # Otherwise no server could listen on its source port later.
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             fcntl.fcntl(connection, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
             connection.setblocking(False)
-            failure = connection.connect_ex(link_address(master, server))
+            failure = connection.connect_ex(address)
             if failure not in (0, errno.EINPROGRESS):
-                raise LabError(b"Master or testcase error!",
-                               "server %d does not accept connections on its link port" % server.pid)
+                raise refused(master, server, address, os.strerror(failure))
             master.strangers.append(connection)

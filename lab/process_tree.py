@@ -23,6 +23,25 @@ class ProcessTree(object):
         for pid in self.scan() if has_proc() else [-self.leader]:
             send(pid, which)
 
+    def is_stopped(self):   # type: () -> bool
+        """Whether no thread can run. One that waits uninterruptibly stops before it leaves the kernel."""
+        states = [read(pid, "task/%s/stat" % thread).rpartition(b") ")[2][:1]
+                  for pid in self.scan() for thread in entries(pid, "task")]
+        return b"R" not in states and b"S" not in states
+
+    def sockets(self):  # type: () -> set[int]
+        """Returns the inodes of the sockets that the processes hold."""
+        inodes = set()
+        for pid in self.scan():
+            for descriptor in entries(pid, "fd"):
+                try:
+                    kind, _, inode = os.readlink("/proc/%d/fd/%s" % (pid, descriptor)).partition(":")
+                except OSError:
+                    continue    # it has just been closed
+                if kind == "socket":
+                    inodes.add(int(inode.strip("[]")))
+        return inodes
+
     def scan(self):     # type: () -> list[int]
         self.members = [int(name) for name in os.listdir("/proc") if name.isdigit() and self.has(int(name))]
         return self.members
@@ -53,6 +72,13 @@ def read(pid, name):    # type: (int, str) -> bytes
             return source.read()
     except EnvironmentError:
         return b""      # it has exited, or belongs to another user
+
+
+def entries(pid, folder):   # type: (int, str) -> list[str]
+    try:
+        return os.listdir("/proc/%d/%s" % (pid, folder))
+    except OSError:
+        return []       # it has exited, or belongs to another user
 
 
 def send(pid, which):   # type: (int, int) -> bool

@@ -1,259 +1,254 @@
-# -*- coding: utf-8 -*-
-"""The links of a grid in which each server has a separate network namespace.
+"""The links of a grid in which each server has a separate network namespace. Linux only. Python 2.7 and 3.
 
-Every server finds the link ports of the others as usual, at the grid's address: a relay listens
-there as long as the server behind it does. So links can be cut for any server that uses the lab's
-ports. Linux only. Python 2.7 and 3, as master.py.
+Servers find each other as on one machine, whatever their ports: mirrors.py shows each server's ports to the
+others, and streams.py and datagrams.py carry the traffic, unless the link is cut.
+
+Linux does not announce that a port was opened or closed. So a server's ports are scanned after something was read
+from it and before that is passed on: who hears of a port can dial it, and who hears of a death is refused. The
+ports of a silent server are scanned at intervals.
 """
-from __future__ import print_function
-
+import collections
 import errno
-import fcntl
-import os
+import resource
 import select
-import socket
-import struct
 import threading
 import time
 
-import sandbox
-from master import END_LIMIT, now, retry_on_eintr
+import datagrams
+import mirrors
+import namespaces
+import socket_table
+import streams
+from socket_table import TCP, UDP
 
-CHECK_INTERVAL = 0.01   # seconds between two checks of which servers listen
-BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
+FIRST_INTERVAL = 0.005  # seconds between two scans after a change, which others tend to follow;
+LAST_INTERVAL = 0.1     # each further interval is half as long again, up to this
+END_DELAY = 0.002       # lets a server that dies close its listeners too, before its peers notice and dial again
+CLASH_LIMIT = 1.0       # how long the port for a mirror may be taken, in seconds
+DESCRIPTORS = 1 << 14   # each connection between servers takes two; the relays fail if none is left
 
-# From the system headers netlink.h, sock_diag.h, inet_diag.h and tcp_states.h. Reading
-# /proc/net/tcp takes a tenth of a second on a machine with much memory.
-SOCK_DIAG, BY_FAMILY, REQUEST, ANY_STATE, LISTENS = 4, 20, 1, 0xfff, 10
-
-
-class Network(object):
-    """The network namespace of one server. Inside `with`, this thread creates sockets and processes
-    there."""
-
-    def __init__(self, home):
-        sandbox.system("unshare", sandbox.NEW_NETWORK)
-        try:
-            sandbox.raise_loopback()
-            self.namespace = current()
-            self.netlink = close_on_exec(socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, SOCK_DIAG))
-        finally:
-            enter(home)
-        self.home = home
-
-    def __enter__(self):
-        enter(self.namespace)
-
-    def __exit__(self, *_):
-        enter(self.home)
-
-
-    def listens(self, host, port):
-        """Whether a socket in this namespace listens on a port."""
-        endpoints = struct.pack("!HH4s12x16x", port, 0, socket.inet_aton(host)) + struct.pack("=I", 0) + b"\xff" * 8
-        body = struct.pack("=BBBxI", socket.AF_INET, socket.IPPROTO_TCP, 0, ANY_STATE) + endpoints
-        self.netlink.send(struct.pack("=IHHII", 16 + len(body), BY_FAMILY, REQUEST, 0, 0) + body)
-        answer = self.netlink.recv(4096)
-        kind, = struct.unpack("=4xH", answer[:6])
-        return kind == BY_FAMILY and ord(answer[17:18]) == LISTENS
-
-
-def close_on_exec(source):
-    """Returns the socket or descriptor, set to close on exec: under Python 2, servers would inherit
-    it."""
-    fcntl.fcntl(source, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
-    return source
-
-
-def current():
-    """Returns a descriptor for the network namespace of this process's first thread."""
-    return close_on_exec(os.open("/proc/self/ns/net", os.O_RDONLY))
-
-
-def enter(namespace):
-    sandbox.system("setns", namespace, sandbox.NEW_NETWORK)
-
-
-def reset(connection):
-    """Closes a socket with a reset, so that the other side sees a broken connection."""
-    try:
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    except socket.error:
-        pass
-    connection.close()
-
-
-class Direction(object):
-    """One direction of a connection between two servers."""
-
-    def __init__(self, source, sink, pair):
-        self.source, self.sink, self.pair = source, sink, pair
-        self.buffer = b""       # read but not yet passed on
-        self.ended = False      # the source has ended, and the sink has been shut down
+now = getattr(time, "monotonic", time.time)
 
 
 class Relays(object):
-    """All relays of a grid, served by one thread.
+    """All relays of a grid, served by one thread. New connections need both directions of a link."""
 
-    A direction that is cut is neither read nor written: its bytes wait in the sender's socket, as
-    they do while a cable is unplugged. New connections need both directions.
-    """
-
-    def __init__(self, host, base):
-        self.host, self.base = host, base
-        # A private namespace to return to, since this process may be unable to return to the
-        # machine's.
-        sandbox.unshare(sandbox.NEW_NETWORK)
-        sandbox.raise_loopback()
-        self.home = current()
-        self.networks = {}      # id: Network
-        self.cuts = set()       # (from, to)
-        self.listeners = {}     # (dialler, dialled server): listening socket
-        self.links = []         # pairs of Direction
+    def __init__(self, host, _base=None):   # type: (str, object) -> None
+        self.host = host
+        # A private namespace to return to, since this process may be unable to return to the machine's.
+        namespaces.unshare(namespaces.NEW_NETWORK)
+        namespaces.set_up_network(host)
+        self.home = namespaces.current_network()
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, DESCRIPTORS)), hard))
+        self.epoll = select.epoll()
+        namespaces.close_on_exec(self.epoll.fileno())
+        self.cuts = set()   # type: set[tuple[int, int]]  # (from, to)
+        self.streams = streams.Streams(self.epoll, self.cuts)
+        self.nodes = {}     # type: dict[int, mirrors.Node]
+        self.taps = {}      # type: dict[mirrors.Node, datagrams.Tap]
+        self.sources = {}   # type: dict[int, mirrors.Node | mirrors.Mirror]  # by the descriptor of tap or listener
+        self.ending = collections.deque()   # type: collections.deque[tuple[float, streams.Direction]]  # each once
+        self.clashes = {}   # type: dict[tuple[int, socket_table.Port], float]  # missing mirrors, and since when
+        self.kinds = {TCP}      # UDP triples the cost of a scan, so it is added once a server uses it
+        self.scanned = set()    # type: set[mirrors.Node]  # in this interval
+        self.interval = LAST_INTERVAL
+        self.next_scan = now()
+        self.used = False       # a server has contacted another
+        self.failure = None     # type: str | None  # why the servers may have seen a network that no script asked for
         self.lock = threading.Lock()    # also held while a process is created, which would inherit sockets
         self.closed = False
         self.thread = threading.Thread(target=self.serve)
         self.thread.daemon = True
         self.thread.start()
 
-    def close(self):
+    def close(self):    # type: () -> None
         """Ends the thread, and waits for it."""
         self.closed = True
-        self.thread.join(END_LIMIT)
+        self.thread.join()
 
-    def network(self, pid):
-        """Returns the network of a server, which is created at the first call."""
-        if pid not in self.networks:
-            made = Network(self.home)
-            with self.lock:
-                self.networks[pid] = made
-        return self.networks[pid]
-
-    def cut(self, pairs):
+    def network(self, pid):     # type: (int) -> mirrors.Node
+        """Returns the network for a server that is about to start. It is created at the first call."""
         with self.lock:
+            if pid not in self.nodes:
+                node = mirrors.Node(pid, self.home, self.host)
+                tap = datagrams.Tap(node)
+                self.nodes[pid] = node
+                self.taps[node] = tap
+                self.sources[tap.socket.fileno()] = node
+                self.epoll.register(tap.socket, select.EPOLLIN)
+                self.update_mirrors()
+        self.refresh()
+        return self.nodes[pid]
+
+    def refresh(self):  # type: () -> None
+        """Mirrors every port that is open now, and no other."""
+        with self.lock:
+            self.scan(set(self.nodes.values()), {TCP, UDP})
+            self.streams.connect()
+
+    def cut(self, pairs):   # type: (list[tuple[int, int]]) -> None
+        with self.lock:
+            self.relay(self.epoll.poll(0))  # what was sent before the cut
             self.cuts.update(pairs)
-            for one, other in pairs:
-                for pair in ((one, other), (other, one)):
-                    if pair in self.listeners:
-                        self.listeners.pop(pair).close()
+            self.apply_cuts()
 
-    def heal(self, pairs):
+    def heal(self, pairs):  # type: (list[tuple[int, int]]) -> None
         with self.lock:
+            self.relay(self.epoll.poll(0))  # datagrams that were sent during the cut are lost
             self.cuts.difference_update(pairs)
+            self.apply_cuts()
 
-    # The thread
+    def apply_cuts(self):   # type: () -> None
+        self.update_mirrors()
+        for direction in self.streams.directions.values():
+            self.streams.watch(direction)
 
-    def serve(self):
-        checked = 0
-        while not self.closed:
-            with self.lock:
-                if now() >= checked + CHECK_INTERVAL:
-                    self.update_listeners()
-                    checked = now()
-                waiting = self.poll_set()
-            events = retry_on_eintr(waiting.poll, int(CHECK_INTERVAL * 1000))
-            if events:
+    # Traffic
+
+    def serve(self):    # type: () -> None
+        due = now()
+        try:
+            while not self.closed:
+                events = self.wait(due)
                 with self.lock:
-                    self.handle(set(descriptor for descriptor, _ in events))
+                    self.relay(events)
+                    due = min(self.next_scan, self.ending[0][0]) if self.ending else self.next_scan
+        except Exception as error:
+            self.failure = "the relays between the servers failed: %r" % error
+            raise
 
-    def update_listeners(self):
-        """Listens in place of every server that listens, and of no other."""
-        for pid, network in self.networks.items():
-            there = network.listens(self.host, self.base + pid)
-            for other in self.networks:
-                pair = (other, pid)
-                usable = there and other != pid and not self.cuts.intersection([pair, pair[::-1]])
-                if usable and pair not in self.listeners:
-                    self.open(pair)
-                elif not usable and pair in self.listeners:
-                    self.listeners.pop(pair).close()
-
-    def open(self, pair):
-        enter(self.networks[pair[0]].namespace)
-        listener = close_on_exec(socket.socket())
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    def wait(self, until):  # type: (float) -> list[tuple[int, int]]
         try:
-            listener.bind((self.host, self.base + pair[1]))
-            listener.listen(128)
-            listener.setblocking(False)
-            self.listeners[pair] = listener
-        except socket.error:
-            listener.close()    # the server itself has the port: the next check tries again
+            return self.epoll.poll(max(0.001, until - now()))   # Python 2 rounds less down to 0
+        except EnvironmentError as error:
+            if error.errno != errno.EINTR:
+                raise
+            return []
 
-    def poll_set(self):
-        """Returns a poll for the sockets that can make progress. Others would wake it in a busy
-        loop."""
-        masks = dict((listener.fileno(), select.POLLIN) for listener in self.listeners.values())
-        for direction in self.directions():
-            if direction.buffer:
-                masks[direction.sink.fileno()] = masks.get(direction.sink.fileno(), 0) | select.POLLOUT
-            else:
-                masks[direction.source.fileno()] = masks.get(direction.source.fileno(), 0) | select.POLLIN
-        waiting = select.poll()
-        for descriptor, mask in masks.items():
-            waiting.register(descriptor, mask)
-        return waiting
+    def relay(self, events):    # type: (list[tuple[int, int]]) -> None
+        """Reads what is ready, scans the ports of its senders, and passes it on."""
+        senders, writable, captured = self.read(events)
+        ended = []
+        while self.ending and self.ending[0][0] <= now():
+            direction = self.ending.popleft()[1]
+            ended.append(direction)
+            senders.add(direction.sender)
+        self.scan(senders, self.kinds)
+        if now() >= self.next_scan:
+            self.scan_silent()
+        if self.streams.calls and self.streams.connect():
+            self.hurry()
+        for direction in writable:
+            self.streams.write(direction)
+        for sender, datagram in captured:
+            self.deliver(sender, datagram)
+        for direction in ended:
+            self.streams.pass_end(direction)
 
-    def directions(self):
-        """Returns the directions that are neither ended nor cut."""
-        return [direction for link in self.links for direction in link
-                if not direction.ended and direction.pair not in self.cuts]
+    def read(self, events):
+        # type: (list[tuple[int, int]]) -> tuple[set[mirrors.Node], list[streams.Direction], list[tuple[mirrors.Node, datagrams.Datagram]]]
+        senders = set()
+        writable = []
+        captured = []   # type: list[tuple[mirrors.Node, datagrams.Datagram]]
+        for descriptor, _ in events:
+            # There is none if the master's thread has closed it since the poll.
+            source = self.streams.directions.get(descriptor) or self.sources.get(descriptor)
+            if isinstance(source, streams.Direction):
+                if source.events & select.EPOLLOUT:
+                    writable.append(source.reverse)
+                if not self.streams.read(source):
+                    continue
+                if source.buffer:
+                    writable.append(source)
+                    senders.add(source.sender)
+                else:
+                    self.ending.append((now() + END_DELAY, source))
+            elif isinstance(source, mirrors.Mirror):
+                self.used = True
+                self.streams.accept(source)
+                senders.add(source.node)
+            elif source:
+                self.kinds.add(UDP)
+                captured.extend((source, datagram) for datagram in self.taps[source].read())
+                senders.add(source)
+        return senders, writable, captured
 
-    def handle(self, descriptors):
-        for pair, listener in list(self.listeners.items()):
-            if listener.fileno() in descriptors:
-                self.accept(pair, listener)
-        for direction in self.directions():
-            if direction.ended:
-                continue    # the other direction has failed and ended both
-            moving = direction.sink if direction.buffer else direction.source
-            if moving.fileno() not in descriptors:
-                continue
-            try:
-                self.move(direction)
-            except socket.error as error:
-                if error.errno not in (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINTR):
-                    self.drop(direction)
-        for link in [link for link in self.links if all(direction.ended for direction in link)]:
-            self.links.remove(link)
-            link[0].source.close()
-            link[0].sink.close()
+    def deliver(self, sender, datagram):    # type: (mirrors.Node, datagrams.Datagram) -> None
+        owners = [node for node in self.taps if any(port.number == datagram.port for port in node.ports[UDP])]
+        # Any server may have opened an unknown port since its last scan.
+        for node in owners or self.taps:
+            if node is not sender and (sender.pid, node.pid) not in self.cuts:
+                self.used = self.used or bool(owners)
+                self.taps[node].deliver(datagram)
 
-    def accept(self, pair, listener):
-        try:
-            near = close_on_exec(listener.accept()[0])
-        except socket.error:
-            return      # the dialler has already left
-        enter(self.networks[pair[1]].namespace)
-        far = close_on_exec(socket.socket())
-        for each in (near, far):
-            each.setblocking(False)
-            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        far.connect_ex((self.host, self.base + pair[1]))    # a failure shows at the first use
-        self.links.append((Direction(near, far, pair), Direction(far, near, pair[::-1])))
+    # Ports
 
-    def move(self, direction):
-        """Reads a piece, or passes on what was read before."""
-        if direction.buffer:
-            direction.buffer = direction.buffer[direction.sink.send(direction.buffer):]
-            return
-        direction.buffer = direction.source.recv(BUFFER_BYTES)
-        if not direction.buffer:
-            self.await_listener_close()
-            direction.ended = True
-            direction.sink.shutdown(socket.SHUT_WR)
+    def scan(self, nodes, kinds):   # type: (set[mirrors.Node], set[int]) -> None
+        self.scanned |= nodes
+        changed = {kind for node in nodes for kind in kinds if node.scan(kind)}
+        if changed:
+            self.kinds |= changed
+            self.update_mirrors()
+        if TCP in changed:
+            self.hurry()
 
-    def drop(self, direction):
-        """Resets both sides of a broken connection."""
-        self.await_listener_close()
-        for link in self.links:
-            if direction in link:
-                link[0].ended = link[1].ended = True
-        reset(direction.source)
-        reset(direction.sink)
+    def scan_silent(self):  # type: () -> None
+        self.interval = min(1.5 * self.interval, LAST_INTERVAL)
+        self.next_scan = now() + self.interval
+        if self.clashes:
+            self.scanned.clear()    # only a fresh scan can prove a clash
+        self.scan(set(self.nodes.values()) - self.scanned, self.kinds)
+        self.scanned.clear()
+        if self.clashes:
+            self.update_mirrors()
+        for (pid, port), since in self.clashes.items():
+            if now() > since + CLASH_LIMIT:
+                self.failure = ("server %d and another both got TCP port %d, since `cut` gives them separate networks"
+                                % (pid, port.number))
 
-    def await_listener_close(self):
-        """Lets a server that dies close its listener too, before its peers notice and dial
-        again."""
-        time.sleep(0.002)
-        self.update_listeners()
+    def hurry(self):    # type: () -> None
+        self.interval = FIRST_INTERVAL
+        self.next_scan = min(self.next_scan, now() + FIRST_INTERVAL)
+
+    def update_mirrors(self):   # type: () -> None
+        clashes = {}
+        for node in self.nodes.values():
+            wanted = self.wanted_mirrors(node)
+            for port, mirror in list(node.mirrors.items()):
+                if wanted.get(port) != (mirror.owner, mirror.listens):
+                    self.remove(mirror)
+            for port in set(wanted).difference(node.mirrors):
+                try:
+                    self.add(mirrors.Mirror(port, node, *wanted[port]))
+                except EnvironmentError as error:
+                    if error.errno != errno.EADDRINUSE:
+                        raise
+                    # Datagrams arrive without a mirror, and a dead server needs none.
+                    if port.kind == TCP and node.ports[TCP]:
+                        clashes[node.pid, port] = self.clashes.get((node.pid, port), now())
+        self.clashes = clashes
+
+    def wanted_mirrors(self, node):     # type: (mirrors.Node) -> dict[socket_table.Port, tuple[mirrors.Node, bool]]
+        """Returns the ports of the other servers, each with its owner and whether its mirror listens."""
+        wanted = {}
+        for owner in self.nodes.values():
+            if owner is not node:
+                linked = self.cuts.isdisjoint([(node.pid, owner.pid), (owner.pid, node.pid)])
+                wanted.update(dict.fromkeys(owner.ports[TCP], (owner, linked)))
+                wanted.update(dict.fromkeys(owner.ports[UDP] - node.ports[UDP], (owner, False)))
+        return wanted
+
+    def add(self, mirror):  # type: (mirrors.Mirror) -> None
+        mirror.node.mirrors[mirror.port] = mirror
+        if mirror.listens:
+            self.sources[mirror.socket.fileno()] = mirror
+            self.epoll.register(mirror.socket, select.EPOLLIN)
+
+    def remove(self, mirror):   # type: (mirrors.Mirror) -> None
+        del mirror.node.mirrors[mirror.port]
+        if mirror.listens:
+            del self.sources[mirror.socket.fileno()]
+            self.epoll.unregister(mirror.socket)
+            self.streams.accept(mirror)     # their callers already take these connections for made
+        mirror.close()

@@ -18,24 +18,21 @@ import re
 import resource
 import select
 import signal
-import socket
-import struct
 import sys
 
 import fcntl
 
 import installed
+from namespaces import NEW_NETWORK, NEW_USER, set_up_network, system, unshare
 from texts import raw
 
 NAME = "sandbox" if installed.PROGRAM else "sandbox.py"     # begins each error message
 
-# From the system headers sched.h, sys/mount.h, sys/prctl.h and net/if.h.
-NEW_MOUNTS, NEW_IPC, NEW_USER = 0x00020000, 0x08000000, 0x10000000
-NEW_PROCESSES, NEW_NETWORK = 0x20000000, 0x40000000
+# From the system headers sched.h, sys/mount.h and sys/prctl.h.
+NEW_MOUNTS, NEW_IPC, NEW_PROCESSES = 0x00020000, 0x08000000, 0x20000000
 READ_ONLY, REMOUNT, BIND, RECURSIVE, PRIVATE = 1, 32, 4096, 16384, 1 << 18
 KEPT_FLAGS = {"nosuid": 2, "nodev": 4, "noexec": 8, "noatime": 1024, "nodiratime": 2048, "relatime": 1 << 21}
 DIE_WITH_PARENT, ADOPT_ORPHANS = 1, 36
-SET_FLAGS, UP = 0x8914, 1
 
 AS_OTHERS, BEFORE_OTHERS = 0, 1
 
@@ -47,41 +44,6 @@ DEVICES = ("null", "zero", "full", "random", "urandom")
 KERNEL_FILES = ("/proc/sys", "/proc/sysrq-trigger", "/proc/irq", "/proc/bus", "/proc/fs")
 TMP_SIZE = "2g"     # the limit on everything written to /tmp and to copies
 MIB = 1 << 20
-
-
-def system(name, *arguments):
-    """Calls a function of the C library. Raises OSError if it fails or does not exist."""
-    function = getattr(ctypes.CDLL(None, use_errno=True), name, None)
-    if function is None:
-        raise OSError(errno.ENOSYS, "%s: %s" % (name, os.strerror(errno.ENOSYS)))
-    if function(*arguments) == -1:
-        number = ctypes.get_errno()
-        raise OSError(number, "%s: %s" % (name, os.strerror(number)))
-
-
-def unshare(spaces):
-    """Moves this process into new namespaces, as root or as the only user of a new user namespace.
-
-    The process has every capability in them until its next exec. After that it keeps its access to
-    files, but is not user 0 inside. It must have only one thread.
-    """
-    if os.geteuid() == 0 and not spaces & NEW_USER:
-        return system("unshare", spaces)
-    user, group = os.geteuid(), os.getegid()
-    system("unshare", spaces | NEW_USER)
-    for name, text in (("setgroups", "deny"), ("uid_map", "%d %d 1" % (user or 1000, user)),
-                       ("gid_map", "%d %d 1" % (group or 1000, group))):
-        with open("/proc/self/" + name, "w") as out:
-            out.write(text)
-
-
-def raise_loopback():
-    """Brings up the loopback interface in this thread's network namespace."""
-    probe = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    try:
-        fcntl.ioctl(probe, SET_FLAGS, struct.pack("16sh22x", b"lo", UP))
-    finally:
-        probe.close()
 
 
 def mount(source, target, kind=None, flags=0, data=None):
@@ -352,7 +314,7 @@ def run(options):
     try:
         system("prctl", DIE_WITH_PARENT, signal.SIGKILL, 0, 0, 0)
         if not options.network:
-            raise_loopback()
+            set_up_network()
         here = os.getcwd()
         Files(options).arrange()
         os.chdir(here if os.path.isdir(here) else "/")      # it may be hidden

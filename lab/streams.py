@@ -1,0 +1,193 @@
+"""Carries TCP between the networks of servers. Python 2.7 and 3.
+
+For each connection that a mirror accepts, a second one is made to the server behind it, and bytes are copied
+between the two. A direction that is cut is neither read nor written: its bytes wait in the sockets, as they do
+while a cable is unplugged.
+"""
+import collections
+import errno
+import select
+import socket
+import struct
+
+import mirrors
+import namespaces
+
+BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
+ESTABLISHING = 2    # TCP_SYN_SENT in the system header tcp_states.h
+
+
+def reset(connection):  # type: (socket.socket) -> None
+    """Closes a socket with a reset, so that the other side sees a broken connection."""
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    connection.close()
+
+
+class Call(object):
+    """A connection that a mirror has accepted, until the server behind the mirror has it too."""
+
+    def __init__(self, mirror):     # type: (mirrors.Mirror) -> None
+        self.mirror = mirror
+        self.near, self.source = mirror.socket.accept()
+        namespaces.close_on_exec(self.near.fileno())
+        self.near.setblocking(False)
+        self.far = None     # type: socket.socket | None
+
+    def connect(self):  # type: () -> socket.socket | None
+        """Returns the connection to the server, or None while its backlog is full. A refusal shows at the first
+        read."""
+        if self.far is None:
+            self.far = self.dial()
+        elif is_establishing(self.far):
+            self.far.close()    # the kernel would try again only after a second
+            self.far = self.dial()
+        return None if is_establishing(self.far) else self.far
+
+    def dial(self):     # type: () -> socket.socket
+        """Dials from the caller's address, and from its port if that is free: a server may know its peers by them."""
+        for port in (self.source[1], 0):
+            far = self.mirror.owner.open(self.mirror.port.family, socket.SOCK_STREAM)
+            far.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                far.bind((self.source[0], port) + self.source[2:])
+                far.connect(self.near.getsockname())
+            except EnvironmentError as error:
+                if error.errno not in (errno.EINPROGRESS, errno.ECONNREFUSED):
+                    far.close()
+                    continue
+            return far
+        raise OSError(errno.EADDRNOTAVAIL, "no port is left for a connection to server %d" % self.mirror.owner.pid)
+
+
+def is_establishing(connection):    # type: (socket.socket) -> bool
+    return ord(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)) == ESTABLISHING
+
+
+class Direction(object):
+    """One direction of a connection between two servers."""
+
+    def __init__(self, source, sender, receiver):   # type: (socket.socket, mirrors.Node, mirrors.Node) -> None
+        source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.source = source
+        self.sender = sender
+        self.pair = (sender.pid, receiver.pid)
+        self.reverse = self     # its source is the sink of this one
+        self.events = 0         # what the source is polled for
+        self.buffer = b""       # read but not yet passed on
+        self.reading = True     # neither the source nor the sink has ended
+        self.broken = False     # the source has ended with a reset
+        self.ended = False      # nothing more is passed on, not even the end
+
+
+class Streams(object):
+    """All connections between servers. Reading and passing on are separate steps, since the sender's ports must be
+    mirrored in between."""
+
+    def __init__(self, epoll, cuts):    # type: (select.epoll, set[tuple[int, int]]) -> None
+        self.epoll = epoll
+        self.cuts = cuts
+        self.directions = {}    # type: dict[int, Direction]  # by the descriptor of the source
+        # Connected in order, or messages that each have a connection would overtake each other. A call that finds
+        # mirrors.BACKLOG before it is reset.
+        self.calls = {}     # type: dict[tuple[int, int, int], collections.deque[Call]]
+
+    def accept(self, mirror):   # type: (mirrors.Mirror) -> None
+        queue = self.calls.setdefault((mirror.node.pid, mirror.owner.pid, mirror.port.number), collections.deque())
+        try:
+            for _ in range(mirrors.BACKLOG):
+                queue.append(Call(mirror))
+                if len(queue) > mirrors.BACKLOG:
+                    reset(queue.pop().near)
+        except EnvironmentError as error:
+            if error.errno not in (errno.EAGAIN, errno.ECONNABORTED):
+                raise
+
+    def connect(self):  # type: () -> bool
+        """Passes calls on. Returns whether that has just filled a backlog, which may soon have room again."""
+        filled = False
+        for key, queue in list(self.calls.items()):
+            while queue:
+                is_new = queue[0].far is None
+                far = queue[0].connect()
+                if far is None:
+                    filled = filled or is_new
+                    break
+                self.join(queue.popleft(), far)
+            if not queue:
+                del self.calls[key]
+        return filled
+
+    def join(self, call, far):  # type: (Call, socket.socket) -> None
+        there = Direction(call.near, call.mirror.node, call.mirror.owner)
+        back = Direction(far, call.mirror.owner, call.mirror.node)
+        there.reverse, back.reverse = back, there
+        self.directions[call.near.fileno()] = there
+        self.directions[far.fileno()] = back
+        self.watch(there)
+
+    def read(self, direction):  # type: (Direction) -> bool
+        """Returns whether there is something new to pass on: bytes in the buffer, or else the end."""
+        if not direction.events & select.EPOLLIN:
+            return False
+        try:
+            direction.buffer = direction.source.recv(BUFFER_BYTES)
+        except EnvironmentError as error:
+            if error.errno == errno.EAGAIN:
+                return False
+            direction.broken = True
+        if not direction.buffer:
+            direction.reading = False
+            self.watch(direction)
+        return True
+
+    def write(self, direction):     # type: (Direction) -> None
+        if direction.ended or not direction.buffer:
+            return
+        try:
+            direction.buffer = direction.buffer[direction.reverse.source.send(direction.buffer):]
+        except EnvironmentError as error:
+            if error.errno != errno.EAGAIN:
+                self.finish(direction)  # the reverse still delivers what the receiver sent before it died
+                return
+        if direction.buffer or not direction.events & select.EPOLLIN:
+            self.watch(direction)
+
+    def pass_end(self, direction):  # type: (Direction) -> None
+        if direction.ended:
+            return
+        if not direction.broken:
+            try:
+                direction.reverse.source.shutdown(socket.SHUT_WR)
+            except EnvironmentError:
+                pass    # the receiver has left too, as the reverse finds
+        elif not direction.reverse.ended:
+            self.finish(direction.reverse)
+        self.finish(direction)
+
+    def finish(self, direction):    # type: (Direction) -> None
+        direction.ended = True
+        direction.reading = False
+        direction.buffer = b""
+        self.watch(direction)
+        if direction.reverse.ended:
+            for each in (direction, direction.reverse):
+                del self.directions[each.source.fileno()]
+                if direction.broken:
+                    reset(each.source)
+                else:
+                    each.source.close()
+
+    def watch(self, direction):     # type: (Direction) -> None
+        """Polls a connection's two sockets only for what can make progress, to avoid a busy loop."""
+        for each in (direction, direction.reverse):
+            events = 0
+            if each.reading and not each.buffer and each.pair not in self.cuts:
+                events |= select.EPOLLIN
+            if each.reverse.buffer and each.reverse.pair not in self.cuts:
+                events |= select.EPOLLOUT
+            if events != each.events:
+                if each.events:
+                    self.epoll.unregister(each.source)
+                if events:
+                    self.epoll.register(each.source, events)
+                each.events = events
