@@ -70,7 +70,7 @@ class Tap(object):
         self.socket.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER,
                                struct.pack("HP", len(UDP_OF_SERVER), ctypes.addressof(program)))
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUE_BYTES)
-        self.socket.bind(("lo", ALL_PROTOCOLS))
+        self.socket.bind((namespaces.LOOPBACK_NAME, ALL_PROTOCOLS))
 
     def read(self):     # type: () -> list[Datagram]
         captured = []   # type: list[Datagram]

@@ -80,7 +80,7 @@ class Mirror(object):
         self.bind()
 
     def bind(self):     # type: () -> None
-        scope = (0, namespaces.LOOPBACK) if self.port.family == socket.AF_INET6 else ()
+        scope = (0, namespaces.LOOPBACK_INDEX) if self.port.family == socket.AF_INET6 else ()
         self.socket.bind((self.port.address, self.port.number) + scope)
 
     def set(self, option, value):   # type: (int, int) -> None

@@ -13,7 +13,7 @@ NEW_ADDRESS, NEW_ROUTE, CREATE_AND_ACKNOWLEDGE = 20, 24, 0x405
 LOCAL_ADDRESS, USABLE_AT_ONCE = 2, 2
 DESTINATION, INTERFACE, SOURCE = 1, 4, 7
 MAIN_TABLE, STATIC, ON_LINK, UNICAST = 254, 4, 253, 1
-LOOPBACK = 1    # the index of the interface
+LOOPBACK_NAME, LOOPBACK_INDEX = "lo", 1
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -53,11 +53,11 @@ def set_up_network(*hosts):     # type: (str) -> None
     """Makes loopback, broadcast, multicast, the machine's name and `hosts` work in this thread's new network."""
     routing = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, socket.NETLINK_ROUTE)
     try:
-        fcntl.ioctl(routing, SET_FLAGS, struct.pack("16sh22x", b"lo", UP | MULTICAST))
+        fcntl.ioctl(routing, SET_FLAGS, struct.pack("16sh22x", LOOPBACK_NAME.encode(), UP | MULTICAST))
         for prefix, bits in (("224.0.0.0", 4), ("255.255.255.255", 32)):
             route = struct.pack("=BB2xBBBB4x", socket.AF_INET, bits, MAIN_TABLE, STATIC, ON_LINK, UNICAST)
             create(routing, NEW_ROUTE, route, {DESTINATION: socket.inet_aton(prefix),
-                                               INTERFACE: struct.pack("=I", LOOPBACK),
+                                               INTERFACE: struct.pack("=I", LOOPBACK_INDEX),
                                                SOURCE: socket.inet_aton("127.0.0.1")})
         own = resolve(socket.gethostname())
         if not own:
@@ -68,7 +68,7 @@ def set_up_network(*hosts):     # type: (str) -> None
             # These work already, and one that is added would become the source of connections to it.
             if not address.startswith("127."):
                 packed = socket.inet_pton(family, address)
-                head = struct.pack("=BBBxI", family, 8 * len(packed), USABLE_AT_ONCE, LOOPBACK)
+                head = struct.pack("=BBBxI", family, 8 * len(packed), USABLE_AT_ONCE, LOOPBACK_INDEX)
                 create(routing, NEW_ADDRESS, head, {LOCAL_ADDRESS: packed})
     finally:
         routing.close()

@@ -30,6 +30,16 @@ DESCRIPTORS = 1 << 14   # each connection between servers takes two; the relays 
 now = getattr(time, "monotonic", time.time)
 
 
+class Batch(object):
+    """What was read after one poll, and is yet to be passed on."""
+
+    def __init__(self):     # type: () -> None
+        self.senders = set()    # type: set[mirrors.Node]
+        self.writable = []      # type: list[streams.Direction]
+        self.captured = []      # type: list[tuple[mirrors.Node, datagrams.Datagram]]
+        self.ended = []         # type: list[streams.Direction]
+
+
 class Relays(object):
     """All relays of a grid, served by one thread. New connections need both directions of a link."""
 
@@ -84,7 +94,7 @@ class Relays(object):
     def refresh(self):  # type: () -> None
         """Mirrors every port that is open now, and no other."""
         with self.lock:
-            self.scan(set(self.nodes.values()), {TCP, UDP})
+            self.scan(set(self.nodes.values()), socket_table.KINDS)
             self.streams.connect()
 
     def cut(self, pairs):   # type: (list[tuple[int, int]]) -> None
@@ -128,51 +138,47 @@ class Relays(object):
 
     def relay(self, events):    # type: (list[tuple[int, int]]) -> None
         """Reads what is ready, scans the ports of its senders, and passes it on."""
-        senders, writable, captured = self.read(events)
-        ended = []
-        while self.ending and self.ending[0][0] <= now():
-            direction = self.ending.popleft()[1]
-            ended.append(direction)
-            senders.add(direction.sender)
-        self.scan(senders, self.kinds)
+        batch = self.read(events)
+        self.scan(batch.senders, self.kinds)
         if now() >= self.next_scan:
             self.scan_silent()
         if self.streams.calls and self.streams.connect():
             self.hurry()
-        for direction in writable:
+        for direction in batch.writable:
             self.streams.write(direction)
-        for sender, datagram in captured:
+        for sender, datagram in batch.captured:
             self.deliver(sender, datagram)
-        for direction in ended:
+        for direction in batch.ended:
             self.streams.pass_end(direction)
 
-    def read(self, events):
-        # type: (list[tuple[int, int]]) -> tuple[set[mirrors.Node], list[streams.Direction], list[tuple[mirrors.Node, datagrams.Datagram]]]
-        senders = set()
-        writable = []
-        captured = []   # type: list[tuple[mirrors.Node, datagrams.Datagram]]
+    def read(self, events):     # type: (list[tuple[int, int]]) -> Batch
+        batch = Batch()
         for descriptor, _ in events:
             # There is none if the master's thread has closed it since the poll.
             source = self.streams.directions.get(descriptor) or self.sources.get(descriptor)
             if isinstance(source, streams.Direction):
                 if source.events & select.EPOLLOUT:
-                    writable.append(source.reverse)
+                    batch.writable.append(source.reverse)
                 if not self.streams.read(source):
                     continue
                 if source.buffer:
-                    writable.append(source)
-                    senders.add(source.sender)
+                    batch.writable.append(source)
+                    batch.senders.add(source.sender)
                 else:
                     self.ending.append((now() + END_DELAY, source))
             elif isinstance(source, mirrors.Mirror):
                 self.used = True
                 self.streams.accept(source)
-                senders.add(source.node)
+                batch.senders.add(source.node)
             elif source:
                 self.kinds.add(UDP)
-                captured.extend((source, datagram) for datagram in self.taps[source].read())
-                senders.add(source)
-        return senders, writable, captured
+                batch.captured.extend((source, datagram) for datagram in self.taps[source].read())
+                batch.senders.add(source)
+        while self.ending and self.ending[0][0] <= now():
+            direction = self.ending.popleft()[1]
+            batch.ended.append(direction)
+            batch.senders.add(direction.sender)
+        return batch
 
     def deliver(self, sender, datagram):    # type: (mirrors.Node, datagrams.Datagram) -> None
         owners = [node for node in self.taps if any(port.number == datagram.port for port in node.ports[UDP])]

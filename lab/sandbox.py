@@ -38,7 +38,7 @@ AS_OTHERS, BEFORE_OTHERS = 0, 1
 
 EXCEEDED = 122      # the exit status after a limit was exceeded
 UNUSABLE = 125      # the exit status if no sandbox can be created
-CHECK_EVERY = 0.1   # seconds between two checks of the limits
+CHECK_EVERY = 0.2   # seconds between two checks of the limits
 FILE_BYTES = 256 << 20
 DEVICES = ("null", "zero", "full", "random", "urandom")
 KERNEL_FILES = ("/proc/sys", "/proc/sysrq-trigger", "/proc/irq", "/proc/bus", "/proc/fs")
@@ -61,6 +61,12 @@ def make_mount_point(path, is_file):
         open(path, "w").close()
 
 
+def python_prefix():
+    """Returns sys.prefix, which misses a virtual environment under `python3 -S`."""
+    folder = os.path.dirname(os.path.dirname(sys.executable))
+    return folder if os.path.exists(os.path.join(folder, "pyvenv.cfg")) else sys.prefix
+
+
 class Files(object):
     """The part of the machine's files that the program sees."""
 
@@ -75,7 +81,7 @@ class Files(object):
         self.folders.pop("/", None)
         # This interpreter also runs inside the sandbox, and may belong to a virtual environment in a
         # hidden folder.
-        environment = os.path.realpath(sys.prefix)
+        environment = os.path.realpath(python_prefix())
         if self.around(environment) == "empty":
             self.folders[environment] = "read"
         # What is in an empty folder need not be hidden. There may be thousands of submissions.
@@ -159,39 +165,49 @@ class Files(object):
                     raise   # the ignored errors are of mounts below another one, which nobody can reach
 
 
+def processes():
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
+def read_proc(pid, name):
+    """Returns a short file of a process, at a fraction of the cost of a file object."""
+    descriptor = os.open("/proc/%d/%s" % (pid, name), os.O_RDONLY)
+    try:
+        return os.read(descriptor, 4096)
+    finally:
+        os.close(descriptor)
+
+
 def descendants():
-    """Returns the children of this process and their descendants, each with its number of
-    threads."""
-    parents, threads = {}, {}
-    for name in os.listdir("/proc"):
-        if name.isdigit():
-            try:
-                with open("/proc/%s/stat" % name, "rb") as source:
-                    fields = source.read().rsplit(b")", 1)[1].split()
-            except (IOError, OSError):
-                continue    # it has just ended
-            parents.setdefault(int(fields[1]), []).append(int(name))
-            threads[int(name)] = int(fields[17])
-    found, unseen = {}, [os.getpid()]
+    """Returns the children of this process and their descendants."""
+    if os.getpid() == 1:
+        return [pid for pid in processes() if pid != 1]
+    children = {}
+    for pid in processes():
+        try:
+            parent = int(read_proc(pid, "stat").rsplit(b")", 1)[1].split()[1])
+        except OSError:
+            continue    # it has just ended
+        children.setdefault(parent, []).append(pid)
+    found, unseen = [], [os.getpid()]
     while unseen:
-        for child in parents.get(unseen.pop(), []):
-            found[child] = threads[child]
+        for child in children.get(unseen.pop(), []):
+            found.append(child)
             unseen.append(child)
     return found
 
 
 def usage():
     """Returns the program's number of processes and threads, and their unshared memory in bytes."""
-    pages = 0
-    found = descendants()
-    for pid in found:
+    threads = pages = 0
+    for pid in descendants():
         try:
-            with open("/proc/%d/statm" % pid) as source:
-                _, resident, shared = source.read().split()[:3]
+            threads += os.stat("/proc/%d/task" % pid).st_nlink - 2      # each is a folder in it
+            _, resident, shared = read_proc(pid, "statm").split()[:3]
             pages += int(resident) - int(shared)
-        except (IOError, OSError):
+        except OSError:
             pass    # it has just ended
-    return sum(found.values()), pages * resource.getpagesize()
+    return threads, pages * resource.getpagesize()
 
 
 def exceeded(options):

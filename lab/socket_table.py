@@ -18,7 +18,8 @@ IPV6_ONLY = struct.pack("=HHB", 5, 11, 1)   # the attribute INET_DIAG_SKV6ONLY, 
 HEADER_BYTES = 16
 INODE_AT, ATTRIBUTES_AT = 68, 72    # in an inet_diag_msg
 
-TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
+TCP, UDP = int(socket.SOCK_STREAM), int(socket.SOCK_DGRAM)
+KINDS = {TCP, UDP}
 
 Port = collections.namedtuple("Port", "kind number family address ipv6_only")
 
@@ -32,7 +33,7 @@ PORTS = {
     TCP: [request(TCP_OF_ALL_FAMILIES, struct.pack("=52xI4x", LISTENING))],
     UDP: [request(BY_FAMILY, struct.pack("=BB2xI48x", family, socket.IPPROTO_UDP, ANY_STATE))
           for family in (socket.AF_INET, socket.AF_INET6)],
-}   # type: dict[int, list[bytes]]
+}
 
 
 class SocketTable(object):
@@ -42,7 +43,7 @@ class SocketTable(object):
         self.netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, SOCK_DIAG)
         namespaces.close_on_exec(self.netlink.fileno())
         # The last answer for each kind, and its meaning: it seldom changes, and parsing costs more than asking.
-        self.answers = {TCP: b"", UDP: b""}     # type: dict[int, bytes]
+        self.answers = {TCP: b"", UDP: b""}
         self.parsed = {TCP: {}, UDP: {}}    # type: dict[int, dict[int, Port]]
 
     def close(self):    # type: () -> None
@@ -63,7 +64,7 @@ class SocketTable(object):
 
     def link_ports(self, inodes, master_port):  # type: (set[int], int) -> list[Port]
         """Returns the ports at which peers can reach a server that holds these sockets."""
-        ports = sorted({port for kind in PORTS for inode, port in self.ports(kind).items() if inode in inodes})
+        ports = sorted({port for kind in KINDS for inode, port in self.ports(kind).items() if inode in inodes})
         others = [port for port in ports if (port.kind, port.number) != (TCP, master_port)]
         # The master makes one connection, so further ones are of peers.
         return others if others or self.count_connections(master_port) <= 1 else ports

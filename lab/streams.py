@@ -75,7 +75,7 @@ class Direction(object):
         self.events = 0         # what the source is polled for
         self.buffer = b""       # read but not yet passed on
         self.reading = True     # neither the source nor the sink has ended
-        self.broken = False     # the source has ended with a reset
+        self.broken = False     # the source or the sink has ended with a reset
         self.ended = False      # nothing more is passed on, not even the end
 
 
@@ -143,10 +143,14 @@ class Streams(object):
     def write(self, direction):     # type: (Direction) -> None
         if direction.ended or not direction.buffer:
             return
+        sink = direction.reverse.source
         try:
-            direction.buffer = direction.buffer[direction.reverse.source.send(direction.buffer):]
+            direction.buffer = direction.buffer[sink.send(direction.buffer):]
+            if direction.reverse.ended:
+                sink.send(b"")  # fails if the receiver is dead, so that the sender's next write does, as without us
         except EnvironmentError as error:
             if error.errno != errno.EAGAIN:
+                direction.broken = True
                 self.finish(direction)  # the reverse still delivers what the receiver sent before it died
                 return
         if direction.buffer or not direction.events & select.EPOLLIN:
