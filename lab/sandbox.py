@@ -228,11 +228,25 @@ def schedule(policy, priority):
         pass    # only root may do this, and only root needs it, since RLIMIT_NPROC does not apply to root
 
 
+def threads_of_user():
+    count = 0
+    for pid in processes():
+        try:
+            folder = os.stat("/proc/%d/task" % pid)
+        except OSError:
+            continue    # it has just ended
+        if folder.st_uid == os.getuid():
+            count += folder.st_nlink - 2
+    return count
+
+
 def limit(options):
     """Sets limits in the kernel, which also hold between two checks of the usage."""
     schedule(AS_OTHERS, 0)
+    # Without a user namespace, the kernel also counts whatever else the user runs.
+    others = threads_of_user() if options.no_namespaces else 0
     for which, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_FSIZE, FILE_BYTES),
-                        (resource.RLIMIT_NPROC, options.processes)):
+                        (resource.RLIMIT_NPROC, others + options.processes)):
         hard = resource.getrlimit(which)[1]
         most = most if hard == resource.RLIM_INFINITY else min(most, hard)
         resource.setrlimit(which, (most, most))

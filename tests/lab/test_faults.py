@@ -348,6 +348,13 @@ class Commands(Bench):
         self.assertEqual(self.play("", b"0 pause\n", change)[1], b"server 0 still runs 0.1 s after SIGSTOP")
 
 
+class Limits(unittest.TestCase):
+    def test_the_users_other_processes_do_not_count(self):
+        show = "from resource import *; print(getrlimit(RLIMIT_NPROC)[0])"
+        command = SANDBOX + ["--no-namespaces", "--processes", "9", "--", sys.executable, "-c", show]
+        self.assertGreaterEqual(int(subprocess.check_output(command)), 9 + 2)   # this one and the sandbox
+
+
 class HostName(Bench):
     def check_name(self, hosts):
         self.write("hosts", "127.0.0.1 localhost\n" + hosts)
