@@ -21,15 +21,16 @@ static ARCHIVE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lab"));
 /// Where the lab's scripts expect the program.
 const PROGRAM: &str = "target/release/chatroom";
 
-/// Write the lab's scripts and test cases to a folder, along with a copy of this program.
+/// Write the labs' assignments, starter servers, scripts and test cases to a folder.
 ///
-/// master.py, grading.py, process and stopall then work there as in a checkout. No file is
-/// replaced.
+/// The folder also gets a copy of this program, so master.py, grading.py, process and stopall work
+/// there as in a checkout. No file is replaced.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
     chatroom lab course
     cd course
+    cat lab/assignments/README.md
     python3 master.py < tests/message.input
 
 EXIT STATUS
@@ -46,7 +47,12 @@ impl Lab {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
         unpack(&self.folder, &program()?, "choose another folder")?;
         let folder = self.folder.display();
-        output::print(format!("The lab is in {folder}, its cases in tests/ there\n").as_bytes())?;
+        let summary = format!(
+            "The lab is in {folder}, its cases in tests/ there\n\
+             The assignments are in lab/assignments/: begin with README.md\n\
+             The starter servers, in Python, are in lab/starter/\n"
+        );
+        output::print(summary.as_bytes())?;
         Ok(ExitCode::SUCCESS)
     }
 }

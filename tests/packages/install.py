@@ -88,8 +88,9 @@ class Installation(unittest.TestCase):
         self.assertEqual(marks, [["ann", "1"], ["bob", "0"]])
         self.assertEqual((self.work / "test_output/reference/message.output").read_text(), printed)
 
-        self.run_alone("chatroom", "lab", "course")
-        for name in tracked("*.py", "process", "stopall", "lab/**", "tests/*put", "tests/*/*put", "tests/*/points"):
+        self.assertIn("lab/assignments/", self.run_alone("chatroom", "lab", "course"))
+        for name in tracked("*.py", "process", "stopall", "lab/**", "tests/*put", "tests/*/*put", "tests/*/points",
+                            "tests/**/beyond-handout"):
             self.assertEqual((self.work / "course" / name).read_bytes(), (ROOT / name).read_bytes(), name)
         self.assertEqual(self.run_alone("course/master.py", script=script), printed)
 
