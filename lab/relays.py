@@ -43,7 +43,7 @@ class Batch(object):
 class Relays(object):
     """All relays of a grid, served by one thread. New connections need both directions of a link."""
 
-    def __init__(self, host, _base=None):   # type: (str, object) -> None
+    def __init__(self, host):   # type: (str) -> None
         self.host = host
         # A private namespace to return to, since this process may be unable to return to the machine's.
         namespaces.unshare(namespaces.NEW_NETWORK)
@@ -79,10 +79,11 @@ class Relays(object):
 
     def network(self, pid):     # type: (int) -> mirrors.Node
         """Returns the network for a server that is about to start. It is created at the first call."""
-        with self.lock:
-            if pid not in self.nodes:
-                node = mirrors.Node(pid, self.home, self.host)
-                tap = datagrams.Tap(node)
+        if pid not in self.nodes:
+            # Without the lock: this waits for all who create or remove a network on the machine.
+            node = mirrors.Node(pid, self.home, self.host)
+            tap = datagrams.Tap(node)
+            with self.lock:
                 self.nodes[pid] = node
                 self.taps[node] = tap
                 self.sources[tap.socket.fileno()] = node
