@@ -27,7 +27,7 @@ pub(crate) struct Task {
     pub(crate) flow: Flow,
     /// Whether its call is not in the log yet.
     pub(crate) is_early: bool,
-    /// Whether it is early or has several calls. If it fails, its server sends the first call alone.
+    /// Whether it is early or has several calls. If it fails, its server sends its calls one by one.
     pub(crate) is_tentative: bool,
     /// How often the call has been reported as `crashed`.
     pub(crate) crashes: u64,

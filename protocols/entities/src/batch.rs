@@ -41,7 +41,7 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Returns whether its server counts no failure of it, and tries the first call alone.
+    /// Returns whether its server counts no failure of it, and tries its calls one by one.
     #[must_use]
     pub const fn is_tentative(&self) -> bool {
         self.is_early || !self.further.is_empty()

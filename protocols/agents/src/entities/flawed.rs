@@ -27,6 +27,10 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         created_by(|| with(Bug::TimersIgnoreQuota)),
     ),
     (
+        "timer-blocks-drain",
+        created_by(|| with(Bug::TimerBlocksDrain)),
+    ),
+    (
         "full-refuses-reads",
         created_by(|| with(Bug::FullRefusesReads)),
     ),

@@ -19,6 +19,8 @@ pub(super) enum Bug {
     DropsDeadLetter,
     /// A timer may grow a full shard.
     TimersIgnoreQuota,
+    /// A timer waits for the room that the calls behind it have taken.
+    TimerBlocksDrain,
     /// A full shard admits no call of a client.
     FullRefusesReads,
     /// A subscriber that began before the first event continues at the oldest retained one.

@@ -240,6 +240,26 @@ impl Entities {
         })
     }
 
+    /// Returns `growth` with the limits of a call between entities, if the oldest call of `key` is
+    /// a timer that holds one up. Without this priority inheritance, the calls behind a timer could
+    /// take the room that it waits for.
+    pub(crate) fn inherit_limits(&self, key: &str, growth: Growth) -> Option<Growth> {
+        if self.injected_bug == Some(Bug::TimerBlocksDrain) {
+            return None;
+        }
+        let mut callers = self
+            .records
+            .numbered(Kind::Call, key, 0..=u64::MAX)
+            .map(|(_, call)| Call::decode(call).caller);
+        let inherits = matches!(callers.next(), Some(Caller::Timer { .. }))
+            && callers.any(|caller| matches!(caller, Caller::Entity(_) | Caller::Callback { .. }));
+        inherits.then_some(Growth {
+            limit: CALL_LIMIT,
+            held_at: growth.held_at.and(Some(Backpressure::Timers)),
+            ..growth
+        })
+    }
+
     /// Handles the report that the shard has no room for the result of the oldest call of `key`.
     /// A client is refused. Any other call waits, but lets clients pass, who may make room.
     pub(super) fn hold_off(&mut self, turn: &mut Turn<'_>, key: &str, reason: &str) {

@@ -5,7 +5,7 @@ use super::server::Shard;
 use super::supervisors::{Run, Supervisor};
 use crate::directory::Agent;
 use crate::entities::OVERHEAD;
-use crate::entities::quota::no_room;
+use crate::entities::quota::{Growth, no_room};
 use crate::event::{AgentsEvent, Cx};
 use crate::types::Store;
 use alloc::format;
@@ -277,15 +277,22 @@ impl Checker<'_> {
             return Ok(0);
         };
         let used = state.used() + state.backlog.outboxes + self.coming;
-        if used / growth.limit >= quota {
-            return Err(Objection::NoRoom(no_room(used, quota)));
-        }
-        if let Some((held_at, bounds)) = growth.held_at.zip(state.bounds)
-            && state.backlog.pressure(bounds.high_water) >= held_at
-        {
-            return Err(Objection::NoRoom(state.backlog.refusal(&agent.name)));
-        }
-        Ok(growth.bytes)
+        let admit = |growth: Growth| {
+            if used / growth.limit >= quota {
+                return Err(Objection::NoRoom(no_room(used, quota)));
+            }
+            if let Some((held_at, bounds)) = growth.held_at.zip(state.bounds)
+                && state.backlog.pressure(bounds.high_water) >= held_at
+            {
+                return Err(Objection::NoRoom(state.backlog.refusal(&agent.name)));
+            }
+            Ok(growth.bytes)
+        };
+        // The mailbox may be long, so it is searched only for a call that would have to wait.
+        admit(growth).or_else(|objection| {
+            let inherited = entities.inherit_limits(&self.run.key, growth);
+            admit(inherited.ok_or(objection)?)
+        })
     }
 }
 
