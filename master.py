@@ -43,6 +43,7 @@ FIRST_PAUSE = 0.001     # the first pause of a wait without a result, in seconds
 LAST_PAUSE = 0.016      # each further pause is twice as long, up to this
 REPLY_LIMIT = 10.0      # the time limit for a reply with --fail-fast
 CRASH_LIMIT = 1.0       # how long `crash` waits for the others to notice
+DELIVERY_LIMIT = 1.0    # how long the handout gives a broadcast to arrive
 CONNECT_AFTER = 3.0     # how long the courses' masters wait between ./process and their connection
 DETACH_LIMIT = 1.0      # how long the master looks for a server that ./process has put in the background
 LINGER_LIMIT = 0.5      # how long the processes of a crashed server may outlive its connection
@@ -87,6 +88,8 @@ Commands, one per line on standard input; the end of the input means `exit`, and
 a line that begins with # is a comment:
 %s
 The labs `chain`, `commit`, `ovid` and `paxos` have other commands: `--lab commit --help` lists them.
+A script whose first line is `# check: LAB` ends as soon as a reply breaks a
+property of that lab. `python3 grading.py --seeds` writes such scripts.
 
 Only replies go to standard output. Errors go to standard error. The exit status
 is 0 only if there was no error.
@@ -114,6 +117,10 @@ class LabError(Exception):
         self.message = message
         self.hint = hint
         self.status = status    # the exit status of a run with this error
+
+
+class AlreadyReported(LabError):
+    """A command for a server whose end was reported before."""
 
 
 def still_runs(server, seconds):
@@ -744,6 +751,8 @@ class Master(object):
         random = binascii.hexlify(os.urandom(8)).decode("ascii")
         self.mark = "%d-%s" % (os.getpid(), random)
         self.servers = {}
+        self.lost = set()       # ids of servers that have ended by themselves, and were not started again
+        self.delivered_at = 0   # when the last broadcast of others' servers must have arrived
         self.relays = None      # the separate networks of servers, if links can be cut
         self.strangers = []     # connections that stay open
         self.prompt = ""        # the prompt that is shown to a person
@@ -802,6 +811,9 @@ class Master(object):
                 self.fail("Timeout!", "the run took more than %g s%s"
                           % (self.options.timeout, self.partial_replies(self.servers)))
             self.signals.ignore()
+            if self.relays and self.relays.failure and not self.journal.has_failure:
+                self.journal.record(journal.FAILURE, self.relays.failure)
+                self.fail(self.relays.failure)
             self.journal.record(journal.STATUS, str(self.status))
         except Signalled as signalled:
             forced, self.status = True, 128 + signalled.number
@@ -842,7 +854,7 @@ class Master(object):
         """Gives every server a separate network, in which its links can be cut."""
         try:
             import relays
-            self.relays = relays.Relays(self.host, self.base_port())
+            self.relays = relays.Relays(self.host)
         except (OSError, IOError) as error:
             self.journal.record(journal.FAILURE, "links cannot be cut here: %s" % error)
             self.fail("links cannot be cut here: %s" % error,
@@ -902,6 +914,9 @@ class Master(object):
                 if command.verb == "exit":
                     return False
                 self.before(command)
+                if self.relays:
+                    import faults
+                    faults.check_links(self)
                 if command.verb.encode("ascii") in FAULTS:
                     import faults
                     getattr(faults, command.verb)(self, command)
@@ -909,6 +924,8 @@ class Master(object):
                     getattr(self, command.verb)(command)
             finally:
                 self.signals.interruptible = False
+        except AlreadyReported:
+            pass
         except LabError as error:
             self.fail(error.message, self.advice(line, error), error.status)
         except KeyboardInterrupt:
@@ -949,7 +966,7 @@ class Master(object):
         raise Signalled(number)
 
     def sleep(self, command):
-        end = now() + command.ms / 1000.0
+        end = max(now() + command.ms / 1000.0, self.delivered_at)
         pause(min(end, self.deadline) - now())
         if end > self.deadline:
             raise TimedOut()
@@ -984,11 +1001,14 @@ class Master(object):
         """Returns the running server with that id. Raises LabError if there is none, or if it must
         be `awake` but is paused."""
         server = self.servers.get(pid)
+        if server is None and pid in self.lost and self.options.fail_fast:
+            raise AlreadyReported(b"Master or testcase error!")
         if server is None:
             raise LabError(b"Master or testcase error!",
                            "server %d is not running: `%d start N PORT` starts it" % (pid, pid))
         if server.ended():
             self.forget(server)
+            self.lost.add(pid)
             raise LabError(b"Master or testcase error!",
                            "server %d ended unexpectedly with %s" % (pid, server.exit_status()))
         if awake and server.paused:
@@ -1025,6 +1045,7 @@ class Master(object):
         def operational():
             if server.ended():
                 self.forget(server)
+                self.start_failed(pid)
                 raise LabError(b"Master or testcase error!",
                                "server %d ended with %s during startup: see standard error for"
                                " the reason%s"
@@ -1053,6 +1074,7 @@ class Master(object):
             raise TimedOut()
         if server.command is None:
             why = "it does not accept connections on port %d" % port
+            self.start_failed(pid)
             self.aborted = self.options.fail_fast
         elif unconfirmed == set([pid]):
             why = "it does not list every running server"
@@ -1061,6 +1083,12 @@ class Master(object):
         self.fail("server %d is not operational after %g s: %s"
                   % (pid, self.connect_after + self.options.start_limit, why + self.partial_replies(unconfirmed)))
 
+    def start_failed(self, pid):
+        """Notes a server that did not start. If it was the first, the others would only fail alike."""
+        self.journal.record(journal.NO_START)
+        self.lost.add(pid)
+        self.aborted = self.options.fail_fast and self.spawned == 1
+
     def launch(self, command):
         """Runs ./process, and returns its server when it is time to connect. Servers that others wrote
         may choose their role by what they have heard from their peers until then."""
@@ -1068,6 +1096,7 @@ class Master(object):
         with self.signals:      # a server that is started must also be recorded
             server = self.servers[command.pid] = self.spawn(command)
         self.n = command.n
+        self.lost.discard(command.pid)
         if self.connect_after:
             self.idle(self.connect_after, unless=server.ended)
         return server
@@ -1135,6 +1164,7 @@ class Master(object):
         return self.options.servers if self.foreign else None
 
     def get(self, command):
+        self.idle(self.delivered_at - now())
         self.show(self.ask(command.pid, b"get", b"messages"))
 
     def alive(self, command):
@@ -1189,6 +1219,8 @@ class Master(object):
             connection.broadcasts.append(self.at)
 
         self.over_command(self.server(command.pid), exchange)
+        if self.foreign:
+            self.delivered_at = now() + DELIVERY_LIMIT
 
     def over_command(self, server, exchange):
         """Returns the result of `exchange` on the command connection. Reports its failure as
@@ -1205,6 +1237,7 @@ class Master(object):
             why = "the connection to server %d ended: %s" % (pid, error)
             if server.ended():
                 self.forget(server)
+                self.lost.add(pid)
                 why = "server %d ended unexpectedly with %s" % (pid, server.exit_status())
             if error.partial_line:
                 raise LabError(b"Invalid Response: " + error.partial_line, "the reply is incomplete: " + why)

@@ -12,6 +12,8 @@ STARTED = b"started"    # the master is about to run the script
 ERROR = b"error"        # one line of an error message
 FAILURE = b"failure"    # why the master itself could not do its work
 STATUS = b"status"      # the script is over, with this exit status
+NO_START = b"no-start"      # a server has ended, or taken no connection, when it was started
+VIOLATION = b"violation"    # `LINE PROPERTY DETAIL` of a checked script; line 0 is its end
 
 
 class Writer(object):
@@ -19,13 +21,23 @@ class Writer(object):
 
     def __init__(self):     # type: () -> None
         self.descriptor = int(os.environ.pop(VARIABLE, "-1"))
+        self.has_failure = False
         if self.descriptor >= 0:
             fcntl.fcntl(self.descriptor, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
 
     def record(self, kind, text=b""):   # type: (bytes, bytes | str) -> None
+        self.has_failure |= kind == FAILURE
         if self.descriptor >= 0:
             data = text if isinstance(text, bytes) else text.encode("utf-8", "backslashreplace")
             os.write(self.descriptor, b"".join(kind + b" " + line + b"\n" for line in data.split(b"\n")))
+
+
+class Violated(object):
+    """A record of the kind VIOLATION."""
+
+    def __init__(self, text):   # type: (bytes) -> None
+        line, self.name, self.detail = text.decode("utf-8", "replace").split(" ", 2)
+        self.line = int(line)
 
 
 class Journal(object):
@@ -36,4 +48,6 @@ class Journal(object):
         self.started = any(kind == STARTED for kind, _ in records)
         self.errors = [text for kind, text in records if kind == ERROR]
         self.failures = [text for kind, text in records if kind == FAILURE]
+        self.failed_start = any(kind == NO_START for kind, _ in records)
+        self.violation = next((Violated(text) for kind, text in records if kind == VIOLATION), None)
         self.status = next((int(text) for kind, text in reversed(records) if kind == STATUS), None)

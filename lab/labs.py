@@ -11,6 +11,7 @@ import select
 import socket
 import stat
 
+import checks
 import master
 from master import (BLANKS, DISOBEYED, FAULTS, FAULT_COMMANDS, Command, Disconnected, LabError, Master, TimedOut, names,
                     now, number, poll, retry_on_eintr, still_runs)
@@ -324,6 +325,10 @@ def lab_of(script):
 def choose(options, script):
     """Returns the class of the lab, which follows from the options, the environment, or the
     commands of the script that were read in advance."""
+    checked = checks.checked_lab(script)
+    if checked:
+        from checks.masters import MASTERS
+        return MASTERS[checked]
     given = options.lab or os.environ.get("CHATROOM_PROTOCOL")
     if given:
         return Paxos if given == "paxos-lab" else LABS.get(given, Master)

@@ -194,6 +194,7 @@ class Paxos(Master):
         def connected():
             if server.ended():
                 self.forget(server)
+                self.start_failed(command.pid)
                 raise LabError(b"Master or testcase error!",
                                "server %d ended with %s during startup: see standard error for"
                                " the reason%s"
@@ -205,6 +206,7 @@ class Paxos(Master):
                 return False
 
         if not self.wait(connected, until):
+            self.start_failed(command.pid)
             self.aborted = self.options.fail_fast
             self.fail("server %d does not accept connections on port %d after %g s"
                       % (command.pid, command.port, self.connect_after + self.options.start_limit))

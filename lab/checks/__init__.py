@@ -1,0 +1,22 @@
+"""Scripts that are judged by their lab's properties, instead of by an expected output. Python 2.7 and 3.
+
+Such a script begins with `# check: LAB`. Each lab has a checker, which does no I/O. It says which
+commands the lab's algorithm must survive next, which the generator and the shrinker obey, and it judges
+the replies, which the master gives it as they come.
+
+The properties and their names are the simulator's. Its checkers read our servers' inner events, so they
+cannot watch a server that only replies. These check the part of each property that replies show.
+"""
+import re
+
+LABS = ("chain", "chat", "commit", "paxos")
+
+
+def header(lab):    # type: (str) -> str
+    return "# check: " + lab
+
+
+def checked_lab(script):    # type: (bytes) -> str | None
+    """Returns the lab by whose properties a script asks to be judged, or None."""
+    found = re.match(br"\s*# check: ([a-z]+)[ \t\r]*(\n|\Z)", script)
+    return next((lab for lab in LABS if found and found.group(1) == lab.encode("ascii")), None)

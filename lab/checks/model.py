@@ -1,0 +1,123 @@
+"""What all checkers share: the steps of a script, the grid that they make, and violations."""
+import re
+
+# The handout's commands, replies and crash points. No simulated server can break these.
+CONFORMANCE = "conformance"
+
+
+class Violation(Exception):
+    """A broken property. With `grace`, a server is merely late so far, and has so many more seconds."""
+
+    def __init__(self, name, detail, grace=0.0):    # type: (str, str, float) -> None
+        Exception.__init__(self, name, detail)
+        self.name = name
+        self.detail = detail
+        self.grace = grace
+
+
+class Step(object):
+    """A valid line of a script. `server` is -1 if it names none, or the coordinator."""
+
+    def __init__(self, line):   # type: (str) -> None
+        parts = re.match(r"(?:(-?[0-9]+)\s+)?(\S+)\s?(.*)", line)
+        assert parts, "a step is not blank"
+        self.line = line
+        self.server = int(parts.group(1) or -1)
+        self.verb = parts.group(2)
+        self.text = parts.group(3)
+        self.words = self.text.split()
+        self.is_read = self.verb in ("get", "alive", "snapshot")
+
+
+class Checker(object):
+    """Follows the servers and links of a script. Each lab adds its own commands and properties."""
+
+    liveness = "progress"   # the property that a command breaks if it never ends
+
+    def __init__(self):     # type: () -> None
+        self.size = 0
+        self.up = set()         # type: set[int]
+        self.paused = set()     # type: set[int]
+        self.cuts = set()       # type: set[frozenset[int]]
+        # The servers that are to crash at a step of the protocol, each with that command.
+        self.armed = {}         # type: dict[int, Step]
+        self.starts = []        # type: list[int]
+        self.previous = Step("begin")
+
+    def allows(self, step):     # type: (Step) -> bool
+        """Whether every correct server copes with this step now. That never depends on replies."""
+        if step.verb == "start":
+            return step.server not in self.up and self.size in (0, int(step.words[0]))
+        if step.verb == "crash":
+            return step.server in self.up
+        if step.verb == "pause":
+            return step.server in self.awake()
+        if step.verb == "resume":
+            return step.server in self.paused
+        if step.verb == "cut":
+            return len(step.words) == 1 and link_of(step) <= self.up and link_of(step) not in self.cuts
+        if step.verb == "heal":
+            return len(step.words) == 1 and link_of(step) in self.cuts
+        return step.verb == "sleep"
+
+    def apply(self, step):      # type: (Step) -> None
+        """Notes a step that the master is about to take."""
+        self.previous = step
+        if step.verb == "start":
+            self.size = int(step.words[0])
+            self.up.add(step.server)
+            self.starts.append(step.server)
+        elif step.verb == "crash":
+            self.remove(step.server)
+        elif step.verb == "pause":
+            self.paused.add(step.server)
+        elif step.verb == "resume":
+            self.paused.remove(step.server)
+        elif step.verb == "cut":
+            self.cuts.add(link_of(step))
+        elif step.verb == "heal":
+            self.cuts.remove(link_of(step))
+
+    def take(self, step):       # type: (Step) -> bool
+        """Applies a step if it is allowed, and returns whether it was."""
+        allowed = self.allows(step)
+        if allowed:
+            self.apply(step)
+        return allowed
+
+    def observe(self, step, replies):   # type: (Step, list[str]) -> None
+        """Judges the lines that the master prints for a read. Raises Violation."""
+        raise NotImplementedError
+
+    def remove(self, server):   # type: (int) -> None
+        self.up.remove(server)
+        self.paused.discard(server)
+        self.armed.pop(server, None)
+
+    def awake(self):    # type: () -> set[int]
+        return self.up - self.paused
+
+    def neighbours(self, server):   # type: (int) -> set[int]
+        """Returns a server, and those with which it has a working link."""
+        if server not in self.awake():
+            return {server}
+        return {other for other in self.awake() if frozenset((server, other)) not in self.cuts}
+
+    def reachable(self, servers):   # type: (set[int]) -> set[int]
+        """Returns these servers, and all that can hear of them, even if only through others."""
+        wider = servers.union(*map(self.neighbours, servers))
+        return servers if wider == servers else self.reachable(wider)
+
+
+def link_of(step):      # type: (Step) -> frozenset[int]
+    return frozenset((step.server, int(step.words[0])))
+
+
+def entries(reply):     # type: (str) -> list[str]
+    """Returns the list in a reply such as `messages A,B`."""
+    text = reply.strip().partition(" ")[2]
+    return text.split(",") if text else []
+
+
+def quoted(text):       # type: (str) -> str
+    return '"%s"' % (text if len(text) <= 60 else "%s...%s" % (text[:30], text[-25:]))
