@@ -26,6 +26,8 @@ import time
 HERE = os.path.dirname(os.path.realpath(__file__))     # resolves symbolic links
 sys.path.insert(1, os.path.join(HERE, "lab"))
 
+import checks                               # noqa: E402
+import handout                              # noqa: E402
 import installed                            # noqa: E402
 import journal                              # noqa: E402
 import texts                                # noqa: E402
@@ -41,6 +43,7 @@ ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"I
 GRACE = 30          # seconds beyond master.py's own limit before it is killed
 SHOWN_LINES = 40    # how many lines of a difference are shown
 KEPT_BYTES = 16 << 20   # how much of the beginning of standard error is kept, and at most of its end
+MOST_SEEDS = 100000
 DISOBEYED = 3       # master.py ends with this status after a server did not crash when it was told to
 
 HELP = """\
@@ -55,6 +58,10 @@ The output is kept in test_output/, as NAME.output and NAME.stderr (in run-K/
 there for the K-th run of --repeat). The exit status is 0 only if every case is
 correct.
 
+--seeds runs generated scripts instead, which are judged by the lab's properties.
+A failing one is shrunk, and kept as seed-K.input. Such a script begins with
+`# check: LAB`, and is a case without NAME.output.
+
 --submission grades other servers, in any language. Each case then runs in
 separate Linux namespaces, as docs/labs/MARKING.md in Chatroom's source describes.
 
@@ -62,7 +69,8 @@ Examples:
   python3 grading.py                         every case of the chat lab
   python3 grading.py --jobs 4 --runtime smol
   python3 grading.py --case message --master-debug
-  python3 grading.py tests/failures --submission handed-in.txt --jobs 4 --marks marks.csv
+  python3 grading.py tests/failures --submission handed-in.txt --marks marks.csv
+  python3 grading.py --lab paxos --seeds 10 --submission alice/
 """
 
 now = getattr(time, "monotonic", time.time)
@@ -121,10 +129,32 @@ class Case(object):
     def __init__(self, name, folder, kept, options):
         self.name, self.folder, self.kept, self.options = name, folder, kept, options
         self.label = texts.label(name)
+        self.restored = False   # its verdict is that of an earlier run of the grader
+        self.reset()
+
+    def reset(self):
         self.faults = []
+        self.violation = None   # of a checked script
+        self.failed_start = False
         self.note = None
         self.stderr = []        # standard error, if something was wrong
         self.cause = None       # the first error of master.py, if something was wrong
+
+    def trial(self, name, folder):
+        """Returns a case for another script and the same servers."""
+        return Case(name, folder, folder, self.options)
+
+    def servers(self):
+        return HERE
+
+    def starts_servers(self):
+        return True
+
+    def save(self):
+        """Keeps the verdict for --resume, which only submissions have."""
+
+    def is_checked(self):
+        return checks.checked_lab(self.read(".input") or b"") is not None
 
     def read(self, ending):
         """Returns the text of a file of this case, or None if there is no such file."""
@@ -185,7 +215,7 @@ class Case(object):
                         self.faults.append(installed.reworded("master.py did not finish and was terminated"))
                     trim(err.fileno())
                     time.sleep(pause)
-                    pause = min(2 * pause, 0.02)
+                    pause = min(2 * pause, 0.05)
                 for stream in (out, err, records):
                     stream.seek(0)
                 self.judge(master.returncode, out.read(), err.read(), journal.Journal(records.read()))
@@ -216,7 +246,14 @@ class Case(object):
 
     def judge(self, status, out, err, told):
         expected = self.read(".output")
-        if expected is None:
+        self.violation, self.failed_start = told.violation, told.failed_start
+        if told.violation:
+            self.faults.append(u"violates %s: %s" % (told.violation.name, told.violation.detail))
+            err = re.sub(b"(?m)^(line [0-9]+|the script) violates .*", b"", err)
+        elif expected is None and self.is_checked():
+            if status != 0:
+                self.faults.append("the script did not run to its end")
+        elif expected is None:
             self.faults.append("%s.output is missing beside %s.input" % (self.label, self.label))
         elif ExpectedLogs.matches(expected):
             self.faults.extend(ExpectedLogs(expected).faults(out))
@@ -360,7 +397,6 @@ def grade(names, kept, options):
     for run in range(1, options.repeat + 1):
         folder = run_folder(kept, run, options)
         cases.extend(Case(name, options.dir, folder, options) for name in names)
-    addresses = Addresses(options.base_port)
 
     def done(case):
         print_text(u"%s %s" % (case.label, "wrong" if case.faults else "correct"))
@@ -368,7 +404,8 @@ def grade(names, kept, options):
         if case.note and not case.faults:
             print_text(u"%s: %s" % (case.label, case.note), 2)
 
-    run_all(cases, options.jobs, lambda case, stopping: case.attempt(addresses, stopping), done)
+    import runner
+    runner.run_cases(cases, options, done)
     wrong = [case.name for case in cases if case.faults]
     for name in names:
         if 0 < wrong.count(name) < options.repeat:
@@ -386,11 +423,20 @@ def at_least_one(text):
     return int(text)
 
 
+def seeds(text):
+    found = re.match(r"(?:([0-9]{1,9})\.\.)?([0-9]{1,9})$", text)
+    first, end = (int(found.group(1) or 0), int(found.group(2))) if found else (0, 0)
+    if not 0 < end - first <= MOST_SEEDS:
+        raise argparse.ArgumentTypeError("%r: expected a count such as 10, or a range such as 50..60, of 1 to %d seeds"
+                                         % (text, MOST_SEEDS))
+    return range(first, end)
+
+
 def arguments(argv):
     parser = installed.Parser(
         prog=installed.reworded("grading.py"), description="Runs every script of a folder through master.py.",
         epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("dir", nargs="?", metavar="DIR", default=os.path.join(HERE, "tests"),
+    parser.add_argument("dir", nargs="?", metavar="DIR",
                         help="the folder of the cases, here or else among the lab's own, such as tests/commit"
                              " (default: those of the chat lab)")
     parser.add_argument("--output", default=KEPT, metavar="DIR", type=os.path.abspath,
@@ -401,8 +447,13 @@ def arguments(argv):
                         help="the lab (default: the one that a script's commands belong to)")
     parser.add_argument("--vote", choices=["command", "length"],
                         help="how servers of the lab commit vote")
-    parser.add_argument("--jobs", type=at_least_one, default=1, metavar="N",
-                        help="how many cases run at once (default 1)")
+    parser.add_argument("--jobs", type=at_least_one, metavar="N",
+                        help="how many cases run at once (default: as many as the machine's load allows with"
+                             " --submission or --seeds, but 1 with --fail-fast, and otherwise)")
+    parser.add_argument("--seeds", type=seeds, metavar="N|A..B",
+                        help="run scripts that are generated from the seeds 0 to N-1, or A to B-1, instead of the"
+                             " written cases; needs --lab")
+    parser.add_argument("--no-shrink", action="store_true", help="do not shrink generated scripts that fail")
     parser.add_argument("--case", action="append", metavar="NAME",
                         help="only this case; may be given several times")
     parser.add_argument("--repeat", type=at_least_one, default=1, metavar="N",
@@ -415,7 +466,7 @@ def arguments(argv):
                         help="a case without NAME.errors is also wrong if master.py exits with a"
                              " status other than 0, and blanks at the ends of lines count")
     parser.add_argument("--time", type=float, metavar="SECONDS",
-                        help="how long a case may take (default: CHATROOM_TIMEOUT, or 120)")
+                        help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 300 with --seeds)")
     parser.add_argument("--no-build", action="store_true", help="do not build the lab's own servers first")
     marking = parser.add_argument_group("marking servers that others wrote")
     marking.add_argument("--submission", action="append", metavar="DIR|ARCHIVE|LIST",
@@ -423,6 +474,11 @@ def arguments(argv):
                               " file that lists them, one a line; may be given several times")
     marking.add_argument("--reference", action="store_true",
                          help="also mark the lab's own servers; the exit status is 1 if they fail a case")
+    marking.add_argument("--resume", action="store_true",
+                         help="keep the verdicts in the folder of --output whose submission, case and options are"
+                              " unchanged, and run only the rest")
+    marking.add_argument("--all-cases", action="store_true",
+                         help="also run the cases that DIR/beyond-handout lists")
     marking.add_argument("--fail-fast", action="store_true",
                          help="skip the other cases of a submission after its first wrong one")
     marking.add_argument("--connect-after", type=seconds, metavar="SECONDS",
@@ -434,11 +490,22 @@ def arguments(argv):
     marking.add_argument("--report", action="append", default=[], metavar="FILE",
                          help="also write the verdict on each case to FILE.xml (JUnit), FILE.json or FILE.csv; may be"
                               " given several times")
-    marking.add_argument("--memory", type=at_least_one, default=1024, metavar="MIB",
-                         help="memory that a case may use (default 1024)")
-    marking.add_argument("--processes", type=at_least_one, default=512, metavar="N",
-                         help="processes and threads that a case may have (default 512)")
+    marking.add_argument("--memory", type=at_least_one, metavar="MIB",
+                         help="memory that a case may use (default: 256 for each server, and at least 1024)")
+    marking.add_argument("--processes", type=at_least_one, metavar="N",
+                         help="processes and threads that a case may have (default: 64 for each server and 4 for"
+                              " each of its links, and at least 512)")
     options = parser.parse_args(argv)
+    options.namespaces = True
+    if options.seeds and options.lab not in checks.LABS:
+        parser.error("--seeds needs --lab with one of %s" % ", ".join(checks.LABS))
+    if options.seeds and options.dir:
+        parser.error("%s: --seeds runs generated scripts, so it takes no folder of cases" % options.dir)
+    if options.resume and not options.submission:
+        parser.error("--resume needs --submission")
+    if options.fail_fast or not (options.submission or options.seeds):
+        options.jobs = options.jobs or 1
+    options.dir = options.dir or os.path.join(HERE, "tests")
     if not os.path.exists(options.dir) and os.path.isdir(os.path.join(HERE, options.dir)):
         options.dir = os.path.join(HERE, options.dir)
     for path in options.report:
@@ -450,7 +517,8 @@ def arguments(argv):
     if options.connect_after and not options.submission:
         parser.error("--connect-after needs --submission")
     try:
-        options.timeout = options.time or float(os.environ.get("CHATROOM_TIMEOUT") or 120)
+        default = 300 if options.seeds else 120
+        options.timeout = options.time or float(os.environ.get("CHATROOM_TIMEOUT") or default)
     except ValueError:
         parser.error("CHATROOM_TIMEOUT must be a number of seconds")
     try:
@@ -466,9 +534,8 @@ def all_cases(folder):
     return sorted(name[:-len(".input")] for name in found if name.endswith(".input") and not name.startswith("."))
 
 
-def collect(options):
+def collect(options, names):
     """Returns the names of the cases to run, in the order in which they are reported."""
-    names = all_cases(options.dir)
     if options.case:
         wanted = [name[:-len(".input")] if name.endswith(".input") else name for name in options.case]
         missing = [name for name in wanted if name not in names]
@@ -479,6 +546,25 @@ def collect(options):
     if not names:
         sys.exit("grading.py: no case in %s: a case is a file NAME.input" % options.dir)
     return names
+
+
+def within_handout(options, names):
+    """Returns the cases to run for a submission, and those of them that give no points."""
+    try:
+        reasons = handout.beyond_handout(options.dir)
+    except ValueError as error:
+        sys.exit("grading.py: %s" % error)
+    left_out = [name for name in names if name in reasons]
+    if options.case:
+        for name in left_out:
+            print_text(u"grading.py: %s gives no points: %s" % (texts.label(name), reasons[name]), 2)
+        return names, left_out
+    if left_out == names:
+        sys.exit("grading.py: %s lists every case: --all-cases runs them" % os.path.join(options.dir, "beyond-handout"))
+    if left_out:
+        print_text(u"grading.py: %d of %d cases ask more than the handout, and are left out: --all-cases runs them"
+                   % (len(left_out), len(names)), 2)
+    return [name for name in names if name not in reasons], []
 
 
 def kept_folder(wanted):
@@ -546,12 +632,18 @@ def main(argv):
     if not options.no_build and os.path.exists(build) and (options.reference or not options.submission):
         if subprocess.call([build], stdout=sys.stderr) != 0:
             sys.exit("grading.py: ./build failed: see its output above")
-    names = collect(options)
-    kept = kept_folder(options.output)
+    # Modules of lab/ import this file as `grading`, even if it runs as a script.
+    sys.modules.setdefault("grading", sys.modules[__name__])
+    if options.seeds:
+        import generated
+        kept = kept_folder(options.output)
+        names = collect(options, generated.write_scripts(kept, options))
+    else:
+        names = collect(options, all_cases(options.dir))
+        kept = kept_folder(options.output)
     if not options.submission:
         return grade(names, kept, options)
-    # submissions.py imports this file as `grading`, even if it runs as a script.
-    sys.modules.setdefault("grading", sys.modules[__name__])
+    names, options.without_points = (names, []) if options.all_cases else within_handout(options, names)
     import submissions
     return submissions.mark(names, kept, options)
 

@@ -16,13 +16,16 @@ import tempfile
 import threading
 
 import handed_in
-import reports
+import pacing
+import runner
 import sandbox
+import saved_runs
 from expected_logs import ExpectedLogs
-from grading import (HERE, SPAWNING, Addresses, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
+from grading import (HERE, SPAWNING, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
                      say_where, show_faults, shown)
 from handed_in import lines_of, names
 from installed import reworded
+from mark_sheet import MarkSheet
 from master import BINARY, SERVER_ONLY, STOPALL_LIMIT
 from texts import command_line, file_name, label, raw
 
@@ -31,7 +34,10 @@ BUILD_MEMORY = 4096     # MiB
 BUILD_PROCESSES = 1024
 BUILD_LINES = 20        # how many of the last lines of a failed build are shown
 SHOWN_FILES = 5         # how many files of a submission without ./process are named
+BUILDS = 4              # how many run at once without --jobs, at most
 REFERENCE = "reference"
+# The options on which a verdict depends.
+DECISIVE = ("lab", "vote", "runtime", "strict", "timeout", "connect_after", "memory", "processes", "no_shrink")
 
 
 class NotRun(Exception):
@@ -67,6 +73,10 @@ class Submission(object):
         self.unmarked = None    # why we could not run it
         self.failed = False     # a case was wrong
         self.is_reference = False
+        self.failed_starts = {}     # what a server that did not start has printed: the case that has shown it
+        written = [os.path.dirname(kept), options.marks] + options.report      # they may be in its folder
+        self.fingerprint = saved_runs.fingerprint(self.program or path,
+                                                  [os.path.realpath(each) for each in written if each])
         make_folder(self.kept)
 
     def prepare(self, scratch):
@@ -155,7 +165,7 @@ class Submission(object):
         """Returns a command line that runs `command` in a sandbox."""
         line = [sys.executable, os.path.join(HERE, "lab", "sandbox.py")] + list(more)
         for name in ("memory", "processes"):
-            line.extend(["--" + name, str(limits.get(name) or getattr(self.options, name))])
+            line.extend(["--" + name, str(limits[name])])
         if not self.options.namespaces:
             line.append("--no-namespaces")
         for folder in self.hidden:
@@ -178,6 +188,43 @@ class SubmissionCase(Case):
         self.unmarked = None    # why it could not be run
         self.seconds = 0.0
         self.copied = None      # the copy of its configuration
+        self.is_trial = False   # it runs for shrinking
+        self.saved = os.path.join(kept, name + ".result")
+
+    def trial(self, name, folder):
+        trial = SubmissionCase(name, self.submission, folder)
+        trial.folder, trial.is_trial = folder, True
+        return trial
+
+    def servers(self):
+        return self.submission.path
+
+    def starts_servers(self):
+        return not (self.submission.broken or self.submission.unmarked)
+
+    def key(self):
+        settings = [getattr(self.options, name) for name in DECISIVE]
+        settings += sorted(item for item in os.environ.items() if item[0].startswith("CHATROOM_"))
+        configuration = Case.configuration(self)
+        settings += [self.submission.fingerprint, configuration and saved_runs.fingerprint(configuration, [])]
+        files = [self.read(ending) or b"" for ending in (".input", ".output", ".errors")]
+        return saved_runs.digest(files + [raw(repr(settings))])
+
+    def save(self):
+        if self.starts_servers() and not (self.skipped or self.unmarked):
+            saved_runs.save(self.saved, self.key(), self)
+
+    def restore(self):
+        self.restored = os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(), self)
+        self.submission.failed |= bool(self.faults)
+
+    def limits(self):
+        """Returns the limits of the sandbox, which grow with the grid unless an option sets them."""
+        script = self.read(".input") or b""
+        servers = len(set(re.findall(br"(?m)^[ \t]*(\S+)[ \t]+start\b", script)))
+        servers += len(re.findall(br"(?m)^[ \t]*addReplica\b", script))
+        return {"memory": self.options.memory or max(1024, 256 * servers),
+                "processes": self.options.processes or max(512, servers * (64 + 4 * (servers - 1)))}
 
     def command(self):
         command = Case.command(self) + ["--servers", self.submission.work, "--fail-fast", "--server-output"]
@@ -186,7 +233,7 @@ class SubmissionCase(Case):
         if self.options.connect_after:
             command.extend(["--connect-after", str(self.options.connect_after)])
         more = ["--copy", os.path.dirname(self.copied)] if self.configuration() else []
-        return self.submission.sandboxed(command, "--copy", self.submission.work, *more)
+        return self.submission.sandboxed(command, "--copy", self.submission.work, *more, **self.limits())
 
     def configuration(self):
         """Returns a copy of the configuration in a folder of its own, since the cases are hidden."""
@@ -216,7 +263,7 @@ class SubmissionCase(Case):
             raise NotRun(self.submission.unmarked)
         elif self.submission.broken:
             self.faults.extend(self.submission.broken[:1])
-        elif self.submission.failed and self.options.fail_fast:
+        elif self.submission.failed and self.options.fail_fast and not self.is_trial:
             self.skipped = True
         else:
             began = now()
@@ -242,6 +289,8 @@ class SubmissionCase(Case):
     def fault_of_case(self):
         """Returns why no server can pass this case, or None."""
         expected = self.read(".output")
+        if expected is None and self.is_checked():
+            return None
         if expected is None:
             return u"%s.output is missing beside %s.input" % (self.label, self.label)
         return ExpectedLogs(expected).invalid() if ExpectedLogs.matches(expected) else None
@@ -275,6 +324,7 @@ class Result(object):
         self.faults = wrong[0].faults if wrong else []
         self.stderr = wrong[0].stderr if wrong else []
         self.cause = wrong[0].cause if wrong else None
+        self.failed_start = bool(wrong) and wrong[0].failed_start
 
     def line(self):
         more = ": " + self.unmarked if self.unmarked else ""
@@ -348,21 +398,27 @@ def mark(cases, kept, options):
         submissions[0].is_reference = True
     check_namespaces(options)
     points = points_of(options, cases)
+    points.update(dict.fromkeys(options.without_points, 0))
+    planned = plan(submissions, cases, options)
+    unfinished = set(run.submission for runs in planned for run in runs if not run.restored)
+    sheet = MarkSheet(submissions, points, options)
     scratch = os.path.realpath(tempfile.mkdtemp(prefix="grading-"))
     hidden = [options.dir, kept, scratch] + around(paths)
     try:
         for submission in submissions:
             submission.hidden = hidden
-        run_all(submissions, options.jobs, lambda submission, _: submission.prepare(scratch))
-        results = run_cases(submissions, cases, points, options)
+        run_all([each for each in submissions if each in unfinished], options.jobs or min(BUILDS, pacing.cores()),
+                lambda submission, _: submission.prepare(scratch))
+        run_cases(planned, points, options, sheet)
+    except SystemExit:
+        sheet.save_so_far()
+        print_text(u"grading.py: interrupted: add --resume to go on from the verdicts in %s/" % label(kept), 2)
+        raise
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
-    totals = reports.totals(submissions, results)
-    summary(totals)
-    for path in options.report:
-        reports.write(path, results)
-    if options.marks:
-        reports.write_marks(options.marks, [total for total in totals if not total.submission.is_reference])
+    results = sheet.results
+    summary(sheet.totals())
+    sheet.save()
     own = [result for result in results if not result.submission.is_reference]
     right = sum(result.verdict == "correct" for result in own)
     unmarked = sum(result.points is None for result in own)
@@ -389,16 +445,36 @@ def check_namespaces(options):
                    % error, 2)
 
 
-def run_cases(submissions, cases, points, options):
-    """Runs all cases, and reports each one when all its runs are done."""
+def plan(submissions, cases, options):
+    """Returns the runs of each case of each submission."""
     planned = []
     for submission in submissions:
         for name in cases:
             runs = []
             for number in range(1, options.repeat + 1):
                 runs.append(SubmissionCase(name, submission, run_folder(submission.kept, number, options)))
+                if options.resume:
+                    runs[-1].restore()
             planned.append(runs)
-    results, reference = [], {}
+    if options.resume:
+        restored = [run.restored for runs in planned for run in runs]
+        print_text(u"grading.py: %d of %d runs are done already" % (sum(restored), len(restored)), 2)
+    return planned
+
+
+def show_failed_start(result):
+    """Prints why a server did not start, unless an earlier case has. The output that is then missing says nothing."""
+    words = frozenset(re.sub("[0-9]+", "", line) for line in result.stderr)
+    first = result.submission.failed_starts.setdefault(words, result.name)
+    if first == result.name:
+        show_faults([result.cause or result.faults[0]], result.stderr)
+    else:
+        show_faults([u"a server did not start, as in %s" % first], [])
+
+
+def run_cases(planned, points, options, sheet):
+    """Runs all cases, and reports each one when all its runs are done."""
+    results, reference = sheet.results, {}
 
     def done(case):
         runs = planned[len(results)]
@@ -406,7 +482,7 @@ def run_cases(submissions, cases, points, options):
             return
         result = Result(runs, points[case.name])
         first = not results or results[-1].submission is not result.submission
-        results.append(result)
+        sheet.add(result)
         if result.submission.is_reference:
             reference[case.name] = result.verdict
         if first:
@@ -417,14 +493,14 @@ def run_cases(submissions, cases, points, options):
         if result.submission.broken or result.submission.unmarked:
             return
         print_text(result.line())
-        show_faults(result.faults, result.stderr)
+        if result.failed_start:
+            show_failed_start(result)
+        else:
+            show_faults(result.faults, result.stderr)
         if not result.submission.is_reference and result.faults and reference.get(case.name, "correct") != "correct":
             print_text(u"    the reference is %s here too" % reference[case.name])
 
-    addresses = Addresses(options.base_port)
-    run_all([run for runs in planned for run in runs], options.jobs,
-            lambda case, stopping: case.attempt(addresses, stopping), done)
-    return results
+    runner.run_cases([run for runs in planned for run in runs], options, done)
 
 
 def summary(totals):

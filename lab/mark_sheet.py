@@ -1,0 +1,66 @@
+"""Keeps the files of `--marks` and `--report` up to date while a class is marked. Python 2.7 and 3."""
+import os
+import shutil
+
+import reports
+from pacing import now
+
+MYPY = False
+if MYPY:
+    from argparse import Namespace
+    from typing import Callable
+
+    from submissions import Result, Submission
+
+REST = 20   # writing takes at most about a twentieth of the time, however large the class is
+
+
+class MarkSheet(object):
+    """The results so far, which come submission by submission."""
+
+    def __init__(self, submissions, points, options):   # type: (list[Submission], dict[str, float], Namespace) -> None
+        self.submissions = submissions
+        self.points = points
+        self.results = []   # type: list[Result]
+        self.next_save = 0.0
+        self.files = [(path, self.write_report)
+                      for path in options.report]   # type: list[tuple[str, Callable[[str], None]]]
+        if options.marks:
+            self.files.append((options.marks, self.write_marks))
+
+    def add(self, result):      # type: (Result) -> None
+        self.results.append(result)
+        began = now()
+        if len(self.results) % len(self.points) == 0 and began >= self.next_save:
+            self.save_so_far()
+            self.next_save = began + REST * (now() - began)
+
+    def totals(self):   # type: () -> list[reports.Total]
+        cases = len(self.points)
+        return [total if total.cases == cases else
+                total._replace(points=None, of=sum(self.points.values()), cases=cases, note="no mark: not finished")
+                for total in reports.totals(self.submissions, self.results)]
+
+    def write_report(self, path):   # type: (str) -> None
+        reports.write(path, self.results)
+
+    def write_marks(self, path):    # type: (str) -> None
+        reports.write_marks(path, [total for total in self.totals() if not total.submission.is_reference])
+
+    def save(self):     # type: () -> None
+        for path, write in self.files:
+            write(path)
+
+    def save_so_far(self):      # type: () -> None
+        """Replaces each file in one step, since the grader may be killed. A pipe or a link is written only at
+        the end, which also reports a folder that cannot be written."""
+        for path, write in self.files if self.results else []:
+            folder, name = os.path.split(os.path.abspath(path))
+            is_plain = not os.path.lexists(path) or os.path.isfile(path) and not os.path.islink(path)
+            if not is_plain or not os.access(folder, os.W_OK):
+                continue
+            draft = os.path.join(folder, ".draft-" + name)
+            write(draft)
+            if os.path.exists(path):
+                shutil.copymode(path, draft)
+            os.rename(draft, path)
