@@ -343,6 +343,9 @@ def run(options):
     # Process 1 of the namespace: when it ends, the kernel kills all others.
     try:
         system("prctl", DIE_WITH_PARENT, signal.SIGKILL, 0, 0, 0)
+        # Linux shares processors equally among sessions, and each server has one. In the grader's session,
+        # the masters and relays of all cases together would get as much time as one server.
+        os.setsid()
         if not options.network:
             set_up_network()
         here = os.getcwd()

@@ -354,6 +354,11 @@ class Limits(unittest.TestCase):
         command = SANDBOX + ["--no-namespaces", "--processes", "9", "--", sys.executable, "-c", show]
         self.assertGreaterEqual(int(subprocess.check_output(command)), 9 + 2)   # this one and the sandbox
 
+    @needs_namespaces
+    def test_a_case_has_its_own_session_and_so_its_share_of_the_processors(self):
+        command = SANDBOX + ["--", sys.executable, "-c", "import os; print(os.getsid(0))"]
+        self.assertEqual(subprocess.check_output(command), b"1\n")
+
 
 class HostName(Bench):
     def check_name(self, hosts):
