@@ -92,6 +92,15 @@ impl Grade {
 /// Replaces this process with one of the lab's scripts, so that signals and the exit status are the
 /// script's.
 fn run_script(name: &str, arguments: &[OsString]) -> Result<ExitCode, Failure> {
+    with_python(name, |python| Err(python.args(arguments).exec()))
+}
+
+/// Calls `start` with a command that runs one of the lab's scripts, for each Python until one is
+/// found.
+pub(super) fn with_python<T>(
+    name: &str,
+    start: impl Fn(&mut Command) -> io::Result<T>,
+) -> Result<T, Failure> {
     let program = program()?;
     let script = cached_lab(&program)?.join(name);
     // A virtual environment has its interpreter beside the program, and need not be activated.
@@ -100,9 +109,9 @@ fn run_script(name: &str, arguments: &[OsString]) -> Result<ExitCode, Failure> {
         let mut command = Command::new(python);
         // With this, help and hints name our subcommands instead of the scripts (lab/installed.py).
         command.env("LAB_PROGRAM", program.file_name().unwrap_or_default());
-        let error = command.arg(&script).args(arguments).exec();
-        if error.kind() != io::ErrorKind::NotFound {
-            return Err(failed(python, "check your Python")(error));
+        match start(command.arg(&script)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            started => return started.map_err(failed(python, "check your Python")),
         }
     }
     Err(Failure::denied(

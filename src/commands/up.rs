@@ -1,6 +1,8 @@
 //! `chatroom up`: a web UI for a grid that this command starts, that runs elsewhere, or that was
 //! recorded.
 
+mod script;
+
 use super::cert::{ROLES, known_role};
 use super::connection;
 use super::{programs, replay};
@@ -20,7 +22,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use std::env;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -33,7 +35,8 @@ const MAX_TRACE: usize = 256 << 20;
 /// can kill, stop and restart servers, cut and slow down links, and save all these actions as a
 /// plan for `chatroom sim replay`. Ctrl-C ends the page and all servers.
 ///
-/// With --grid the page shows a grid that runs elsewhere, with --recording a past run.
+/// With --grid the page shows a grid that runs elsewhere, with --recording a past run, and with
+/// --script the run of a lab's script.
 ///
 /// The page can only be opened on this machine, and only at this address.
 #[derive(Debug, Args)]
@@ -48,6 +51,10 @@ EXAMPLE
         chatroom up --protocol agents
         chatroom up --protocol agents --broken all-send
 
+    A script that a student's servers have failed:
+
+        chatroom up --script failed.input --servers ~/lab
+
     A run of the simulator:
 
         chatroom sim trace 77.plan --format json > 77.json
@@ -56,7 +63,7 @@ EXAMPLE
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
     1  a port is in use, a file can't be used, or a resource is not available
-    2  the command line or the grid's file is wrong")]
+    2  the command line, the grid's file or the script is wrong")]
 pub(crate) struct Up {
     /// The number of servers.
     #[arg(value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_SERVERS)))]
@@ -79,6 +86,14 @@ pub(crate) struct Up {
         conflicts_with_all = ["order", "runtime", "grid", "recording"]
     )]
     foreign: Option<PathBuf>,
+    /// Run a script of the lab chat, commit, paxos or chain as `chatroom master` does, and show it.
+    /// The lab and the number of servers follow from the script, also with --servers.
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["servers", "protocol", "order", "runtime", "broken", "grid", "recording"]
+    )]
+    script: Option<PathBuf>,
     /// Inject a bug into the servers of --protocol agents. `chatroom sim broken --protocol agents`
     /// lists the bugs.
     #[arg(long, value_name = "NAME", value_parser = injected_bug, conflicts_with_all = ["foreign", "grid", "recording"])]
@@ -116,6 +131,9 @@ pub(crate) struct Up {
 impl Up {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
         let stop = serve::stop()?;
+        if let Some(file) = &self.script {
+            return script::run(file, self.foreign.as_deref(), self.port, stop.source());
+        }
         let settings = match (&self.grid, &self.recording[..], &self.foreign) {
             (Some(file), ..) => self.watch(file)?,
             (None, [], None) => self.start()?,
@@ -156,16 +174,8 @@ impl Up {
             // If the address cannot be printed, the grid can still be ended.
             let _ = output::print_line(format_args!("{text}{end}"));
         };
-        chatroom_up::run_with_flaw(settings, self.broken, stop.source(), ready).map_err(
-            |error| {
-                let hint = if self.port != 0 && error.kind() == ErrorKind::AddrInUse {
-                    "the port is in use; without --port, the page uses a free one"
-                } else {
-                    LIMITS
-                };
-                Failure::denied(format!("cannot show the grid: {error}"), hint)
-            },
-        )?;
+        chatroom_up::run_with_flaw(settings, self.broken, stop.source(), ready)
+            .map_err(|error| cannot_show(&error, self.port))?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -214,11 +224,7 @@ impl Up {
             );
             output::print_error(text.as_bytes());
         }
-        let directory = programs::build(directory)?;
-        if self.protocol != Choice::Chat {
-            // These labs' servers persist their state, and each run should start empty.
-            programs::remove_files(&directory);
-        }
+        let directory = build_foreign(directory, self.protocol)?;
         Ok(Settings {
             servers: self.servers,
             protocol: self.protocol,
@@ -296,6 +302,25 @@ impl Up {
             source: Source::Recorded(events),
         })
     }
+}
+
+/// Builds servers that others wrote. Returns the absolute path of their directory.
+fn build_foreign(directory: &Path, protocol: Choice) -> Result<PathBuf, Failure> {
+    let directory = programs::build(directory)?;
+    if protocol != Choice::Chat {
+        // These labs' servers persist their state, and each run should start empty.
+        programs::remove_files(&directory);
+    }
+    Ok(directory)
+}
+
+fn cannot_show(error: &io::Error, port: u16) -> Failure {
+    let hint = if port != 0 && error.kind() == ErrorKind::AddrInUse {
+        "the port is in use; without --port, the page uses a free one"
+    } else {
+        LIMITS
+    };
+    Failure::denied(format!("cannot show the grid: {error}"), hint)
 }
 
 fn injected_bug(name: &str) -> Result<Flaw, &'static str> {

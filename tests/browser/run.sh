@@ -2,7 +2,7 @@
 # Tests pages in headless Chromium: the simulator's diagrams (page.py), a page of another origin
 # that tries to command live servers (web.py), and the page of `chatroom up` with live grids
 # (up.py) and with agents (agents.py). entities.py tests that page with entities, and examples/rooms.
-# tabs.py tests the gateway's /chatroom.js.
+# tabs.py tests the gateway's /chatroom.js, and scripts.py `chatroom up --script`.
 # Needs Debian's packages chromium and chromium-driver. Without them it says so and succeeds, unless
 # CHATROOM_BROWSER=must. With a folder as argument, it leaves screenshots there.
 set -euo pipefail
@@ -37,6 +37,7 @@ else
     echo "tests/browser: axe-core is skipped: npm is not installed"
 fi
 python3 tests/browser/up.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
+python3 tests/browser/scripts.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/agents.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/entities.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
 python3 tests/browser/tabs.py "${CARGO_TARGET_DIR:-target}/debug/chatroom"

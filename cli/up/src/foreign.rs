@@ -159,10 +159,11 @@ impl Grid {
             }
         };
         let entries = split(added, &self.links.said.borrow());
+        let lacks_relays = self.foreign().is_some() && self.networks().is_none();
         for (sender, text) in entries {
             self.deliver(id, sender, text);
             // Without relays, a message is drawn when it has arrived.
-            if let Some(sender) = sender.filter(|from| *from != id && self.networks().is_none()) {
+            if let Some(sender) = sender.filter(|from| *from != id && lacks_relays) {
                 let direction = self.direction(sender, id);
                 direction.record_message(b"msg", text.as_bytes(), self.now());
             }

@@ -10,6 +10,7 @@ use crate::link_direction::LinkDirection;
 use crate::message_index::MessageIndex;
 use crate::networks::Networks;
 use crate::plan::ActionLog;
+use crate::script::Script;
 use crate::server::{Server, Status};
 use crate::settings::{Foreign, Settings, Source};
 use chatroom_sim::names::Host;
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 /// The maximum number of commands queued for a server, for example while it is stopped.
 pub(crate) const MAX_COMMANDS: usize = 10_000;
 /// The maximum number of events in a frame. Further ones are only counted.
-const MAX_EVENTS: usize = 40;
+pub(crate) const MAX_EVENTS: usize = 40;
 /// The maximum length of an event's text, in bytes.
 const MAX_TEXT: usize = 400;
 /// Server log lines of level INFO that contain one of these are left out of the event list. They
@@ -96,6 +97,8 @@ pub(crate) struct Grid {
     pub(crate) entities: Result<crate::entities::Clients, String>,
     /// Set if the grid runs the demo shop of agents.
     pub(crate) shop_servers: Option<ShopServers>,
+    /// Set if a lab's master runs the servers.
+    pub(crate) script: Option<Script>,
 }
 
 impl Grid {

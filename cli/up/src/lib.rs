@@ -33,6 +33,7 @@ mod query;
 mod recorded;
 mod recorded_event;
 mod relay;
+mod script;
 mod server;
 mod settings;
 mod startup;
@@ -42,6 +43,8 @@ mod watched;
 pub use agents::shop_server::{SERVE_SHOP, serve_shop};
 pub use networks::Networks;
 pub use recorded_event::RecordedEvent;
+#[doc(hidden)]
+pub use script::Script;
 pub use settings::{Foreign, Protocol, Settings, Source, Started, Watched};
 
 use crate::agents::shop_server::ShopServers;
@@ -82,6 +85,42 @@ pub fn run_with_flaw(
     stop: &UnixStream,
     ready: impl FnOnce(&str, &[u16]),
 ) -> io::Result<()> {
+    serve(settings, flaw, None, stop, ready)
+}
+
+/// Like [`run`], but shows the servers that the master of a script starts.
+///
+/// # Errors
+/// As `run`.
+#[doc(hidden)]
+pub fn run_script(
+    script: Script,
+    protocol: Protocol,
+    servers: u16,
+    port: u16,
+    stop: &UnixStream,
+    ready: impl FnOnce(&str),
+) -> io::Result<()> {
+    // To the web UI this is a recording that is still being made: it can touch no server.
+    let source = Source::Recorded(Vec::new());
+    let settings = Settings {
+        servers,
+        protocol,
+        port,
+        source,
+    };
+    serve(settings, None, Some(script), stop, |address, _| {
+        ready(address)
+    })
+}
+
+fn serve(
+    settings: Settings,
+    flaw: Option<Flaw>,
+    script: Option<Script>,
+    stop: &UnixStream,
+    ready: impl FnOnce(&str, &[u16]),
+) -> io::Result<()> {
     raise_descriptors();
     let is_started = matches!(settings.source, Source::Started(_));
     let is_shop = is_started && settings.protocol == Protocol::Agents;
@@ -91,7 +130,7 @@ pub fn run_with_flaw(
     let token = http::token()?;
     let stop = Async::new(stop.try_clone()?)?;
     let executor = Rc::new(LocalExecutor::new());
-    let grid = Grid::new(settings, shop_servers, Rc::clone(&executor))?;
+    let grid = Grid::new(settings, shop_servers, script, Rc::clone(&executor))?;
     smol::block_on(executor.run(async {
         let begun = grid.begin();
         if begun.is_ok() {

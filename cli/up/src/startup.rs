@@ -5,6 +5,7 @@ use crate::grid::{ForeignLinks, Grid};
 use crate::history::FRAME;
 use crate::link_direction::LinkDirection;
 use crate::message_index::MessageIndex;
+use crate::script::Script;
 use crate::server::{Server, Status};
 use crate::settings::{Protocol, Settings, Source};
 use crate::{client, entities, foreign, networks, ports, relay};
@@ -28,6 +29,7 @@ impl Grid {
     pub(crate) fn new(
         settings: Settings,
         shop_servers: Option<ShopServers>,
+        script: Option<Script>,
         executor: Rc<LocalExecutor<'static>>,
     ) -> io::Result<Rc<Self>> {
         let n = usize::from(settings.servers);
@@ -69,6 +71,7 @@ impl Grid {
             agents: RefCell::default(),
             entities: entities::client(&settings),
             shop_servers,
+            script,
             settings,
         });
         for (dialler, found) in found.into_iter().enumerate() {
@@ -88,8 +91,11 @@ impl Grid {
         Ok(grid)
     }
 
-    /// Starts the servers, watches them, or replays a recording.
+    /// Starts the servers, watches them, or shows a script or a recording.
     pub(crate) fn begin(self: &Rc<Self>) -> io::Result<()> {
+        if let Some(script) = &self.script {
+            return script.follow(self);
+        }
         match &self.settings.source {
             Source::Started(_) => (0..self.n()).try_for_each(|id| self.start(id))?,
             Source::Foreign(_) => {
@@ -113,7 +119,7 @@ impl Grid {
 }
 
 /// Adds a frame (an update for the browser) to the history once per `FRAME`.
-async fn frames(grid: Rc<Grid>) {
+pub(crate) async fn frames(grid: Rc<Grid>) {
     loop {
         Timer::after(FRAME).await;
         grid.frame();

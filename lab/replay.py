@@ -1,0 +1,72 @@
+"""What `chatroom up --script` runs. Python 2.7 and 3.
+
+    replay.py check SCRIPT [DIR]    prints the script's lab and number of servers, or its mistake
+    replay.py run SCRIPT [DIR]      runs it, once the page has sent a byte to standard input
+
+DIR has the servers, if they are not ours.
+"""
+import os
+import shutil
+import sys
+import tempfile
+
+sys.path.insert(1, os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
+
+import installed
+import labs
+import master
+import replay_master
+import replay_script
+import texts
+
+MYPY = False
+if MYPY:
+    from argparse import Namespace
+
+INVALID = 2     # the exit status for a script with a mistake
+TIMEOUT = "300"     # seconds, as for the grader's longest scripts
+
+
+def check(options, script):     # type: (Namespace, bytes) -> int
+    lab = labs.choose(options, script)
+    size = replay_script.check(lab(options, master.Signals()), script)
+    print("%s %d" % (lab.name, size))
+    return 0
+
+
+def run(options, script):   # type: (Namespace, bytes) -> int
+    signals = master.Signals()
+    signals.catch()
+    if not os.read(0, 1):
+        return 1
+    lines = script.split(b"\n")
+    options.cuts = "cut" in labs.verbs(script)
+    options.timeout += replay_master.PACE * len(lines)
+    lab = replay_master.watched(labs.choose(options, script))
+    state = tempfile.mkdtemp(prefix="chatroom-up-")
+    if lab.name in ("commit", "paxos"):     # our servers would share their files with those of any other master
+        os.environ["CHATROOM_STATE"] = state
+    os.environ["PYTHONUNBUFFERED"] = "1"    # or Python keeps what a server prints until it ends
+    try:
+        return int(lab(options, signals).run(lambda _: lines))
+    finally:
+        shutil.rmtree(state, ignore_errors=True)
+
+
+def main(mode, path, servers=master.HERE):      # type: (str, str, str) -> int
+    # As the grader has them for a submission.
+    options = master.arguments(["--servers=" + servers, "--fail-fast", "--server-output", "--no-probes",
+                                "--timeout", os.environ.get("CHATROOM_TIMEOUT") or TIMEOUT])
+    try:
+        return {"check": check, "run": run}[mode](options, replay_script.read(path))
+    except replay_script.Invalid as invalid:
+        at, message, hint = invalid.args
+        place = texts.label(path) + (":%d" % at if at else "")
+        os.write(2, ("error: %s: %s\nhint: %s\n" % (place, message, installed.reworded(hint))).encode("utf-8"))
+        return INVALID
+    except master.Signalled as signalled:
+        return 128 + int(signalled.number)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,194 @@
+"""A lab's master that tells the page and the terminal what it does. Python 2.7 and 3.
+
+Until the script is over, it sends servers nothing that the lab's own master would not, since a further
+question could hide the failure that the script is to show.
+"""
+import os
+import socket
+
+import labs
+import master
+import texts
+from master import FAULTS, Command, Connection, Disconnected, Master, Server, Signals, TimedOut, kind_of, now
+from relays import Batch, Relays
+from replay_page import Page
+from socket_table import UDP
+
+MYPY = False
+if MYPY:
+    from argparse import Namespace
+
+    from datagrams import Datagram
+    from mirrors import Node
+
+PACE = 0.25         # the pause before each line for our servers, which would be too fast to watch
+LOG_LIMIT = 1.0     # how long a server has for its log after the script
+HEADER_BYTES = {socket.AF_INET: 28, socket.AF_INET6: 48}     # of IP and UDP
+# The request for a server's log, and the first word of the reply.
+LOGS = {"chat": (b"get\n", b"messages"), "paxos": (b"get chatLog\n", b"chatLog")}
+
+
+def watched_connections(owner):     # type: (Watched) -> type[Connection]
+    """Returns a class of connections that show `owner` their commands and replies."""
+
+    class WatchedConnection(Connection):
+        def __init__(self, host, port, until):      # type: (str, int, float) -> None
+            Connection.__init__(self, host, port, until)
+            self.port = port
+
+        def send(self, data, until):    # type: (bytes, float) -> None
+            owner.note_command(owner.ids[self.port], data)
+            Connection.send(self, data, until)
+
+        def fill(self):     # type: () -> None
+            known = len(self.lines.complete)
+            Connection.fill(self)
+            for reply in list(self.lines.complete)[known:]:
+                owner.note_reply(owner.ids[self.port], reply)
+
+    return WatchedConnection
+
+
+class WatchedRelays(Relays):
+    """Shows the page what servers send each other."""
+
+    def __init__(self, host, page):     # type: (str, Page) -> None
+        self.page = page
+        Relays.__init__(self, host)
+
+    def read(self, events):     # type: (list[tuple[int, int]]) -> Batch
+        shown = {direction for direction in self.streams.directions.values() if direction.buffer}
+        batch = Relays.read(self, events)
+        for direction in set(batch.writable) - shown:
+            self.page.record(b"traffic", direction.pair, direction.buffer)
+        return batch
+
+    def deliver(self, sender, datagram):    # type: (Node, Datagram) -> None
+        for node in self.nodes.values():
+            if node is not sender and any(port.number == datagram.port for port in node.ports[UDP]):
+                self.page.record(b"traffic", (sender.pid, node.pid), datagram.packet[HEADER_BYTES[datagram.family]:])
+        Relays.deliver(self, sender, datagram)
+
+
+class Watched(Master):
+    """Comes before a lab's master among the bases of a class."""
+
+    def __init__(self, options, signals):   # type: (Namespace, Signals) -> None
+        super(Watched, self).__init__(options, signals)
+        self.page = Page(self)
+        self.ids = {}           # type: dict[int, int]  # by master port
+        self.next_line = b""
+        self.verb = ""          # of the line that runs
+        self.is_over = False
+        master.Connection = watched_connections(self)   # type: ignore[misc]
+
+    def make_relays(self):      # type: () -> None
+        try:
+            self.relays = WatchedRelays(self.host, self.page)
+        except EnvironmentError as error:
+            self.print_stderr("warning: links can be neither shown nor cut here: %s" % error,
+                              "  this needs Linux, and root or unprivileged user namespaces")
+
+    def prepare(self):      # type: () -> None
+        if not self.options.cuts:   # the page needs relays in any case
+            self.make_relays()
+        self.page.begin()   # only now, since a process with threads cannot enter a user namespace
+        super(Watched, self).prepare()
+
+    def execute(self, line):    # type: (bytes) -> bool
+        self.next_line = line
+        return bool(super(Watched, self).execute(line))
+
+    def before(self, command):      # type: (Command) -> None
+        """Shows a line once the waits before it are over, so that it follows the replies to the last one."""
+        is_partition = command.verb == self.verb and command.verb in ("cut", "heal")
+        self.verb = ""
+        if not self.foreign and not is_partition:
+            self.idle(PACE)
+        super(Watched, self).before(command)
+        if isinstance(self, labs.Commit) and command.verb.encode("ascii") not in FAULTS + (b"sleep",):
+            self.idle(self.settled_at - now())      # this lab's commands would begin with it
+        self.verb = command.verb
+        step = b"line %d: %s" % (self.at, self.next_line)
+        self.page.update()
+        self.page.record(b"step", (), step)
+        self.print_line(step)
+
+    def spawn(self, command):   # type: (Command) -> Server
+        """A server prints to our standard error, which is a pipe of its own meanwhile."""
+        self.ids[command.port] = command.pid
+        output, inherited = os.pipe()
+        ours = os.dup(2)
+        os.dup2(inherited, 2)
+        os.close(inherited)
+        try:
+            server = super(Watched, self).spawn(command)    # type: Server
+        finally:
+            os.dup2(ours, 2)
+            os.close(ours)
+        self.page.add(server, output)
+        return server
+
+    def forget(self, server):   # type: (Server) -> None
+        self.page.remove(server)
+        super(Watched, self).forget(server)
+
+    def note_command(self, pid, line):      # type: (int, bytes) -> None
+        verb, _, text = line.partition(b" ")
+        if verb in (b"broadcast", b"msg", b"add", b"delete"):
+            self.page.record(b"said", (pid,), text if verb == b"broadcast" else text.split()[-1])
+
+    def note_reply(self, pid, reply):   # type: (int, bytes) -> None
+        self.page.update()
+        is_probe = self.is_over or kind_of(reply) in (b"alive", b"status") and self.verb != "alive"
+        self.page.record(b"probe" if is_probe else b"reply", (pid,), reply)
+        if not is_probe:
+            self.print_line(b"    server %d: %s" % (pid, reply))
+
+    def print_line(self, line):     # type: (bytes) -> None
+        try:
+            master.write(1, texts.visible(line) + b"\n", now() + master.STDERR_LIMIT)
+        except (OSError, TimedOut):
+            pass    # the page has it too
+
+    def print_stderr(self, *lines):     # type: (bytes | str) -> None
+        text = b"\n".join(line if isinstance(line, bytes) else line.encode("utf-8", "replace") for line in lines)
+        text = text.replace(b"see standard error", b"see the page's events")    # where servers print here
+        self.page.record(b"error", (), text)
+        super(Watched, self).print_stderr(text)
+
+    def stop(self, forced):     # type: (bool) -> None
+        self.is_over = True
+        try:
+            if self.signals.ending is None:
+                self.ask_logs()
+                ending = b"the script has failed" if self.status else b"the script has ended"
+                self.page.end(ending)
+                self.print_line(ending)
+        finally:
+            super(Watched, self).stop(forced)
+
+    def ask_logs(self):     # type: () -> None
+        """Lets the page compare all logs, also those that the script has not read."""
+        if self.name not in LOGS:
+            return
+        request, kind = LOGS[self.name]
+        for connection in [server.command for server in self.awake() if server.command]:
+            until = now() + LOG_LIMIT
+            try:
+                connection.send(request, until)
+                while kind_of(connection.line(until)) != kind and now() < until:
+                    pass
+            except (Disconnected, TimedOut):
+                pass    # the page keeps the log that it has
+
+
+class Quiet(Master):
+    """Comes after a lab's master, since every reply was printed when it came."""
+
+    def show(self, reply):      # type: (bytes | None) -> None
+        pass
+
+
+def watched(lab):   # type: (type[Master]) -> type[Master]
+    return type("Watched" + lab.__name__, (Watched, Quiet) if lab is Master else (Watched, lab, Quiet), {})

@@ -1,0 +1,110 @@
+"""Tells the page of `chatroom up --script` what a master's servers do. Python 2.7 and 3.
+
+Standard input is a socket to the page, which reads the records in cli/up/src/script/record.rs. Nothing is
+queued: a writer waits while the socket is full.
+"""
+import copy
+import io
+import os
+import select
+import signal
+import threading
+
+from master import DETACH_LIMIT, END_LIMIT, ForeignServer, Master, Server, now, pause, poll, retry_on_eintr
+
+MYPY = False
+if MYPY:
+    from typing import Callable
+
+SAMPLE_INTERVAL = 0.02  # seconds between two looks at the servers and the cuts
+LINE_BYTES = 4096       # a longer line of a server's output is split
+
+
+class Page(object):
+    """The connection to the page, and what the page shows. Any thread may use it."""
+
+    def __init__(self, master):     # type: (Master) -> None
+        self.master = master
+        self.lock = threading.RLock()
+        self.is_over = False
+        self.servers = {}       # type: dict[int, Server]
+        self.followers = {}     # type: dict[int, threading.Thread]
+        self.statuses = {}      # type: dict[int, bytes]
+        self.cuts = set()       # type: set[tuple[int, int]]
+
+    def record(self, kind, ids=(), text=b""):   # type: (bytes, tuple[int, ...], bytes) -> None
+        """Writes a record for each line of the text."""
+        head = kind + b"".join(b" %d" % pid for pid in ids)
+        data = b"".join(b"%s %s\n" % (head, line) for line in text.rstrip(b"\r\n").split(b"\n"))
+        with self.lock:
+            try:
+                while data and not self.is_over:
+                    data = data[retry_on_eintr(os.write, 0, data):]
+            except OSError:
+                pass    # the page is gone, which `sample` notices
+
+    def end(self, text):    # type: (bytes) -> None
+        """Writes the last record. The page keeps showing the grid as it is now."""
+        for pid in set(self.followers) - set(self.servers):
+            self.followers[pid].join(END_LIMIT)     # the last output of a dead server tells why it died
+        with self.lock:
+            self.update()
+            self.record(b"step", (), text)
+            self.is_over = True
+
+    def begin(self):    # type: () -> None
+        in_background(self.sample)
+
+    def sample(self):   # type: () -> None
+        """Follows the grid while the master waits, and ends the master when the page is gone."""
+        while not retry_on_eintr(select.select, [0], [], [], SAMPLE_INTERVAL)[0]:
+            self.update()
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    def update(self):   # type: () -> None
+        """Reports the statuses and the cuts that have changed."""
+        with self.lock:
+            for pid, server in self.servers.items():
+                if server.paused or server.command:
+                    self.set_status(pid, b"stopped" if server.paused else b"up")
+            cuts = set(self.master.relays.cuts if self.master.relays else ())
+            for pair in cuts ^ self.cuts:
+                self.record(b"cut" if pair in cuts else b"heal", pair)
+            self.cuts = cuts
+
+    def set_status(self, pid, status):      # type: (int, bytes) -> None
+        if self.statuses.get(pid) != status:
+            self.statuses[pid] = status
+            self.record(status, (pid,))
+
+    def add(self, server, output):      # type: (Server, int) -> None
+        """Shows a new server, which prints to the descriptor `output`."""
+        with self.lock:
+            self.servers[server.pid] = server
+            self.set_status(server.pid, b"starting")
+        self.followers[server.pid] = in_background(lambda: self.follow(server, output))
+
+    def remove(self, server):   # type: (Server) -> None
+        with self.lock:
+            if self.servers.get(server.pid) is server:
+                del self.servers[server.pid]
+                self.set_status(server.pid, b"down")
+
+    def follow(self, server, output):   # type: (Server, int) -> None
+        """Reports what a server prints, and then its end, which the master may notice much later."""
+        with io.open(output, "rb") as lines:
+            for line in iter(lambda: lines.readline(LINE_BYTES), b""):
+                self.record(b"output", (server.pid,), line)
+        if isinstance(server, ForeignServer):
+            # It may have redirected its output. One look can miss a daemon that is just starting.
+            tree = copy.copy(server.tree)
+            while poll(tree.is_alive, now() + (DETACH_LIMIT if server.starting else 0)):
+                pause(SAMPLE_INTERVAL)
+        self.remove(server)
+
+
+def in_background(work):    # type: (Callable[[], None]) -> threading.Thread
+    thread = threading.Thread(target=work)
+    thread.daemon = True
+    thread.start()
+    return thread
