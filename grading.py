@@ -136,6 +136,7 @@ class Case(object):
         self.faults = []
         self.violation = None   # of a checked script
         self.failed_start = False
+        self.stalled = False    # the machine stood still during the run
         self.note = None
         self.stderr = []        # standard error, if something was wrong
         self.cause = None       # the first error of master.py, if something was wrong
@@ -150,8 +151,8 @@ class Case(object):
     def starts_servers(self):
         return True
 
-    def save(self):
-        """Keeps the verdict for --resume, which only submissions have."""
+    def conclude(self):
+        """Notes that the verdict is final, for --fail-fast and --resume, which only submissions have."""
 
     def is_checked(self):
         return checks.checked_lab(self.read(".input") or b"") is not None
@@ -215,7 +216,7 @@ class Case(object):
                         self.faults.append(installed.reworded("master.py did not finish and was terminated"))
                     trim(err.fileno())
                     time.sleep(pause)
-                    pause = min(2 * pause, 0.05)
+                    pause = min(1.2 * pause, 0.1)
                 for stream in (out, err, records):
                     stream.seek(0)
                 self.judge(master.returncode, out.read(), err.read(), journal.Journal(records.read()))
@@ -246,7 +247,9 @@ class Case(object):
 
     def judge(self, status, out, err, told):
         expected = self.read(".output")
-        self.violation, self.failed_start = told.violation, told.failed_start
+        self.violation = told.violation
+        self.failed_start = told.failed_start
+        self.stalled = told.stalled
         if told.violation:
             self.faults.append(u"violates %s: %s" % (told.violation.name, told.violation.detail))
             err = re.sub(b"(?m)^(line [0-9]+|the script) violates .*", b"", err)

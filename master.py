@@ -2,8 +2,8 @@
 # -*- coding: utf-8 -*-
 """The lab's master: starts servers, sends commands to them, and prints their replies.
 
-Runs under Python 2.7 and under Python 3 from 3.8, with the standard library only. There is one
-thread, and every wait is a poll with a deadline, so the time limit of a run holds whatever a server
+Runs under Python 2.7 and under Python 3 from 3.8, with the standard library only. One thread runs
+the script, and every wait is a poll with a deadline, so the time limit of a run holds whatever a server
 or a reader does. Text stays bytes throughout: nothing here decodes what a user or a server wrote.
 terminal.py has what only a person at a terminal needs.
 """
@@ -32,6 +32,7 @@ sys.path.insert(1, os.path.join(HERE, "lab"))
 import installed    # noqa: E402
 import journal  # noqa: E402
 import process_tree     # noqa: E402
+import stalls   # noqa: E402
 import texts    # noqa: E402
 
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
@@ -40,7 +41,9 @@ SERVER_ONLY = os.path.join(HERE, "target", "lab", "chatroom")    # only a server
 BLANKS = b" \t\r\n\x0b\x0c"
 RECV_BYTES = 1 << 18
 FIRST_PAUSE = 0.001     # the first pause of a wait without a result, in seconds;
-LAST_PAUSE = 0.016      # each further pause is twice as long, up to this
+LAST_PAUSE = 0.016      # each further pause is twice as long, up to this,
+IDLE_PAUSE = 0.064      # or up to this
+LONG_WAIT = 0.25        # after so many seconds, since a grader runs dozens of masters
 REPLY_LIMIT = 10.0      # the time limit for a reply with --fail-fast
 CRASH_LIMIT = 1.0       # how long `crash` waits for the others to notice
 DELIVERY_LIMIT = 1.0    # how long the handout gives a broadcast to arrive
@@ -67,8 +70,8 @@ FAULT_COMMANDS = """\
   ID cut ID           block all traffic between two servers; `ID cut ID one-way` blocks only that
                       from the first to the second
   ID heal ID          undo a cut, with `one-way` only in that direction
-  ID stranger TEXT    connect to server ID's link port, send the line TEXT, and disconnect
-  ID flood            open 200 connections to server ID's link port, which stay open and send
+  ID stranger TEXT    connect to server ID's link ports, send the line TEXT, and disconnect
+  ID flood            open 200 connections to server ID's link ports, which stay open and send
                       nothing
 """
 
@@ -709,12 +712,13 @@ def views(servers, until, listed):
 def poll(condition, until):
     """Waits for `condition()`, in pauses that double. Returns False after `until`."""
     length = FIRST_PAUSE
+    began = now()
     while not condition():
         left = until - now()
         if left <= 0:
             return False
         pause(min(length, left))
-        length = min(2 * length, LAST_PAUSE)
+        length = min(2 * length, LAST_PAUSE if now() < began + LONG_WAIT else IDLE_PAUSE)
     return True
 
 
@@ -753,6 +757,7 @@ class Master(object):
         self.servers = {}
         self.lost = set()       # ids of servers that have ended by themselves, and were not started again
         self.delivered_at = 0   # when the last broadcast of others' servers must have arrived
+        self.watchdog = None
         self.relays = None      # the separate networks of servers, if links can be cut
         self.strangers = []     # connections that stay open
         self.prompt = ""        # the prompt that is shown to a person
@@ -825,6 +830,8 @@ class Master(object):
                 self.signals.ignore()
             except Signalled as signalled:  # then it was not raised above
                 forced, self.status = True, 128 + signalled.number
+            if self.watchdog and self.watchdog.close():
+                self.journal.record(journal.STALLED)
             self.stop(forced)
             self.end_threads()
         self.debug(b"Goodbye :)")
@@ -887,6 +894,8 @@ class Master(object):
     def execute_all(self, lines):
         if self.options.cuts:
             self.make_relays()
+        if self.journal.descriptor >= 0:
+            self.watchdog = stalls.Watchdog()   # only now, since new namespaces need a single thread
         self.prepare()
         for at, line in enumerate(lines(self), 1):
             self.at = 0 if self.interactive else at

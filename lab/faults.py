@@ -46,6 +46,15 @@ def check_links(master):
             link_addresses(master, server)
 
 
+def is_right(master, pid, view):
+    """Whether a server lists those that it is connected with. Others' servers may also list one that they
+    still hear over a link that is cut one way."""
+    connected = master.connected(pid)
+    if view is None or not (master.foreign and master.relays):
+        return view == connected
+    return connected <= view <= set(s.pid for s in master.awake() if (s.pid, pid) not in master.relays.cuts)
+
+
 def await_views(master, seconds, after):
     """Waits until each server lists exactly the servers that it is connected with."""
     wrong = {}
@@ -53,7 +62,7 @@ def await_views(master, seconds, after):
     def settled():
         views = master.views(master.awake(), max(until, now() + ANSWER_LIMIT))
         wrong.clear()
-        wrong.update((pid, view) for pid, view in views.items() if view != master.connected(pid))
+        wrong.update((pid, view) for pid, view in views.items() if not is_right(master, pid, view))
         return not wrong
 
     until = master.limit(seconds)

@@ -11,7 +11,8 @@ import pacing
 from checks import header
 from checks.scenarios import generate
 from checks.shrink import Shrinker
-from texts import label
+from stalls import now
+from texts import label, shown
 
 try:
     from shlex import quote
@@ -75,7 +76,7 @@ class Counterexamples(object):
             case.faults.append("no script of less than these %d lines has failed in the same way:" % len(smaller))
         else:
             case.faults.append("shrunk to %d lines:" % len(smaller))
-        case.faults.extend("  " + grading.shown(line.encode("ascii")) for line in smaller)
+        case.faults.extend("  " + shown(line.encode("ascii")) for line in smaller)
         if trial is not case and trial.violation:
             case.faults.append("after which " + trial.violation.detail)
         case.stderr = trial.stderr
@@ -87,17 +88,17 @@ class Counterexamples(object):
         """Returns the shortest script that was seen to fail as `case` did, and its run."""
         shrinker = Shrinker(case.options.lab, lines)
         runs = {shrinker.best(): case}
-        began = pacing.now()
+        began = now()
         for number in range(1, ROUNDS + 1):
             candidates = shrinker.candidates(min(WIDTH, self.pacer.admission.most))
             scripts = [[header(shrinker.lab)] + shrinker.lines(candidate) for candidate in candidates]
             for candidate, trial in zip(candidates, self.run_together(case, scripts, stopping)):
-                found = trial.violation
+                found = None if trial.stalled else trial.violation
                 if found and case.violation and found.name == case.violation.name and found.line:
                     runs[shrinker.failed(candidate, found.line - 1)] = trial
                 else:
                     shrinker.passed(candidate)
-            is_late = (pacing.now() - began) * (number + 1) / number > SECONDS
+            is_late = (now() - began) * (number + 1) / number > SECONDS
             if not candidates or stopping.is_set() or is_late and len(shrinker.best()) < SHORT:
                 break
         return [header(shrinker.lab)] + shrinker.lines(shrinker.best()), runs[shrinker.best()]

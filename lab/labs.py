@@ -71,7 +71,7 @@ class Commit(Master):
         self.urls = 0           # number of `resp` lines received
         self.vote = options.vote
         self.lists_peers = not self.foreign     # `alive` is a command of ours
-        self.settled_at = 0     # when the servers have had the time that the last command needs
+        self.settled_at = 0.0   # when the servers have had the time that the last command needs
         self.steps = {}         # server: the step of the next transaction at which it is to crash
         self.due = set()        # servers whose step has passed
 
@@ -168,7 +168,7 @@ class Commit(Master):
         while not condition():
             if now() >= until:
                 return False
-            self.receive(min(now() + 0.02, until))
+            self.receive(min(now() + (master.IDLE_PAUSE if self.foreign else 0.02), until))
         return True
 
     def await_acks(self):

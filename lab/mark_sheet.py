@@ -3,7 +3,7 @@ import os
 import shutil
 
 import reports
-from pacing import now
+from stalls import now
 
 MYPY = False
 if MYPY:

@@ -7,7 +7,6 @@ import contextlib
 import os
 import re
 import threading
-import time
 
 MYPY = False
 if MYPY:
@@ -19,9 +18,6 @@ PER_CORE = 24
 MOST = 128          # each case holds a few of the grader's 1,024 descriptors
 CASE_MIB = 384      # a few Java servers
 OVERLOAD = 6        # waiting threads for each core, from which on servers may miss their times
-STALL = 0.5         # a sample that is so many seconds late shows that the whole machine stood still
-
-now = getattr(time, "monotonic", time.time)
 
 
 def numbers_in(path, pattern):      # type: (str, str) -> list[int]
@@ -58,7 +54,7 @@ class Turn(object):
     def __init__(self, alone):      # type: (bool) -> None
         self.alone = alone
         self.granted = threading.Event()
-        self.was_disturbed = False      # a failure may be the fault of others
+        self.was_crowded = False      # a failure may be the fault of others
 
 
 class Admission(object):
@@ -72,15 +68,15 @@ class Admission(object):
         self.load = 0.0
         self.background = 0.0   # the load without any case
 
-    def tick(self, queue, late):    # type: (int, float) -> None
-        """Takes a sample of the run queue, which has come `late` seconds after its time."""
+    def tick(self, queue):      # type: (int) -> None
+        """Takes a sample of the run queue, and grants at most one turn."""
         self.load += SMOOTHING * (queue - self.load)
         if not self.running:
             self.load = self.background = queue
         own = self.load - self.background
-        if late > STALL or own > OVERLOAD * self.cores and len(self.running) > 1:
+        if own > OVERLOAD * self.cores and len(self.running) > 1:
             for turn in self.running:
-                turn.was_disturbed = True
+                turn.was_crowded = True
         has_room = len(self.running) < self.most and (own < self.cores or len(self.running) < self.cores)
         can_share = has_room and not any(turn.alone for turn in self.running + self.waiting[:1])
         if self.waiting and (can_share or not self.running):
@@ -107,11 +103,9 @@ class Pacer(object):
         self.thread.join()
 
     def sample(self):   # type: () -> None
-        due = now() + TICK
         while not self.closed.wait(TICK):
             with self.lock:
-                self.admission.tick(run_queue(), now() - due)
-            due = now() + TICK
+                self.admission.tick(run_queue())
 
     @contextlib.contextmanager
     def turn(self, stopping, alone=False):      # type: (threading.Event, bool) -> Iterator[Turn]

@@ -19,27 +19,30 @@ def run_cases(cases, options, done):
     pacer = pacing.Pacer(most)
     counterexamples = generated.Counterexamples(pacer, addresses)
 
-    def run_paced(case, stopping):      # type: (grading.Case, threading.Event) -> None
-        for alone in (False, True):
-            with pacer.turn(stopping, alone) as turn:
-                if stopping.is_set():
-                    return
-                case.reset()
+    def attempt(case, stopping, alone=False):   # type: (grading.Case, threading.Event, bool) -> bool
+        """Runs a case once. Returns whether a failure may be the machine's fault."""
+        case.reset()
+        if options.jobs or not case.starts_servers():
+            case.attempt(addresses, stopping)
+            return bool(case.stalled)
+        with pacer.turn(stopping, alone) as turn:
+            if not stopping.is_set():
                 case.attempt(addresses, stopping)
-            if not (case.faults and turn.was_disturbed):
-                return
+        return turn.was_crowded or bool(case.stalled)
 
     def run(case, stopping):    # type: (grading.Case, threading.Event) -> None
         if case.restored:
             return
-        if options.jobs or not case.starts_servers():
-            case.attempt(addresses, stopping)
-        else:
-            run_paced(case, stopping)
+        is_doubtful = attempt(case, stopping)
+        # Our own servers get no second chance in the written cases, which are their tests.
+        for alone in (False, True) if options.submission or options.seeds else ():
+            if case.faults and is_doubtful and not stopping.is_set():
+                grading.print_text("grading.py: the machine was overloaded, so %s runs again" % case.label, 2)
+                is_doubtful = attempt(case, stopping, alone)
         if options.seeds and not stopping.is_set():
             counterexamples.explain(case, stopping)
         if not stopping.is_set():
-            case.save()
+            case.conclude()
 
     with pacer:
         grading.run_all(cases, options.jobs or most, run, done)

@@ -163,7 +163,8 @@ class Submission(object):
 
     def sandboxed(self, command, *more, **limits):
         """Returns a command line that runs `command` in a sandbox."""
-        line = [sys.executable, os.path.join(HERE, "lab", "sandbox.py")] + list(more)
+        quick = ["-S"] if sys.version_info[0] > 2 else []       # `site` would be half of its start
+        line = [sys.executable] + quick + [os.path.join(HERE, "lab", "sandbox.py")] + list(more)
         for name in ("memory", "processes"):
             line.extend(["--" + name, str(limits[name])])
         if not self.options.namespaces:
@@ -210,7 +211,8 @@ class SubmissionCase(Case):
         files = [self.read(ending) or b"" for ending in (".input", ".output", ".errors")]
         return saved_runs.digest(files + [raw(repr(settings))])
 
-    def save(self):
+    def conclude(self):
+        self.submission.failed |= bool(self.faults)
         if self.starts_servers() and not (self.skipped or self.unmarked):
             saved_runs.save(self.saved, self.key(), self)
 
@@ -269,8 +271,6 @@ class SubmissionCase(Case):
             began = now()
             Case.run(self, addresses, stopping)
             self.seconds = now() - began
-        if self.faults:
-            self.submission.failed = True
 
     def judge(self, status, out, err, told):
         failure = self.fault_of_case() or fault_of_master(status, err, told)

@@ -88,12 +88,12 @@ class CommitChecker(Checker):
         staying = self.up - set(self.armed)
         if self.coordinator is None or step.server not in staying:
             return False
+        if step.verb == "vote":
+            return not self.votes_by_length and not self.is_prepared()
         if step.server == self.coordinator:
             named = {int(word) for word in step.words if word.isdigit()}
             return (step.verb in COORDINATOR_POINTS and len(staying) > 1 and self.objector is None
                     and named <= self.up - {step.server})
-        if step.verb == "vote":
-            return not self.votes_by_length and not self.is_prepared()
         # `crashBeforeVote` came in the same year as the vote by length.
         is_known = self.votes_by_length or step.verb != "crashBeforeVote"
         return step.verb in PARTICIPANT_POINTS and is_known and len(staying) > 1

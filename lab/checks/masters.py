@@ -8,14 +8,15 @@ import contextlib
 import journal
 import texts
 from chain_lab import Chain
-from checks.chain import ChainChecker
+from labs import DIE_LIMIT, SETTLE, Commit
+from master import CONNECT_AFTER, Command, LabError, Master, Server, Signals, TimedOut, now
+from paxos_lab import ACK_LIMIT, Paxos
+
+from checks.chain import GRACE, PROPAGATION, ChainChecker
 from checks.chat import LINK_GRACE, ChatChecker
 from checks.commit import CommitChecker
 from checks.model import CONFORMANCE, Checker, Step, Violation
 from checks.paxos import PaxosChecker
-from labs import DIE_LIMIT, SETTLE, Commit
-from master import CONNECT_AFTER, Command, LabError, Master, Server, Signals, TimedOut, now
-from paxos_lab import ACK_LIMIT, Paxos
 
 MYPY = False
 if MYPY:
@@ -36,6 +37,7 @@ class Checked(Master):
     def __init__(self, options, signals, checker):  # type: (Namespace, Signals, Checker) -> None
         super(Checked, self).__init__(options, signals)
         self.checker = checker
+        self.line = b""
         self.step = checker.previous
         self.has_failed = False
         self.quiet_at = 0.0     # when the last step has had its time
@@ -295,6 +297,12 @@ class CheckedChain(Checked, Chain):
         if self.checker.previous.is_read:
             self.settled_at = 0
         Checked.before(self, command)
+
+    def await_crash(self, server, command):     # type: (Server, bytes) -> None
+        if command != b"crash" and not self.wait(server.ended, DIE_LIMIT + GRACE):
+            raise Violation(PROPAGATION, "`%s` has not reached replica %d, or that ignores its `%s`"
+                            % (self.step.line, server.pid, decoded(command)))
+        Chain.await_crash(self, server, command)
 
     def snapshot(self, command):    # type: (Command) -> None
         self.read(super(CheckedChain, self).snapshot, command)

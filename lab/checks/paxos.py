@@ -21,11 +21,12 @@ LEADER_POINTS = ("crashP1a", "crashP2a", "crashDecision")
 class Message(object):
     def __init__(self, word, era, after):   # type: (str, int, list[str]) -> None
         self.word = word
-        self.era = era      # how many faults and repairs came before it
+        self.era = era      # how many starts, faults and repairs came before it
         self.after = after  # the words whose slots were final before it was sent
         # The servers that can have heard of it.
         self.witnesses = set()      # type: set[int]
         self.is_acknowledged = False
+        self.is_safe = False    # no fault was near, so it must be decided without being sent again
 
 
 class PaxosChecker(Checker):
@@ -56,7 +57,10 @@ class PaxosChecker(Checker):
             is_traceable = "," not in step.text and (known is None or known.word == step.words[1])
             return is_traceable and step.server in self.awake()
         if step.verb == "waitForAck":
-            return step.words[0] in self.messages and step.server in self.majority()
+            awaited = self.messages.get(step.words[0])
+            if awaited and step.server < 0:
+                return awaited.is_safe and awaited.era == self.era
+            return bool(awaited) and step.server in self.majority()
         if step.verb in ("get", "pause") + ACCEPTOR_POINTS + LEADER_POINTS:
             return step.server in self.awake() and step.server not in self.armed
         return Checker.allows(self, step)
@@ -68,9 +72,11 @@ class PaxosChecker(Checker):
             self.armed[step.server] = step
         if step.verb == "msg" and step.words[0] not in self.messages:
             self.messages[step.words[0]] = Message(step.words[1], self.era, self.complete)
+            is_calm = self.caught_up or self.era == len(self.starts)
+            self.messages[step.words[0]].is_safe = is_calm and step.server in self.majority()
         if step.verb in ("msg", "waitForAck"):
             message = self.messages[step.words[0]]
-            message.witnesses.add(step.server)
+            message.witnesses |= {step.server} & self.up
             if step.verb == "waitForAck" and message.era == self.era and not self.armed:
                 self.caught_up = True
         elif step.verb not in ("get", "sleep"):

@@ -213,7 +213,9 @@ class PaxosScript(Script):
 
     def decide(self, *servers):     # type: (*int) -> None
         for server, number in [(server, self.propose(server)) for server in servers]:
-            self.do(server, "waitForAck", number)
+            # Sending it again would hide a proposer that gives up.
+            needs_no_help = self.checker.allows(Step("-1 waitForAck %d" % number))
+            self.do(-1 if needs_no_help else server, "waitForAck", number)
 
     def compare(self, proposer):    # type: (int) -> None
         self.decide(proposer)
@@ -399,7 +401,7 @@ class CommitScript(Script):
         self.do(participants[-1], "vote NO")
         self.add(0, SHORT_URL + 1)
         self.add(1, SHORT_URL)
-        self.do(participants[0], "vote NO")
+        self.do(coordinator, "vote NO")
         self.delete(1)
         if self.commit.votes_by_length:     # only a participant with a lower id is stricter than the coordinator
             self.do(coordinator, "crash")

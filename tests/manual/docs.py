@@ -39,7 +39,7 @@ SESSIONS = [
     "docs/entities/TUTORIAL.md", "docs/entities/ENTITIES.md", "docs/entities/ENTITIES-HTTP.md",
     "docs/entities/ENTITIES-OPERATIONS.md", "docs/entities/ENTITIES-REPAIR.md", "docs/entities/ENTITIES-RUST.md",
     "docs/entities/ENTITIES-TESTING.md", "docs/entities/ENTITIES-WORK.md", "docs/entities/ENTITIES-DATA.md",
-    "docs/entities/ENTITIES-REHEARSAL.md",
+    "docs/entities/ENTITIES-REHEARSAL.md", "docs/labs/GENERATED.md",
 ]
 # The name of a file in the first line of a block.
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")

@@ -1,0 +1,98 @@
+#!/usr/bin/env python3
+"""Checks on real servers that generated scripts tell right from wrong, and times the grader. Needs ./build.
+
+right   our own servers and the solutions in Python pass every script
+wrong   each planted bug fails a script; with --shrink, prints the size and time of its counterexample
+pinned  each planted bug fails the script that is known to show it
+class   times a class of 30 on 19 written cases
+"""
+import argparse
+import json
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from bench import ROOT
+
+import grading
+import handout
+import solutions
+
+PINNED = {
+}
+# Only the scripts with this rule for voting have `crashBeforeVote`.
+OPTIONS = {"missing_vote_is_yes": ["--vote=length"]}
+
+
+def grade(lab, bugs, *options):
+    """Grades a solution for each bug or None. Returns the rows of the report, and the seconds."""
+    with tempfile.TemporaryDirectory() as folder:
+        given = [f"--submission={solutions.hand_in(f'{folder}/class/{at}', lab, bug)}" for at, bug in enumerate(bugs)]
+        began = time.monotonic()
+        done = subprocess.run([sys.executable, f"{ROOT}/grading.py", "--no-build", f"--lab={lab}", *given, *options,
+                               f"--output={folder}/out", f"--report={folder}/report.json"],
+                              capture_output=True, text=True, check=False)
+        assert "Traceback" not in done.stderr and done.returncode in (0, 1), done.stderr
+        if "runs again" in done.stderr:
+            print(f"{lab}: {done.stderr.count('runs again')} runs were repeated after an overload")
+        return json.loads(Path(folder, "report.json").read_text()), time.monotonic() - began
+
+
+def all_correct(lab, rows, seconds):
+    wrong = [row for row in rows if row["verdict"] != "correct"]
+    for row in wrong:
+        print(lab, row["submission"], row["case"], row["reason"], *row["stderr"])
+    print(f"{lab}: {len(rows) - len(wrong)} of {len(rows)} correct in {seconds:.0f} s", flush=True)
+    return not wrong
+
+
+def is_found(lab, bug, *options):
+    rows, seconds = grade(lab, [bug], *options, *OPTIONS.get(bug, []))
+    found = [row["case"] for row in rows if row["reason"].startswith("violates ")]
+    sizes = [sum(line.startswith("  ") for line in row["difference"]) for row in rows]
+    shrunk = f", shrunk to {[size for size in sizes if size]} lines" if any(sizes) else ""
+    print(f"{lab} {bug}: {' '.join(found) or 'NOT FOUND'}{shrunk} in {seconds:.0f} s", flush=True)
+    return bool(found)
+
+
+def check(options, passed_on):
+    """Returns whether each part has passed."""
+    labs = options.lab or sorted(solutions.BUGS)
+    bugs = [(lab, bug) for lab in labs for bug in solutions.BUGS[lab]]
+    given = [f"--seeds={options.seeds}", *passed_on] + ([] if options.shrink else ["--no-shrink"])
+    if options.check == "class":
+        left_out = handout.beyond_handout(f"{ROOT}/tests")
+        cases = [f"--case={case}" for case in grading.all_cases(f"{ROOT}/tests") if case not in left_out][::3][:19]
+        return [all_correct("chat", *grade("chat", [None] * 30, *cases, *passed_on))]
+    with ThreadPoolExecutor(options.graders) as pool:
+        if options.check == "right":
+            return list(pool.map(lambda lab: all_correct(lab, *grade(lab, [None], "--reference", *given)), labs))
+        if options.check == "pinned":
+            bugs = [(lab, bug, f"--case=seed-{seed}") for lab in labs for bug, seed in PINNED[lab].items()]
+        return list(pool.map(lambda words: is_found(*words, *given), bugs))
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
+                                     epilog="Other options are passed to grading.py.")
+    parser.add_argument("check", choices=["right", "wrong", "pinned", "class"])
+    parser.add_argument("--lab", action="append", choices=sorted(solutions.BUGS))
+    parser.add_argument("--seeds", default="10")
+    parser.add_argument("--shrink", action="store_true")
+    parser.add_argument("--graders", type=int, default=1, help="how many labs or bugs are graded at once")
+    parser.add_argument("--busy", type=int, default=0, help="how many processes spin meanwhile")
+    options, passed_on = parser.parse_known_args()
+    # Linux shares the processors among sessions, so each gets one. It ends with this program.
+    spin = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: pass"
+    for _ in range(options.busy):
+        subprocess.Popen([sys.executable, "-c", spin], start_new_session=True)
+    results = check(options, passed_on)
+    print(f"{sum(results)} passed, {results.count(False)} failed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,182 @@
+"""Tests the checkers, the generator and the shrinker, without servers."""
+import hashlib
+import os
+import unittest
+
+from bench import ROOT
+
+from checks import LABS, chain, chat, commit, paxos
+from checks.model import Step, Violation
+from checks.scenarios import SCRIPTS, generate
+from checks.shrink import CHECKERS, Shrinker
+
+THREE = "0 start 3 1; 1 start 3 2; 2 start 3 3; "
+REFUSED = "refused"
+
+
+def verdict(lab, history):
+    """Judges steps between semicolons. `-> A | B` gives the replies to a read, and `ID ack X` is a server's."""
+    checker = CHECKERS[lab]()
+    try:
+        for event in history.split("; "):
+            line, _, replies = event.partition(" -> ")
+            step = Step(line)
+            if step.verb == "ack":
+                checker.acknowledge(step.server, step.text)
+            elif not checker.take(step):
+                return REFUSED
+            if step.is_read:
+                checker.observe(step, replies.split(" | "))
+    except Violation as violation:
+        return violation.name + (" unless soon" if violation.grace else "")
+    return None
+
+
+class Checkers(unittest.TestCase):
+    def check(self, lab, beginning, *rows):
+        for history, expected in rows:
+            self.assertEqual((history, verdict(lab, beginning + history)), (history, expected))
+
+    def test_logs_of_the_chat(self):
+        self.check(
+            "chat", THREE + "0 broadcast a; 0 broadcast b; ",
+            ("1 broadcast c; 1 get -> messages c,a,b; 2 get -> messages a,c,b", None),
+            ("0 broadcast b; 1 get -> messages a,b,b", None),
+            ("0 crash; 1 get -> messages a; 2 get -> messages", None),
+            ("0 cut 1; 0 broadcast c; 0 heal 1; 0 broadcast d; 1 get -> messages a,b,d", None),
+            ("0 cut 1; 0 broadcast c; 0 heal 1; 0 broadcast d; 1 get -> messages a,b,c,d", None),
+            ("1 get -> messages ab", "1-no-creation"),
+            ("1 get -> messages a,b,b", "2-no-duplication"),
+            ("1 get -> messages b,a", "3-fifo"),
+            ("1 get -> messages b", "3-fifo"),
+            ("0 crash; 0 start 3 4; 0 broadcast c; 1 get -> messages a,c,b", "4-incarnation-order"),
+            ("0 get -> messages", "5-own-messages unless soon"),
+            ("sleep 1; 0 crash; 1 get -> messages a", "6-validity unless soon"),
+            ("0 crash; 1 get -> messages b", "7-prefix"),
+            ("1 crash; 1 start 3 4; 1 get -> messages a,b", "8-empty-start"),
+            ("1 get -> messages a,b; 1 get -> messages", "9-replies"),
+            ("1 broadcast a", REFUSED),
+            ("1 pause; 1 get", REFUSED))
+
+    def test_views_of_the_chat(self):
+        self.check(
+            "chat", THREE,
+            ("0 cut 1; 0 alive -> alive 0,2; 1 alive -> alive 0,1,2", None),
+            ("0 alive -> alive 1,2,0", "9-replies"),
+            ("1 pause; 0 alive -> alive 0,1,2", "10-completeness unless soon"),
+            ("0 cut 1; 0 cut 2; 0 alive -> alive 0,1", "10-completeness unless soon"),
+            ("0 alive -> alive 0,1", "11-accuracy unless soon"))
+
+    def test_a_link_that_flaps_twice_gets_no_grace(self):
+        checker = chat.ChatChecker()
+        for line in THREE.split("; ")[:2]:
+            checker.take(Step(line))
+        graces = []
+        for _ in range(2):
+            checker.check_view(0, ["0", "1"])
+            with self.assertRaises(Violation) as caught:
+                checker.check_view(0, ["0"])
+            graces.append(caught.exception.grace)
+        self.assertEqual(graces, [chat.LINK_GRACE, 0])
+
+    def test_paxos(self):
+        self.check(
+            "paxos", THREE + "0 msg 1 a; -1 waitForAck 1; 0 ack 1; ",
+            ("1 msg 2 a; 1 get chatLog -> chatLog a,a", None),
+            ("0 crash; 1 get chatLog -> chatLog", None),
+            ("0 cut 1; 0 cut 2; 0 msg 2 b; 0 crash; 0 heal 1; 1 ack 2", None),
+            ("1 ack 7", "validity"),
+            ("1 get chatLog -> chatLog a,z", "validity"),
+            ("1 msg 1 a; 1 get chatLog -> chatLog a,a", "order"),
+            ("0 get chatLog -> chatLog a; 0 msg 0 b; 0 get chatLog -> chatLog b,a", "order"),
+            ("1 msg 2 b; 0 get chatLog -> chatLog a,b; 1 get chatLog -> chatLog b,a", "agreement"),
+            ("0 get chatLog -> chatLog a; 0 get chatLog -> chatLog", "agreement"),
+            ("1 pause; 2 crash; 0 msg 2 b; 0 get chatLog -> chatLog a,b", "agreement"),
+            ("0 cut 1; 0 cut 2; 0 msg 2 b; 0 ack 2", "acknowledged"),
+            ("0 get chatLog -> chatLog a; 1 crash; 1 start 3 4; 1 get chatLog -> chatLog", "durability unless soon"),
+            ("0 msg 2 b; 0 get chatLog -> chatLog a,b; 1 get chatLog -> chatLog a", "alike unless soon"),
+            ("1 crash; 2 crashAfterP1b; 0 msg 2 b; 0 waitForAck 2", REFUSED),
+            ("1 crash; 0 msg 2 b; -1 waitForAck 2", REFUSED))
+
+    def test_commit(self):
+        total_failure = "1 crash; 2 crash; -1 add s b; 0 crash; 1 start 3 4; "
+        self.check(
+            "commit", THREE + "-1 add s a; 0 ack commit; ",
+            ("1 crashAfterVote; -1 add s b; 0 ack abort; 2 get s -> a", None),
+            (total_failure + "-1 add s c; 0 start 3 5; 0 get s -> c; 1 get s -> c", None),
+            ("1 crashAfterVote; -1 add s b; 0 get s -> a; 2 get s -> b", "ac1-agreement unless soon"),
+            ("1 vote NO; -1 delete s; 0 ack commit", "ac3-validity"),
+            ("1 vote NO; -1 add s b; -1 add s c; 0 ack abort", "ac4-non-triviality"),
+            ("0 crashPartialPreCommit 2; -1 add s b; 1 get s -> a", "ac5-termination unless soon"),
+            ("0 crashPartialPreCommit; -1 add s b; 1 get s -> b", "ac5-termination unless soon"),
+            ("2 get s -> NONE", "acknowledged unless soon"),
+            ("2 crash; 2 start 3 4; 2 get s -> NONE", "durability unless soon"),
+            (total_failure + "-1 add s c; 1 ack commit", "last-to-fail"),
+            (total_failure + "1 get s", REFUSED),
+            ("0 cut 1", REFUSED),
+            ("0 crash; 0 start 3 4; 1 crash; 2 crashVoteREQ", REFUSED))
+        self.check(
+            "commit", "vote length; " + THREE,
+            ("0 crash; -1 add s sixsix; 1 ack commit", None),
+            ("-1 add s sixsix; 0 ack commit", "ac3-validity"),
+            ("1 crashBeforeVote; -1 add s a; 0 ack commit", "ac3-validity"))
+
+    def test_chain(self):
+        self.check(
+            "chain", "addReplica 1; addReplica 2; add s a; ",
+            ("crashAfterReceiving 0; delete s; get s -> a; snapshot -> <<add:s:a>><<add:s:a>>", None),
+            ("crashAfterSending 0; delete s; get s -> a", "linearizable unless soon"),
+            ("snapshot -> <<add:s:a>><> | <><>", "update-propagation unless soon"),
+            ("snapshot -> <<add:s:a>><> | <<add:s:a>><<add:s:a>>", "progress unless soon"),
+            ("crash 0; crash 0", REFUSED),
+            ("0 pause", REFUSED))
+
+    def test_the_properties_are_those_of_the_simulator(self):
+        for module, path in ((chain, "chain/checker.rs"), (chat, "chat/judge/property.rs"),
+                             (commit, "commit/checker.rs"), (paxos, "paxos/checker.rs")):
+            with open(os.path.join(ROOT, "sim", "worlds", "src", path), "rb") as source:
+                theirs = source.read().decode("utf-8")
+            names = [value for name, value in vars(module).items()
+                     if name.isupper() and isinstance(value, str) and value.islower()]
+            self.assertTrue(names)
+            self.assertEqual([name for name in names if ': &str = "%s";' % name not in theirs], [])
+
+
+class Generator(unittest.TestCase):
+    def test_every_version_of_python_writes_the_same_scripts(self):
+        text = "\n".join(line for lab in LABS for seed in range(20) for line in generate(lab, seed))
+        self.assertEqual(hashlib.sha256(text.encode("ascii")).hexdigest()[:16], "5dc955bd89134cb3")
+
+    def test_any_ten_seeds_in_a_row_have_every_scenario_and_fault(self):
+        faults = {"chain": {"crash", "crashAfterReceiving", "crashAfterSending"},
+                  "chat": {"crash", "pause", "cut"},
+                  "commit": set(commit.PARTICIPANT_POINTS + commit.COORDINATOR_POINTS),
+                  "paxos": {"crash", "pause", "cut", "crashDecision"}}
+        for lab in LABS:
+            for first in range(0, 100, 13):
+                lines = [line for seed in range(first, first + 10) for line in generate(lab, seed, "length")[1:]]
+                self.assertEqual(len({line for line in lines if line[0] == "#"}), len(SCRIPTS[lab](0).scenarios()))
+                self.assertLessEqual(faults[lab], {Step(line).verb for line in lines})
+
+
+class Shrinking(unittest.TestCase):
+    def shrunk(self, lab, lines, fails):
+        shrinker = Shrinker(lab, lines)
+        for _ in range(6):
+            for candidate in shrinker.candidates(20):
+                steps = [Step(line) for line in shrinker.lines(candidate)]
+                checker = CHECKERS[lab]()
+                self.assertTrue(all(checker.take(step) for step in steps))
+                if fails([step.verb for step in steps]):
+                    shrinker.failed(candidate, len(steps))
+                else:
+                    shrinker.passed(candidate)
+        return [Step(line).verb for line in shrinker.lines(shrinker.best())]
+
+    def test_only_the_cause_and_what_it_needs_are_left(self):
+        verbs = self.shrunk("chat", generate("chat", 6), lambda verbs: "heal" in verbs)
+        self.assertEqual([verb for verb in verbs if verb != "start"], ["cut", "heal", "get"])
+
+    def test_the_rule_for_voting_stays(self):
+        verbs = self.shrunk("commit", generate("commit", 0, "length"), lambda verbs: True)
+        self.assertEqual([verb for verb in verbs if verb != "start"], ["vote", "get"])

@@ -1,0 +1,157 @@
+"""Tests what a teacher needs for a class: generated scripts, saved marks, limits, and cases side by side."""
+import csv
+import io
+import os
+import signal
+import subprocess
+import sys
+import unittest
+
+from bench import Bench, LAB
+
+import pacing
+import solutions
+from test_submissions import needs_sandbox
+
+STUDENT = 'exec "%s" student.py plain "$@"' % sys.executable
+QUICK = ["--connect-after", "0.05"]
+
+
+@needs_sandbox
+class Class(Bench):
+    def setUp(self):
+        Bench.setUp(self)
+        os.mkdir(self.path("cases"))
+        self.case("one", "0 start 1 10000\n0 alive\n", "alive 0\n")
+
+    def case(self, name, script, output):
+        self.write("cases/%s.input" % name, script)
+        self.write("cases/%s.output" % name, output)
+
+    def hand_in(self, name, commands=STUDENT):
+        if not os.path.isdir(self.path("class", name)):
+            os.makedirs(self.path("class", name))
+        with open(os.path.join(LAB, "student.py")) as source:
+            self.write("class/%s/student.py" % name, source.read())
+        self.write("class/%s/process" % name, "#!/bin/sh\n%s\n" % commands, 0o755)
+        return ["--submission", self.path("class", name)]
+
+    def grade(self, arguments):
+        status, out, err = self.run_tool("grading.py", [self.path("cases")] + QUICK + arguments)
+        return status, out + err
+
+    def marks(self):
+        with io.open(self.path("marks.csv"), encoding="utf-8-sig") as source:
+            return [row["points"] for row in csv.DictReader(source)]
+
+    def test_an_interrupted_run_keeps_its_marks_and_goes_on(self):
+        given = self.hand_in("ann") + self.hand_in("bob", "sleep 100") + ["--marks", self.path("marks.csv")]
+        grader = subprocess.Popen([sys.executable, self.path("grading.py"), self.path("cases")] + QUICK + given,
+                                  stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=self.environment())
+        self.assertIn(b"one correct\n", iter(grader.stdout.readline, b""))
+        self.assertEqual(self.marks(), ["1", ""])
+        grader.send_signal(signal.SIGINT)
+        self.assertIn(b"add --resume", grader.communicate()[1])
+        self.assertFalse(os.path.exists(self.path("test_output", "bob", "one.result")))
+        self.hand_in("bob")
+        self.assertIn(b"1 of 2 runs are done already", self.grade(given + ["--resume"])[1])
+        self.assertEqual(self.marks(), ["1", "1"])
+
+    def test_a_verdict_is_kept_only_while_nothing_changes(self):
+        given = self.hand_in("ann") + ["--resume"]
+        for change, done in ((lambda: None, 0), (lambda: None, 1), (lambda: self.hand_in("ann", STUDENT + " "), 0),
+                             (lambda: given.append("--strict"), 0),
+                             (lambda: self.write("test_output/ann/one.result", "{"), 0),
+                             (lambda: self.write("cases/one.output", "alive 1\n"), 0), (lambda: None, 1)):
+            change()
+            status, said = self.grade(given)
+            self.assertIn(b"%d of 1 runs are done" % done, said)
+        self.assertEqual(status, 1)
+        self.assertIn(b"+alive 0", said)
+
+    def test_a_failed_start_is_told_once(self):
+        self.case("two", "1 start 2 10001\n0 start 2 10000\n" + "0 alive\n" * 5, "alive 0,1\n" * 5)
+        for failing in ("true", "[ $1 = 0 ]"):
+            status, said = self.grade(self.hand_in("ann", "%s && echo no settings && exit 1\n%s" % (failing, STUDENT)))
+            self.assertEqual((status, said.count(b"no settings"), said.count(b"not running")), (1, 1, 0), said)
+            self.assertIn(b"a server did not start, as in one", said)
+
+    def test_limits_grow_with_the_grid(self):
+        self.case("one", "".join("%d start 9 1000%d\n" % (i, i) for i in range(9)) + "sleep 500\n0 alive\n", "alive 0\n")
+        given = self.hand_in("ann", "for i in $(seq 60); do sleep 100 & done\n" + STUDENT)
+        self.assertEqual(self.grade(given)[0], 0)
+        self.assertEqual(self.grade(given + ["--processes", "100"])[0], 1)
+
+    def test_a_broadcast_has_a_second_however_short_the_sleep(self):
+        self.hand_in("ann")
+        log = self.master(b"0 start 1 10000\n0 broadcast a\nsleep 1\n0 alive\n",
+                          ["debug", "--servers", self.path("class", "ann")] + QUICK)[2]
+        times = dict((line[12:], float(line[1:10])) for line in log.splitlines() if line.startswith(b"["))
+        self.assertGreater(times[b"0 alive"] - times[b"0 broadcast a"], 0.99)
+
+    def test_a_case_beyond_the_handout_costs_no_point(self):
+        self.case("ours", "0 start 1 10000\n0 alive\n", "alive 7\n")
+        self.write("cases/beyond-handout", "ours only we say so\n")
+        given = self.hand_in("ann")
+        for more, row in (([], b"1/1  1 of 1"), (["--case", "ours"], b"0/1  0 of 0"), (["--all-cases"], b"1 of 2")):
+            self.assertIn(row, self.grade(given + more)[1])
+
+    def test_a_failure_while_the_master_stood_still_runs_again(self):
+        status, said = self.grade(self.hand_in("ann", "kill -STOP $PPID; sleep 0.8; kill -CONT $PPID; exit 1"))
+        self.assertEqual((status, said.count(b"runs again")), (1, 2), said)
+
+    def test_a_checked_script_needs_no_output_but_must_be_fair(self):
+        os.remove(self.path("cases", "one.output"))
+        given = self.hand_in("ann")
+        for step, said in (("0 get chatLog", b'violates validity: server 0 has "a"'), ("0 msg 7 a", b"one correct"),
+                           ("1 crash", b"one not run: one.input: Invalid command: 1 crash")):
+            self.write("cases/one.input", "# check: paxos\n0 start 1 10000\n%s\n" % step)
+            self.assertIn(said, self.grade(given)[1])
+
+    @unittest.skipIf(sys.version_info[0] == 2, "the solutions need Python 3")
+    def test_a_generated_script_fails_shrinks_and_replays(self):
+        self.change("lab/generated.py", "SECONDS = 50", "SECONDS = 0")
+        servers = solutions.hand_in(self.path("ann"), "chat", "first_word_only")
+        status, out, _ = self.run_tool("grading.py", ["--lab=chat", "--seeds=4..5", "--submission", servers] + QUICK)
+        self.assertEqual(status, 1)
+        self.assertIn(b"seed-4 wrong\n    violates 1-no-creation", out)
+        with open(self.path("test_output", "ann", "seed-4.input"), "rb") as source:
+            script = source.read()
+        self.assertLessEqual(len(script.splitlines()), 15)
+        status, _, err = self.master(script, ["--servers", servers, "--cuts"] + QUICK, CHATROOM_HOST="127.0.0.1")
+        self.assertEqual(status, 1)
+        self.assertIn(b"line %d violates 1-no-creation" % len(script.splitlines()), err)
+
+    def test_wrong_options_for_seeds(self):
+        for given, said in (("--seeds 3", b"needs --lab"), ("--seeds 3 --lab ovid", b"needs --lab"),
+                            ("--seeds 5..5 --lab chat", b"'5..5': expected"), ("x --seeds 1 --lab chat", b"no folder")):
+            status, _, err = self.run_tool("grading.py", given.split())
+            self.assertEqual(status, 2)
+            self.assertIn(said, err)
+
+
+class Pacing(unittest.TestCase):
+    def admitted(self, queue, turns=None):
+        """Returns the turns that run after a while on two cores, if so many cases make a run queue of `queue`."""
+        admission = pacing.Admission(40, 2)
+        admission.waiting = turns or [pacing.Turn(False) for _ in range(100)]
+        for _ in range(200):
+            admission.tick(queue(len(admission.running)))
+        return admission.running
+
+    def test_idle_cases_fill_the_machine_whatever_else_runs(self):
+        for background in (0, 4):
+            running = self.admitted(lambda _: background)
+            self.assertEqual([turn.was_crowded for turn in running], [False] * 40)
+
+    def test_servers_that_spin_keep_others_waiting(self):
+        self.assertLessEqual(len(self.admitted(lambda cases: 3 * cases)), 4)
+
+    def test_those_beside_a_late_overload_are_told(self):
+        running = self.admitted(lambda cases: 50 if cases > 10 else 0)
+        self.assertEqual([turn.was_crowded for turn in running], [True] * 11)
+
+    def test_a_turn_alone_waits_for_others_and_is_not_overtaken(self):
+        for kinds in ([True, False], [False, True, False]):
+            turns = [pacing.Turn(alone) for alone in kinds]
+            self.assertEqual(self.admitted(lambda _: 0, list(turns)), turns[:1])
