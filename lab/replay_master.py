@@ -113,6 +113,9 @@ class Watched(Master):
         self.page.update()
         self.page.record(b"step", (), step)
         self.print_line(step)
+        if command.verb == "cut" and not self.relays:
+            self.aborted = True     # the rest would show another run than the script's
+            raise master.LabError(b"links cannot be cut here", "see the warning at the start")
 
     def spawn(self, command):   # type: (Command) -> Server
         """A server prints to our standard error, which is a pipe of its own meanwhile."""

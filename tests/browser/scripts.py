@@ -9,6 +9,7 @@ import sys
 import tempfile
 import unittest
 import urllib.request
+from unittest import mock
 
 from driver import TIMEOUT, Browser
 from up import BINARY, SHOTS, Grid, ask, until
@@ -126,6 +127,13 @@ class OurServers(unittest.TestCase):
         replay = Replay("vote length; 0 start 1 10000; -1 add song longer; -1 pause").read()
         self.assertIn((0, "ack abort"), replay.events("reply"))
         self.assertEqual(replay.statuses(), [(STOPPED, 1)])
+
+    def test_a_cut_that_is_impossible_ends_the_script(self):
+        hooks = new_folder()
+        (hooks / "sitecustomize.py").write_text("import ctypes\nctypes.CDLL.unshare = None\n")
+        with mock.patch.dict(os.environ, PYTHONPATH=str(hooks)):
+            replay = Replay("0 cut 1; 0 start 2 10000").read()
+        self.assertEqual(replay.events("done"), [(-1, "line 1: 0 cut 1"), (-1, "the script has failed")])
 
 
 class StudentsServers(unittest.TestCase):
