@@ -41,6 +41,8 @@ pub(super) fn states_between<'a>(
     let maker = |version: &Version| Some(&history.deliveries[version.made_by?]);
     let has_replied = |version: &Version| {
         let call = maker(version).map(|maker| &maker.task.call);
+        // A query's reply proves no commit: another attempt of it may join the mailbox much later.
+        let call = call.filter(|call| call.target.handler != PEEK);
         history.requests.iter().any(|request| {
             request.replied_at <= from
                 && Some(&request.made.call) == call
