@@ -25,6 +25,7 @@ if MYPY:
 
 WIDTH = 20          # candidates in a round of shrinking
 ROUNDS = 6
+ATTEMPTS = 3        # of a candidate that fails while the machine stands still
 SHORT = 15          # once a script has no more lines,
 SECONDS = 50        # no round begins that would end later than this after the first began
 
@@ -106,9 +107,13 @@ class Counterexamples(object):
     def run_together(self, case, scripts, stopping):
         # type: (grading.Case, list[list[str]], threading.Event) -> list[grading.Case]
         def run(trial, _):      # type: (grading.Case, threading.Event) -> None
-            with self.pacer.turn(stopping):
-                if not stopping.is_set():
-                    trial.attempt(self.addresses, stopping)
+            for _attempt in range(ATTEMPTS):
+                trial.reset()
+                with self.pacer.turn(stopping):
+                    if not stopping.is_set():
+                        trial.attempt(self.addresses, stopping)
+                if not (trial.violation and trial.stalled):
+                    return
 
         folder = tempfile.mkdtemp(prefix="shrinking-", dir=case.kept)
         try:

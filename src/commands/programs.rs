@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 const HINT: &str = "the directory needs a program `process`, which gets the arguments ID N PORT, \
                     and may have a program `build`";
@@ -18,8 +18,7 @@ pub(super) fn build(directory: &Path) -> Result<PathBuf, Failure> {
     let (build, process) = (root.join("build"), root.join("process"));
     if build.exists() {
         check(&build).map_err(|why| denied(&build, &why))?;
-        let status = Command::new(&build).current_dir(&root).status();
-        let status = status.map_err(|e| denied(&build, &e.to_string()))?;
+        let status = run(&build, &root).map_err(|e| denied(&build, &e.to_string()))?;
         if !status.success() {
             return Err(denied(&build, &format!("failed with {status}")));
         }
@@ -33,8 +32,15 @@ pub(super) fn remove_files(root: &Path) {
     let stopall = root.join("stopall");
     if stopall.exists() {
         // If this fails, the servers start with their old state.
-        let _ = Command::new(stopall).current_dir(root).status();
+        let _ = run(&stopall, root);
     }
+}
+
+/// Runs a program as the courses' masters do: a shell takes a text without `#!` for a script.
+fn run(program: &Path, root: &Path) -> io::Result<ExitStatus> {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", "exec \"$0\""]).arg(program);
+    shell.current_dir(root).status()
 }
 
 /// Checks that a program is executable and has no CR LF after `#!`. The system's errors for these

@@ -145,7 +145,8 @@ class StudentsServers(unittest.TestCase):
                           hand_in(new_folder(), "chat", "first_word_only"))
         cls.chain = Replay("# check: chain; addReplica 10000; addReplica 10001; add song url1; get song",
                            hand_in(new_folder(), "chain"))
-        cls.udp = Replay(two + "0 broadcast hello; 1 get; 0 get", submission(process="#!" + sys.executable + UDP_SERVER))
+        cls.udp = Replay(two + "0 broadcast hello; 1 get; 0 get",
+                         submission(build="", process="#!" + sys.executable + UDP_SERVER))
 
     def test_a_counterexample_can_be_rewound(self):
         self.chat.read()

@@ -3,7 +3,7 @@
 
 right   our own servers and the solutions in Python pass every script
 wrong   each planted bug fails a script; with --shrink, prints the size and time of its counterexample
-pinned  each planted bug fails the script that is known to show it
+pinned  planted bugs fail the scripts that are known to show them
 class   times a class of 30 on 19 written cases
 """
 import argparse
@@ -21,7 +21,16 @@ import grading
 import handout
 import solutions
 
+# Five bugs for each lab that depend on no race, each with a seed that shows it early.
 PINNED = {
+    "chain": {"stable_history_not_copied": 0, "delete_not_applied": 4, "ack_not_passed_on": 1, "no_resending": 0,
+              "new_tail_does_not_ack": 2},
+    "chat": {"dials_once": 1, "no_timeout": 2, "suspected_for_good": 6, "queues_for_the_dead": 1,
+             "equal_texts_dropped": 4},
+    "commit": {"own_vote_ignored": 0, "no_catching_up": 6, "missing_vote_is_yes": 2, "committable_aborts": 1,
+               "last_to_fail_not_awaited": 3},
+    "paxos": {"no_catching_up": 7, "nothing_on_disk": 4, "half_is_a_majority": 0, "known_id_proposed_again": 2,
+              "accepted_values_ignored": 8},
 }
 # Only the scripts with this rule for voting have `crashBeforeVote`.
 OPTIONS = {"missing_vote_is_yes": ["--vote=length"]}

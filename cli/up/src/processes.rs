@@ -57,6 +57,9 @@ impl Grid {
         command.args([id, self.n(), port.into()].map(|n| n.to_string()));
         if let Source::Started(started) = &self.settings.source {
             command.args(options(started, protocol, base));
+        } else if protocol != Protocol::Chat {
+            // As under the lab's master, so that one `process` can serve several labs.
+            command.env("CHATROOM_PROTOCOL", protocol.word());
         }
         // Only this program should get a Ctrl-C. It then ends the servers.
         command.process_group(0);
