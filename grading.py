@@ -60,7 +60,7 @@ correct.
 
 --seeds runs generated scripts instead, which are judged by the lab's properties.
 A failing one is shrunk, and kept as seed-K.input. Such a script begins with
-`# check: LAB`, and is a case without NAME.output.
+`# check: LAB`, and is a case that needs no NAME.output.
 
 --submission grades other servers, in any language. Each case then runs in
 separate Linux namespaces, as docs/labs/MARKING.md in Chatroom's source describes.
@@ -155,7 +155,7 @@ class Case(object):
         """Notes that the verdict is final, for --fail-fast and --resume, which only submissions have."""
 
     def is_checked(self):
-        return checks.checked_lab(self.read(".input") or b"") is not None
+        return checks.named_lab(self.read(".input") or b"") in checks.LABS
 
     def read(self, ending):
         """Returns the text of a file of this case, or None if there is no such file."""
@@ -253,7 +253,7 @@ class Case(object):
         if told.violation:
             self.faults.append(u"violates %s: %s" % (told.violation.name, told.violation.detail))
             err = re.sub(b"(?m)^(line [0-9]+|the script) violates .*", b"", err)
-        elif expected is None and self.is_checked():
+        elif self.is_checked():
             if status != 0:
                 self.faults.append("the script did not run to its end")
         elif expected is None:
@@ -346,6 +346,7 @@ def run_all(items, jobs, run, done=lambda item: None):
     """
     stopping, lock = threading.Event(), threading.Lock()
     ended = [threading.Event() for _ in items]
+    failures = []
     pending = iter(list(zip(items, ended)))
 
     def work():
@@ -356,6 +357,8 @@ def run_all(items, jobs, run, done=lambda item: None):
                 return
             try:
                 run(item, stopping)
+            except (Exception, SystemExit) as error:
+                failures.append(error)
             finally:
                 event.set()
 
@@ -367,6 +370,8 @@ def run_all(items, jobs, run, done=lambda item: None):
         for item, event in zip(items, ended):
             while not event.wait(0.5):
                 pass    # a wait without a timeout would block Ctrl-C under Python 2
+            if failures:
+                raise failures[0]
             done(item)
     except BaseException:
         # Each thread now ends its master, which ends its servers.
@@ -654,4 +659,7 @@ def main(argv):
 if __name__ == "__main__":
     as_init()
     with installed.RewordedExit():
-        sys.exit(main(sys.argv[1:]))
+        try:
+            sys.exit(main(sys.argv[1:]))
+        except EnvironmentError as failure:
+            sys.exit("grading.py: %s" % failure)

@@ -23,6 +23,7 @@ MYPY = False
 if MYPY:
     from argparse import Namespace
 
+FOLDER = "generated"
 WIDTH = 20          # candidates in a round of shrinking
 ROUNDS = 6
 ATTEMPTS = 3        # of a candidate that fails while the machine stands still
@@ -37,7 +38,7 @@ def write_lines(path, lines):   # type: (str, list[str]) -> None
 
 def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     """Makes a folder of the scripts the folder of the cases. Returns their names."""
-    options.dir = os.path.join(kept, "generated-" + options.lab)
+    options.dir = os.path.join(kept, FOLDER, options.lab)
     grading.make_folder(options.dir)
     names = ["seed-%d" % seed for seed in options.seeds]
     vote = options.vote or os.environ.get("CHATROOM_VOTE")
@@ -62,15 +63,15 @@ class Counterexamples(object):
         if not case.violation:
             return
         lines = case.read(".input").decode("ascii").splitlines()[:case.violation.line or None]
+        write_lines(path, lines)
         if case.options.no_shrink or not case.violation.line or case.failed_start:
-            write_lines(path, lines)
             return
         first = self.first.setdefault((case.servers(), case.violation.name), case)
         if first is not case:
-            write_lines(path, lines)
             case.faults.append("%s has a counterexample for this property" % first.label)
             case.stderr = []
             return
+        grading.print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
         smaller, trial = self.shrink(case, lines, stopping)
         write_lines(path, smaller)
         if trial is case:

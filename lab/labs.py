@@ -10,6 +10,7 @@ import re
 import select
 import socket
 import stat
+import sys
 
 import checks
 import master
@@ -175,7 +176,8 @@ class Commit(Master):
         """Handles what has arrived, and waits until no acknowledgement is outstanding."""
         self.wait_for(lambda: now() >= self.settled_at)
         while self.receive(now()):
-            pass
+            if now() >= self.deadline:      # a server may never stop sending
+                raise TimedOut()
         self.wait_for(lambda: not self.awaits_ack)
 
     def settle(self, seconds):
@@ -325,8 +327,11 @@ def lab_of(script):
 def choose(options, script):
     """Returns the class of the lab, which follows from the options, the environment, or the
     commands of the script that were read in advance."""
-    checked = checks.checked_lab(script)
-    if checked:
+    checked = checks.named_lab(script)
+    if checked and checked not in checks.LABS:
+        print("warning: `# check: %s` checks nothing: expected one of %s" % (checked, ", ".join(checks.LABS)),
+              file=sys.stderr)
+    elif checked:
         from checks.masters import MASTERS
         return MASTERS[checked]
     given = options.lab or os.environ.get("CHATROOM_PROTOCOL")

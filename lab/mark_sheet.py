@@ -16,22 +16,22 @@ REST = 20   # writing takes at most about a twentieth of the time, however large
 
 
 class MarkSheet(object):
-    """The results so far, which come submission by submission."""
+    """The files, and a function that returns the results so far."""
 
-    def __init__(self, submissions, points, options):   # type: (list[Submission], dict[str, float], Namespace) -> None
+    def __init__(self, submissions, points, options, results):
+        # type: (list[Submission], dict[str, float], Namespace, Callable[[], list[Result]]) -> None
         self.submissions = submissions
         self.points = points
-        self.results = []   # type: list[Result]
+        self.results = results
         self.next_save = 0.0
         self.files = [(path, self.write_report)
                       for path in options.report]   # type: list[tuple[str, Callable[[str], None]]]
         if options.marks:
             self.files.append((options.marks, self.write_marks))
 
-    def add(self, result):      # type: (Result) -> None
-        self.results.append(result)
+    def update(self):   # type: () -> None
         began = now()
-        if len(self.results) % len(self.points) == 0 and began >= self.next_save:
+        if began >= self.next_save:
             self.save_so_far()
             self.next_save = began + REST * (now() - began)
 
@@ -39,10 +39,10 @@ class MarkSheet(object):
         cases = len(self.points)
         return [total if total.cases == cases else
                 total._replace(points=None, of=sum(self.points.values()), cases=cases, note="no mark: not finished")
-                for total in reports.totals(self.submissions, self.results)]
+                for total in reports.totals(self.submissions, self.results())]
 
     def write_report(self, path):   # type: (str) -> None
-        reports.write(path, self.results)
+        reports.write(path, self.results())
 
     def write_marks(self, path):    # type: (str) -> None
         reports.write_marks(path, [total for total in self.totals() if not total.submission.is_reference])
@@ -54,7 +54,7 @@ class MarkSheet(object):
     def save_so_far(self):      # type: () -> None
         """Replaces each file in one step, since the grader may be killed. A pipe or a link is written only at
         the end, which also reports a folder that cannot be written."""
-        for path, write in self.files if self.results else []:
+        for path, write in self.files if self.results() else []:
             folder, name = os.path.split(os.path.abspath(path))
             is_plain = not os.path.lexists(path) or os.path.isfile(path) and not os.path.islink(path)
             if not is_plain or not os.access(folder, os.W_OK):

@@ -39,10 +39,12 @@ def run_cases(cases, options, done):
             if case.faults and is_doubtful and not stopping.is_set():
                 grading.print_text("grading.py: the machine was overloaded, so %s runs again" % case.label, 2)
                 is_doubtful = attempt(case, stopping, alone)
-        if options.seeds and not stopping.is_set():
+        if stopping.is_set():
+            return
+        case.conclude()
+        if options.seeds:
             counterexamples.explain(case, stopping)
-        if not stopping.is_set():
-            case.conclude()
+            case.conclude()     # now with its counterexample
 
     with pacer:
         grading.run_all(cases, options.jobs or most, run, done)

@@ -33,8 +33,11 @@ def described(path):    # type: (str) -> bytes
 
 
 def save(path, key, run):   # type: (str, str, object) -> None
-    with open(path, "w") as out:
-        json.dump({key: [getattr(run, name) for name in FIELDS]}, out)
+    try:
+        with open(path, "w") as out:
+            json.dump({key: [getattr(run, name) for name in FIELDS]}, out)
+    except EnvironmentError as error:
+        raise OSError(error.errno, error.strerror, path)    # a failed write names no file
 
 
 def restore(path, key, run):    # type: (str, str, object) -> bool

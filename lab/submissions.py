@@ -15,6 +15,7 @@ import sys
 import tempfile
 import threading
 
+import generated
 import handed_in
 import pacing
 import runner
@@ -190,6 +191,7 @@ class SubmissionCase(Case):
         self.seconds = 0.0
         self.copied = None      # the copy of its configuration
         self.is_trial = False   # it runs for shrinking
+        self.is_final = False
         self.saved = os.path.join(kept, name + ".result")
 
     def trial(self, name, folder):
@@ -212,12 +214,17 @@ class SubmissionCase(Case):
         return saved_runs.digest(files + [raw(repr(settings))])
 
     def conclude(self):
+        self.is_final = True
         self.submission.failed |= bool(self.faults)
         if self.starts_servers() and not (self.skipped or self.unmarked):
             saved_runs.save(self.saved, self.key(), self)
 
     def restore(self):
         self.restored = os.path.exists(self.saved) and saved_runs.restore(self.saved, self.key(), self)
+        if self.faults and self.options.seeds and self.options.case:    # it is named in order to be shrunk
+            self.restored = False
+            self.reset()
+        self.is_final = self.restored
         self.submission.failed |= bool(self.faults)
 
     def limits(self):
@@ -284,12 +291,12 @@ class SubmissionCase(Case):
         Case.judge(self, status, out, err, told)
         invalid = [line for line in told.errors if line.startswith(b"Invalid command: ")]
         if invalid and self.faults and self.read(".errors") is None:
-            raise NotRun(u"%s.input: %s" % (self.label, shown(invalid[0])))
+            raise NotRun(u"%s.input: %s" % (self.label, self.cause if self.is_checked() else shown(invalid[0])))
 
     def fault_of_case(self):
         """Returns why no server can pass this case, or None."""
         expected = self.read(".output")
-        if expected is None and self.is_checked():
+        if self.is_checked():
             return None
         if expected is None:
             return u"%s.output is missing beside %s.input" % (self.label, self.label)
@@ -391,8 +398,8 @@ def mark(cases, kept, options):
     """Marks every submission by every case. Returns the exit status."""
     paths = handed_in.find(options.submission)
     parts = names(paths)
-    folders = kept_folders(kept, [REFERENCE] + parts)
-    submissions = [Submission(*each + (options,)) for each in zip(parts, paths, folders[1:])]
+    folders = kept_folders(kept, [REFERENCE, generated.FOLDER] + parts)
+    submissions = [Submission(*each + (options,)) for each in zip(parts, paths, folders[2:])]
     if options.reference:
         submissions.insert(0, Submission(REFERENCE, HERE, folders[0], options))
         submissions[0].is_reference = True
@@ -401,7 +408,11 @@ def mark(cases, kept, options):
     points.update(dict.fromkeys(options.without_points, 0))
     planned = plan(submissions, cases, options)
     unfinished = set(run.submission for runs in planned for run in runs if not run.restored)
-    sheet = MarkSheet(submissions, points, options)
+
+    def final_results():
+        return [Result(runs, points[runs[0].name]) for runs in planned if all(run.is_final for run in runs)]
+
+    sheet = MarkSheet(submissions, points, options, final_results)
     scratch = os.path.realpath(tempfile.mkdtemp(prefix="grading-"))
     hidden = [options.dir, kept, scratch] + around(paths)
     try:
@@ -410,13 +421,13 @@ def mark(cases, kept, options):
         run_all([each for each in submissions if each in unfinished], options.jobs or min(BUILDS, pacing.cores()),
                 lambda submission, _: submission.prepare(scratch))
         run_cases(planned, points, options, sheet)
-    except SystemExit:
+    except (SystemExit, EnvironmentError):
         sheet.save_so_far()
         print_text(u"grading.py: interrupted: add --resume to go on from the verdicts in %s/" % label(kept), 2)
         raise
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
-    results = sheet.results
+    results = final_results()
     summary(sheet.totals())
     sheet.save()
     own = [result for result in results if not result.submission.is_reference]
@@ -474,7 +485,7 @@ def show_failed_start(result):
 
 def run_cases(planned, points, options, sheet):
     """Runs all cases, and reports each one when all its runs are done."""
-    results, reference = sheet.results, {}
+    results, reference = [], {}
 
     def done(case):
         runs = planned[len(results)]
@@ -482,7 +493,9 @@ def run_cases(planned, points, options, sheet):
             return
         result = Result(runs, points[case.name])
         first = not results or results[-1].submission is not result.submission
-        sheet.add(result)
+        results.append(result)
+        if len(results) % len(points) == 0:
+            sheet.update()
         if result.submission.is_reference:
             reference[case.name] = result.verdict
         if first:

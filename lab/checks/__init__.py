@@ -16,7 +16,7 @@ def header(lab):    # type: (str) -> str
     return "# check: " + lab
 
 
-def checked_lab(script):    # type: (bytes) -> str | None
-    """Returns the lab by whose properties a script asks to be judged, or None."""
-    found = re.match(br"\s*# check: ([a-z]+)[ \t\r]*(\n|\Z)", script)
-    return next((lab for lab in LABS if found and found.group(1) == lab.encode("ascii")), None)
+def named_lab(script):      # type: (bytes) -> str | None
+    """Returns the word after `# check:` in a script's first line, or None."""
+    found = re.match(br"(?i)\s*# *check: *([a-z]+)[ \t\r]*(\n|\Z)", script)
+    return str(found.group(1).lower().decode("ascii")) if found else None

@@ -36,6 +36,7 @@ class Transaction(object):
         self.song = step.words[0]
         self.urls = {"abort": old_urls, "commit": {step.words[1] if step.verb == "add" else NONE}}
         self.outcomes = outcomes
+        self.is_held = False    # its `ack` waits for the last server to fail
 
     def expected_urls(self):    # type: () -> Expected
         outcomes = self.outcomes
@@ -62,7 +63,14 @@ class CommitChecker(Checker):
         self.recent = set()         # type: set[int]
         self.is_blocked = False     # all servers have failed, and some of those are not back
 
+    def addressed(self, step):      # type: (Step) -> Step
+        """Returns a step with the id in place of -1, where that is known and matters."""
+        if step.line.startswith("-1") and step.verb not in ("add", "delete") and self.coordinator is not None:
+            return Step("%d %s %s" % (self.coordinator, step.verb, step.text))
+        return step
+
     def allows(self, step):     # type: (Step) -> bool
+        step = self.addressed(step)
         if step.verb == "sleep":
             return True
         if step.verb == "vote" and step.server < 0:
@@ -99,6 +107,7 @@ class CommitChecker(Checker):
         return step.verb in PARTICIPANT_POINTS and is_known and len(staying) > 1
 
     def apply(self, step):      # type: (Step) -> None
+        step = self.addressed(step)
         Checker.apply(self, step)
         if step.verb == "vote" and step.server < 0:
             self.votes_by_length = step.words == ["length"]
@@ -129,6 +138,7 @@ class CommitChecker(Checker):
         song = step.words[0]
         self.reaches_points = len(self.armed) == 1 and not self.objectors(step) and not self.is_void(step)
         self.transaction = Transaction(step, self.expected(song).values, self.outcomes(step))
+        self.transaction.is_held = self.is_blocked
         self.playlist[song] = self.transaction.expected_urls()
         self.witnesses[song] = set(self.up)
         if not self.is_blocked:
@@ -171,6 +181,9 @@ class CommitChecker(Checker):
         transaction = self.transaction
         if transaction is None or outcome not in transaction.urls:
             return      # the courses' masters do not read the outcome
+        if self.previous.verb not in ("add", "delete") and not transaction.is_held:
+            return      # a server that recovers may repeat an older one
+        transaction.is_held = False
         claim = "server %d says `ack %s`" % (server, outcome)
         if outcome == "commit" and self.is_blocked and self.previous.verb == "add":
             raise Violation(LAST_TO_FAIL, claim + " after a total failure, before the last server to fail is back")
@@ -180,6 +193,7 @@ class CommitChecker(Checker):
         self.playlist[transaction.song] = transaction.expected_urls()
 
     def observe(self, step, replies):   # type: (Step, list[str]) -> None
+        step = self.addressed(step)
         song = step.words[0]
         url = replies[0]
         expected = self.expected(song)

@@ -31,6 +31,10 @@ def decoded(data):      # type: (bytes) -> str
     return data.decode("utf-8", "replace")
 
 
+class Uncheckable(LabError):
+    """A line that is valid, but not at this place of a checked script."""
+
+
 class Checked(Master):
     """What the four labs share."""
 
@@ -65,15 +69,22 @@ class Checked(Master):
 
     def before(self, command):      # type: (Command) -> None
         self.step = Step(decoded(self.line))
+        if self.step.line.encode("utf-8") != self.line:
+            raise Uncheckable(b"Invalid command: " + self.line, "expected UTF-8")
+        if command.port and any(server.address[1] == command.port for server in self.running()):
+            raise Uncheckable(b"Invalid command: " + self.line, "a running server has this port")
         if not self.checker.allows(self.step):
-            raise LabError(b"Invalid command: " + self.line,
-                           "the lab does not say what correct servers do with it here: remove it, or `# check`")
+            raise Uncheckable(b"Invalid command: " + self.line,
+                              "the checker can't tell what correct servers do with it here: remove it, or `# check`")
         if command.verb not in ("sleep", "start", "add_replica"):   # these have their own limits
             self.deadline = min(self.end_of_run, now() + STEP_LIMIT)
         super(Checked, self).before(command)
         self.await_turn(self.step)
         self.check_running()
         self.checker.apply(self.step)
+
+    def advice(self, line, error):      # type: (bytes, LabError) -> object
+        return error.hint if isinstance(error, Uncheckable) else super(Checked, self).advice(line, error)
 
     def await_turn(self, step):     # type: (Step) -> None
         """Waits for what the checker takes for granted at this step."""
@@ -123,6 +134,9 @@ class Checked(Master):
     def fail(self, message, hint="", status=1):     # type: (bytes | str, str, int) -> None
         """Any error that is not the script's or the master's own is a violation."""
         text = texts.shown(texts.raw(message))
+        if self.signals.ignoring:       # the script is over, and ./stopall is no part of it
+            self.print_stderr(message)
+            return
         if self.journal.has_failure or text.startswith(("Invalid command: ", "Invalid pid: ", "Invalid port: ")):
             self.has_failed = True
             super(Checked, self).fail(message, hint, status)
@@ -223,7 +237,9 @@ class CheckedPaxos(Checked, Paxos):
         self.read(super(CheckedPaxos, self).chat_log, command)
 
     def msg(self, command):     # type: (Command) -> None
-        self.sent[command.text.split()[1]] = command.text + b"\n"
+        number = command.text.split()[1]
+        self.sent[number] = command.text + b"\n"
+        self.acknowledged.discard(number)   # a repeat must be acknowledged again
         try:
             Paxos.msg(self, command)
         except LabError:
@@ -254,13 +270,13 @@ class CheckedCommit(Checked, Commit):
     def handle_line(self, server, line):    # type: (Server, bytes) -> None
         Commit.handle_line(self, server, line)
         words = decoded(line).split()
-        if words[1:] and words[0] == "ack" and self.commit.previous.verb in ("add", "delete"):
+        if words[1:] and words[0] == "ack":
             self.commit.acknowledge(server.pid, words[1])
 
     def await_turn(self, step):     # type: (Step) -> None
         self.idle(self.settled_at - now())
         expected = self.commit.coordinator
-        if expected is None or step.verb in ("start", "crash", "get", "sleep"):
+        if expected is None or step.verb == "sleep" or step.server >= 0 and step.verb in ("start", "crash", "get"):
             return
         self.target(-1)
         if not self.wait_until(lambda: self.coordinator == expected, self.limit(SETTLE)):

@@ -73,7 +73,9 @@ class PaxosChecker(Checker):
         if step.verb == "msg" and step.words[0] not in self.messages:
             self.messages[step.words[0]] = Message(step.words[1], self.era, self.complete)
             is_calm = self.caught_up or self.era == len(self.starts)
-            self.messages[step.words[0]].is_safe = is_calm and step.server in self.majority()
+            self.messages[step.words[0]].is_safe = is_calm
+        if step.verb == "msg":
+            self.messages[step.words[0]].is_safe &= step.server in self.majority()
         if step.verb in ("msg", "waitForAck"):
             message = self.messages[step.words[0]]
             message.witnesses |= {step.server} & self.up

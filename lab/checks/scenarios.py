@@ -25,8 +25,6 @@ WORDS = ("amber", "birch", "cedar", "dune", "ember", "fjord", "grove", "heath", 
 class Script(object):
     """A script that is being written."""
 
-    length = 3      # in scenarios
-
     def __init__(self, seed, checker):      # type: (int, Checker) -> None
         self.seed = seed
         self.random = random.Random(seed)
@@ -41,14 +39,24 @@ class Script(object):
     def begin(self):    # type: () -> None
         raise NotImplementedError
 
+    def first_scenario(self):   # type: () -> Callable[[], None]
+        return self.scenarios()[self.seed % len(self.scenarios())]
+
     def write(self):    # type: () -> list[str]
-        others = self.scenarios()
-        first = others.pop(self.seed % len(others))
+        first = self.first_scenario()
+        others = [scenario for scenario in self.scenarios() if scenario != first]
         self.begin()
-        for scenario in [first] + self.shuffled(others)[:self.length - 1]:
-            self.lines.append("# " + scenario.__name__.replace("_", " "))
-            scenario()
+        self.play(first)
+        for scenario in self.sequels(others):
+            self.play(scenario)
         return self.lines
+
+    def sequels(self, others):      # type: (list[Callable[[], None]]) -> list[Callable[[], None]]
+        return self.shuffled(others)[:2]
+
+    def play(self, scenario):   # type: (Callable[[], None]) -> None
+        self.lines.append("# " + scenario.__name__.replace("_", " "))
+        scenario()
 
     # Only `random()` gives the same numbers in every version of Python.
 
@@ -131,7 +139,7 @@ class ChatScript(Script):
     def awkward_texts(self):    # type: () -> None
         sender = self.servers()[0]
         twice = self.word()
-        for text in ("%s and %s" % (self.word(), self.word()), twice, twice, "get alive broadcast " + self.word(),
+        for text in ("%s and  %s" % (self.word(), self.word()), twice, twice, "get alive broadcast " + self.word(),
                      "%s: is 1-0 ok?" % self.word()):
             self.do(sender, "broadcast", text)
         self.everyone("get")
@@ -190,20 +198,26 @@ class ChatScript(Script):
 
 
 class PaxosScript(Script):
-    length = 2
-
     def __init__(self, seed):   # type: (int) -> None
         Script.__init__(self, seed, PaxosChecker())
         self.numbers = self.shuffled(range(100))
+        self.leader = 0     # a guess: many solutions let the lowest id lead, and some the highest
 
     def scenarios(self):    # type: () -> list[Callable[[], None]]
-        return [self.isolated_proposer, self.even_split, self.rivals_and_repeats, self.decision_that_nobody_hears,
-                self.restart_of_all, self.paused_proposer, self.crash_in_a_phase, self.too_few_survivors,
+        return [self.isolated_proposer, self.even_split, self.decision_that_one_hears, self.decision_that_nobody_hears,
+                self.crash_in_a_phase, self.paused_proposer, self.two_accepted_values, self.too_few_survivors,
                 self.acceptor_with_a_secret, self.changing_majorities]
 
+    def sequels(self, others):      # type: (list[Callable[[], None]]) -> list[Callable[[], None]]
+        """Ten scenarios are too few for Paxos, so ten seeds also have all of these, for the other guess."""
+        self.leader = self.size - 1
+        sequels = [self.decision_that_one_hears, self.restart_of_all, self.rivals_and_repeats, self.isolated_proposer,
+                   self.acceptor_with_a_secret]
+        return [sequels[(self.seed + self.seed // 10) % len(sequels)]]
+
     def begin(self):    # type: () -> None
-        # The scenarios 1 and 7 are about halves.
-        self.size = 4 if self.seed % 10 in (1, 7) else self.pick([3, 3, 3, 3, 5])
+        sizes = {self.even_split: 4, self.too_few_survivors: 4, self.two_accepted_values: 3}
+        self.size = sizes.get(self.first_scenario()) or self.pick([3, 3, 3, 3, 5])
         self.start(*range(self.size))
 
     def propose(self, server, word=None):   # type: (int, str | None) -> int
@@ -222,9 +236,8 @@ class PaxosScript(Script):
         self.everyone("get chatLog")
 
     def sides(self):    # type: () -> tuple[list[int], list[int]]
-        """Returns a minority and a bare majority. Many solutions let an outer id lead, so that comes first."""
-        first = self.pick([0, 0, self.size - 1])
-        servers = [first] + [server for server in self.servers() if server != first]
+        """Returns a minority that begins with the likely leader, and a bare majority."""
+        servers = [self.leader] + [server for server in self.servers() if server != self.leader]
         return servers[:(self.size - 1) // 2], servers[(self.size - 1) // 2:]
 
     def stall(self, *servers):      # type: (*int) -> None
@@ -258,6 +271,7 @@ class PaxosScript(Script):
         self.do(other, "msg", number, word)
         self.do(one, "waitForAck", number)
         self.each([one, other], "msg", number, word)
+        self.do(other, "waitForAck", number)
         self.do(other, "waitForAck", self.propose(other, word))
         self.everyone("get chatLog")
         for _ in range(2):
@@ -277,6 +291,38 @@ class PaxosScript(Script):
         self.compare(many[0])
         self.start(few[0])
         self.compare(many[-1])
+
+    def decision_that_one_hears(self):      # type: () -> None
+        """The next majority meets the last one only in a leader that has not told itself."""
+        few, many = self.sides()
+        absent = many[:len(few)]
+        listener = many[-1]
+        self.each(absent, "crash")
+        self.crash_while_proposing(self.leader, "crashDecision", listener)
+        self.do(listener, "get chatLog")
+        others = sorted(self.checker.up - {listener})
+        self.everyone("crash")
+        self.start(*absent + others + [self.leader])
+        self.compare(absent[0])
+        self.start(listener)
+        self.do(listener, "get chatLog")
+
+    def two_accepted_values(self):      # type: () -> None
+        """A leader finds two values for one slot, of which the later one was decided."""
+        (first,), (second, third) = self.sides()
+        self.do(second, "crashAfterP2b")
+        self.crash_while_proposing(first, "crashP2a", second)
+        self.do(second, "crash")
+        self.start(first)
+        self.do(first, "crashAfterP2b")
+        self.propose(third)
+        self.do("sleep", 1000)
+        self.do(first, "crash")
+        self.do(third, "get chatLog")
+        self.do(third, "crash")
+        self.start(first, second)
+        self.compare(second)
+        self.start(third)
 
     def crash_in_a_phase(self):     # type: () -> None
         few, many = self.sides()
@@ -348,8 +394,6 @@ class PaxosScript(Script):
 
 
 class CommitScript(Script):
-    length = 2
-
     def __init__(self, seed):   # type: (int) -> None
         self.commit = CommitChecker()
         Script.__init__(self, seed, self.commit)
@@ -364,6 +408,11 @@ class CommitScript(Script):
         self.size = self.pick([3, 3, 4])
         self.start(*range(self.pick([3, self.size])))
         self.add(0)
+
+    def sequels(self, others):      # type: (list[Callable[[], None]]) -> list[Callable[[], None]]
+        if self.commit.coordinator is None:     # crash points need roles
+            return [self.missed_transactions]
+        return [self.pick(others)]
 
     def roles(self):    # type: () -> tuple[int, list[int]]
         """Returns the coordinator and the participants. If it is a guess, the checker allows no crash point."""

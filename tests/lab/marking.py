@@ -29,8 +29,8 @@ PINNED = {
              "equal_texts_dropped": 4},
     "commit": {"own_vote_ignored": 0, "no_catching_up": 6, "missing_vote_is_yes": 2, "committable_aborts": 1,
                "last_to_fail_not_awaited": 3},
-    "paxos": {"no_catching_up": 7, "nothing_on_disk": 4, "half_is_a_majority": 0, "known_id_proposed_again": 2,
-              "accepted_values_ignored": 8},
+    "paxos": {"no_catching_up": 7, "nothing_on_disk": 1, "half_is_a_majority": 1, "known_id_proposed_again": 2,
+              "accepted_values_ignored": 3},
 }
 # Only the scripts with this rule for voting have `crashBeforeVote`.
 OPTIONS = {"missing_vote_is_yes": ["--vote=length"]}

@@ -7,7 +7,7 @@ from bench import ROOT
 
 from checks import LABS, chain, chat, commit, paxos
 from checks.model import Step, Violation
-from checks.scenarios import SCRIPTS, generate
+from checks.scenarios import generate
 from checks.shrink import CHECKERS, Shrinker
 
 THREE = "0 start 3 1; 1 start 3 2; 2 start 3 3; "
@@ -113,6 +113,8 @@ class Checkers(unittest.TestCase):
             ("2 crash; 2 start 3 4; 2 get s -> NONE", "durability unless soon"),
             (total_failure + "-1 add s c; 1 ack commit", "last-to-fail"),
             (total_failure + "1 get s", REFUSED),
+            (total_failure + "-1 add s c; 0 start 3 5; 1 ack commit; 1 get s -> b", "acknowledged unless soon"),
+            ("-1 crashPartialCommit; -1 add s b; -1 get s -> b; -1 crash; 2 get s -> b", None),
             ("0 cut 1", REFUSED),
             ("0 crash; 0 start 3 4; 1 crash; 2 crashVoteREQ", REFUSED))
         self.check(
@@ -145,17 +147,18 @@ class Checkers(unittest.TestCase):
 class Generator(unittest.TestCase):
     def test_every_version_of_python_writes_the_same_scripts(self):
         text = "\n".join(line for lab in LABS for seed in range(20) for line in generate(lab, seed))
-        self.assertEqual(hashlib.sha256(text.encode("ascii")).hexdigest()[:16], "5dc955bd89134cb3")
+        self.assertEqual(hashlib.sha256(text.encode("ascii")).hexdigest()[:16], "2002521ae341c982")
 
     def test_any_ten_seeds_in_a_row_have_every_scenario_and_fault(self):
         faults = {"chain": {"crash", "crashAfterReceiving", "crashAfterSending"},
                   "chat": {"crash", "pause", "cut"},
                   "commit": set(commit.PARTICIPANT_POINTS + commit.COORDINATOR_POINTS),
                   "paxos": {"crash", "pause", "cut", "crashDecision"}}
+        counts = {"chain": 9, "chat": 10, "commit": 10, "paxos": 12}
         for lab in LABS:
             for first in range(0, 100, 13):
                 lines = [line for seed in range(first, first + 10) for line in generate(lab, seed, "length")[1:]]
-                self.assertEqual(len({line for line in lines if line[0] == "#"}), len(SCRIPTS[lab](0).scenarios()))
+                self.assertEqual(len({line for line in lines if line[0] == "#"}), counts[lab])
                 self.assertLessEqual(faults[lab], {Step(line).verb for line in lines})
 
 

@@ -44,18 +44,45 @@ class Class(Bench):
         with io.open(self.path("marks.csv"), encoding="utf-8-sig") as source:
             return [row["points"] for row in csv.DictReader(source)]
 
-    def test_an_interrupted_run_keeps_its_marks_and_goes_on(self):
-        given = self.hand_in("ann") + self.hand_in("bob", "sleep 100") + ["--marks", self.path("marks.csv")]
+    def interrupt(self, given, marks):
+        """Interrupts the grader after the first submission, when it must have written these marks."""
         grader = subprocess.Popen([sys.executable, self.path("grading.py"), self.path("cases")] + QUICK + given,
                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=self.environment())
         self.assertIn(b"one correct\n", iter(grader.stdout.readline, b""))
-        self.assertEqual(self.marks(), ["1", ""])
+        self.assertEqual(self.marks(), marks)
         grader.send_signal(signal.SIGINT)
         self.assertIn(b"add --resume", grader.communicate()[1])
+
+    def test_an_interrupted_run_keeps_its_marks_and_goes_on(self):
+        given = self.hand_in("ann") + self.hand_in("bob", "sleep 100") + ["--marks", self.path("marks.csv")]
+        self.interrupt(given, ["1", ""])
         self.assertFalse(os.path.exists(self.path("test_output", "bob", "one.result")))
         self.hand_in("bob")
         self.assertIn(b"1 of 2 runs are done already", self.grade(given + ["--resume"])[1])
         self.assertEqual(self.marks(), ["1", "1"])
+
+    def test_a_late_submission_blanks_no_mark_behind_it(self):
+        ann, bob, cem = self.hand_in("ann"), self.hand_in("bob", "sleep 100"), self.hand_in("cem")
+        self.grade(ann + cem)
+        self.interrupt(ann + bob + cem + ["--resume", "--marks", self.path("marks.csv")], ["1", "", "1"])
+
+    def test_a_full_disk_ends_the_run(self):
+        os.makedirs(self.path("test_output", "ann"))
+        os.symlink("/dev/full", self.path("test_output", "ann", "one.result"))
+        self.case("two", "", "")
+        status, said = self.grade(self.hand_in("ann") + ["--jobs", "1"])
+        self.assertEqual((status, b"one.result" in said, b"Traceback" in said), (1, True, False), said)
+
+    def test_no_submission_shares_a_folder_with_the_scripts(self):
+        given = self.hand_in("generated", "exit 1")
+        self.run_tool("grading.py", ["--lab=chat", "--seeds=1"] + given)
+        self.assertEqual(os.listdir(self.path("test_output", "generated")), ["chat"])
+
+    def test_a_server_that_never_stops_talking_times_out(self):
+        self.case("one", "0 start 1 10000\n0 vote NO\n0 get a\n", "A\n")
+        given = self.hand_in("ann")
+        self.change("class/ann/student.py", '    unsent = ""\n    for', '    while 1: master.sendall(b"ack x\\n" * 9999)\n    for')
+        self.assertIn(b"one wrong", self.grade(given + ["--time", "4"])[1])
 
     def test_a_verdict_is_kept_only_while_nothing_changes(self):
         given = self.hand_in("ann") + ["--resume"]
@@ -100,11 +127,11 @@ class Class(Bench):
         status, said = self.grade(self.hand_in("ann", "kill -STOP $PPID; sleep 0.8; kill -CONT $PPID; exit 1"))
         self.assertEqual((status, said.count(b"runs again")), (1, 2), said)
 
-    def test_a_checked_script_needs_no_output_but_must_be_fair(self):
-        os.remove(self.path("cases", "one.output"))
+    def test_a_checked_script_is_judged_by_its_replies_alone(self):
         given = self.hand_in("ann")
+        self.write("class/ann/stopall", "#!/no/such/shell\n", 0o755)
         for step, said in (("0 get chatLog", b'violates validity: server 0 has "a"'), ("0 msg 7 a", b"one correct"),
-                           ("1 crash", b"one not run: one.input: Invalid command: 1 crash")):
+                           ("1 crash", b"one not run: one.input: Invalid command: 1 crash line 3: the checker can't")):
             self.write("cases/one.input", "# check: paxos\n0 start 1 10000\n%s\n" % step)
             self.assertIn(said, self.grade(given)[1])
 
