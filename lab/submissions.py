@@ -17,6 +17,7 @@ import threading
 
 import generated
 import handed_in
+import labs
 import pacing
 import runner
 import sandbox
@@ -259,6 +260,9 @@ class SubmissionCase(Case):
         del environment["CHATROOM_HOST"]
         if self.submission.program:
             environment["LAB_BINARY"] = self.submission.program     # a link on the way to it may be hidden
+            keeps_files = labs.choose(self.options, self.read(".input")).name in ("commit", "paxos")
+            if keeps_files and self.options.namespaces:     # so may the folder that target/state links to
+                environment["CHATROOM_STATE"] = "/tmp/chatroom-state"
         return environment
 
     def attempt(self, addresses, stopping):

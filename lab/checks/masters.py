@@ -31,6 +31,10 @@ def decoded(data):      # type: (bytes) -> str
     return data.decode("utf-8", "replace")
 
 
+def encoded(text):      # type: (bytes | str) -> bytes
+    return text if isinstance(text, bytes) else text.encode("utf-8", "backslashreplace")
+
+
 class Uncheckable(LabError):
     """A line that is valid, but not at this place of a checked script."""
 
@@ -133,7 +137,7 @@ class Checked(Master):
 
     def fail(self, message, hint="", status=1):     # type: (bytes | str, str, int) -> None
         """Any error that is not the script's or the master's own is a violation."""
-        text = texts.shown(texts.raw(message))
+        text = texts.shown(encoded(message))
         if self.signals.ignoring:       # the script is over, and ./stopall is no part of it
             self.print_stderr(message)
             return
@@ -141,7 +145,7 @@ class Checked(Master):
             self.has_failed = True
             super(Checked, self).fail(message, hint, status)
             return
-        parts = [text, texts.label(hint)]
+        parts = [text, texts.label(encoded(hint))]
         self.report(Violation(self.checker.liveness if text == "Timeout!" else CONFORMANCE, ": ".join(
             part for part in parts if part not in ("", "Timeout!", "Master or testcase error!"))))
 
@@ -150,7 +154,7 @@ class Checked(Master):
             return
         self.has_failed = True
         self.status = max(self.status, 1)
-        detail = texts.label(violation.detail.encode("utf-8"))
+        detail = texts.label(encoded(violation.detail))
         self.journal.record(journal.VIOLATION, "%d %s %s" % (self.at, violation.name, detail))
         place = "line %d" % self.at if self.at else "the script"
         self.print_stderr("%s violates %s: %s" % (place, violation.name, detail))

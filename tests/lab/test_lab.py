@@ -560,7 +560,7 @@ class Grading(Bench):
                 huge.truncate(1 << 31)
         status, out, _ = self.grade("--strict")
         self.assertEqual(status, 1)
-        for name in (b"standard input", b"output.output"):
+        for name in (b"script.input", b"output.output"):
             self.assertIn(name + b" has 2147483648 bytes: expected a text of at most 256 MiB", out)
 
     def test_a_wrong_case_shows_the_difference(self):
