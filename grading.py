@@ -160,11 +160,7 @@ class Case(object):
     def read(self, ending):
         """Returns the text of a file of this case, or None if there is no such file."""
         try:
-            with open(os.path.join(self.folder, self.name + ending), "rb") as source:
-                too_large = texts.too_large(source.fileno(), self.label + ending)
-                if too_large:
-                    raise ValueError(too_large)
-                return texts.utf8(source.read())
+            return texts.read(os.path.join(self.folder, self.name + ending), self.label + ending)
         except IOError:
             return None
 
@@ -456,8 +452,8 @@ def arguments(argv):
     parser.add_argument("--vote", choices=["command", "length"],
                         help="how servers of the lab commit vote")
     parser.add_argument("--jobs", type=at_least_one, metavar="N",
-                        help="how many cases run at once (default: as many as the machine's load allows with"
-                             " --submission or --seeds, but 1 with --fail-fast, and otherwise)")
+                        help="how many cases run at once (default 1; with --submission or --seeds, and without"
+                             " --fail-fast, as many as the machine's load allows)")
     parser.add_argument("--seeds", type=seeds, metavar="N|A..B",
                         help="run scripts that are generated from the seeds 0 to N-1, or A to B-1, instead of the"
                              " written cases; needs --lab")

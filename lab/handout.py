@@ -35,11 +35,7 @@ def beyond_handout(folder):     # type: (str) -> dict[str, str]
 
 def read(path):     # type: (str) -> bytes
     try:
-        with open(path, "rb") as source:
-            too_large = texts.too_large(source.fileno(), printable(path))
-            if too_large:
-                raise ValueError(too_large)
-            return texts.utf8(source.read())
+        return texts.read(path, printable(path))
     except (IOError, OSError) as error:
         raise ValueError("%s cannot be read: %s" % (printable(path), error.strerror))
 

@@ -18,11 +18,9 @@ def read(path):     # type: (str) -> bytes
     if os.path.exists(path) and not os.path.isfile(path):
         raise Invalid(0, "expected a regular file", hint)
     try:
-        with open(path, "rb") as source:
-            too_large = texts.too_large(source.fileno(), "it")
-            if too_large:
-                raise Invalid(0, too_large, hint)
-            return texts.utf8(source.read())
+        return texts.read(path, "it")
+    except ValueError as error:
+        raise Invalid(0, str(error), hint)
     except EnvironmentError as error:
         raise Invalid(0, error.strerror, hint)
 

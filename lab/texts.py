@@ -57,6 +57,15 @@ def utf8(data):     # type: (bytes) -> bytes
     return Utf8().feed(data)
 
 
+def read(path, name):   # type: (str, str) -> bytes
+    """Returns the text of a file in UTF-8. Raises IOError, or a ValueError with `name` if it is too large."""
+    with open(path, "rb") as source:
+        refusal = too_large(source.fileno(), name)
+        if refusal:
+            raise ValueError(refusal)
+        return utf8(source.read())
+
+
 def lines(data):    # type: (bytes) -> list[bytes]
     """Returns the lines of a text without the blanks at their ends, which editors add and remove."""
     return [line.rstrip() for line in data.strip().split(b"\n")] if data.strip() else []
