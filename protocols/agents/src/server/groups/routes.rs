@@ -9,10 +9,12 @@ use super::Groups;
 use crate::agent::BucketAddress;
 use crate::envelope::{Content, Envelope, MAX_HOPS};
 use crate::event::Cx;
+use crate::format::Format;
 use crate::frame::Item;
 use crate::gateway::Availability;
 use crate::keys::GroupId;
 use crate::message::{Endpoint, Entry};
+use crate::query::Response;
 use crate::server::peers::Peers;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -120,8 +122,12 @@ impl Groups {
                 peers.push(cx, server, &Item::Envelope { hops, envelope });
                 return None;
             }
-            Some(_) => return None,
+            Some(_) => {
+                self.decline_if_query(cx, &envelope);
+                return None;
+            }
             None => {
+                self.decline_if_query(cx, &envelope);
                 self.ack_if_removed(&envelope);
                 return None;
             }
@@ -147,6 +153,23 @@ impl Groups {
         }
         self.dirty.insert(group);
         None
+    }
+
+    /// Declines a query that can't reach a leader, as during an election. Queries are not
+    /// retransmitted, so its client would otherwise wait for a timeout.
+    fn decline_if_query(&mut self, cx: &Cx<'_>, envelope: &Envelope) {
+        // The replay of an earlier release's recording must drop it, as that release did.
+        if cx.own_version() >= Format::V3 as u32
+            && let Endpoint::Group(group) = envelope.to
+            && let Content::Query { id, ref query } = envelope.content
+        {
+            let result = query.declined();
+            let response = Envelope {
+                to: Endpoint::Server(id.server),
+                content: Content::Response(Response { id, group, result }),
+            };
+            self.envelopes.push_back((0, response));
+        }
     }
 
     /// Acknowledges a message to an agent that was removed, so that its sender stops

@@ -154,6 +154,30 @@ fn a_query_that_does_not_just_return_ends_at_once() {
 }
 
 #[test]
+fn a_read_that_finds_no_leader_is_refused_at_once() {
+    // Server 1 has the last replica, and server 0 forwards to it.
+    for server in [0, 1] {
+        let mut grid = Grid::with_entities();
+        let client = grid.greet(server);
+        grid.declare(server, "");
+        grid.kill(2);
+        grid.kill(3);
+        grid.run(3_000);
+        for request in [
+            "keys|r|A|all",
+            "find|r|A||asc|9",
+            "call|r|A|ann|get|{}|c|1|1",
+        ] {
+            let reply = grid.exchange(client, request).concat();
+            assert!(
+                reply.starts_with("r|unavailable|"),
+                "{request} at {server}: {reply:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn queries_leave_half_of_the_window_to_logged_calls() {
     let mut grid = Grid::with_entities();
     let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
