@@ -2,7 +2,7 @@
 //!
 //! | step | what must hold |
 //! | --- | --- |
-//! | `once PORT REQUEST REPLY` | the request, sent once, gets a reply that [`fits`] |
+//! | `once PORT REQUEST REPLY` | the request, taken once, gets a reply that [`fits`] |
 //! | `until PORT REQUEST REPLY` | the same for a read, which may be repeated |
 //! | `listed PORT TYPE FILTER PREFIX DIGEST` | the keys with this prefix, and their details, have this [`digest`] |
 
@@ -35,8 +35,11 @@ impl Sample {
             let reply = client.ask(&fields.join("\t"));
             Vec::from_iter(reply.split('\t').skip(1).map(str::to_owned))
         };
-        // On a busy machine, a call may have to be repeated to wait further.
-        wait_for(ask, |reply| reply[0] != "pending")
+        // The protocol tells clients to repeat both: a slow call, to wait further, and a request
+        // without effect, such as a read while the new servers spread their leaders.
+        wait_for(ask, |reply| {
+            !matches!(&*reply[0], "pending" | "unavailable")
+        })
     }
 
     /// Returns `KEY DETAIL` for each key that the step `listed` selects.
