@@ -74,7 +74,9 @@ class Counterexamples(object):
         grading.print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
         smaller, trial = self.shrink(case, lines, stopping)
         write_lines(path, smaller)
-        if trial is case:
+        if stopping.is_set():
+            case.faults.append("shrinking was interrupted at %d lines:" % len(smaller))
+        elif trial is case:
             case.faults.append("no script of less than these %d lines has failed in the same way:" % len(smaller))
         else:
             case.faults.append("shrunk to %d lines:" % len(smaller))

@@ -149,6 +149,19 @@ class Class(Bench):
         self.assertEqual(status, 1)
         self.assertIn(b"line %d violates 1-no-creation" % len(script.splitlines()), err)
 
+    def test_an_interrupt_while_shrinking_keeps_the_mark_and_claims_no_minimum(self):
+        self.change("lab/generated.py", "        began = now()\n", "        began = now()\n        stopping.wait()\n")
+        ann = self.hand_in("ann", 'exec "%s" student.py plain "$1" 1 "$3"' % sys.executable)
+        given = ["--lab=chat", "--seeds=1"] + ann + QUICK
+        grader = subprocess.Popen([sys.executable, self.path("grading.py")] + given,
+                                  stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=self.environment())
+        self.assertTrue(any(b"shrinking" in line for line in iter(grader.stderr.readline, b"")))
+        grader.send_signal(signal.SIGINT)
+        grader.communicate()
+        _, out, _ = self.run_tool("grading.py", given + ["--resume"])
+        self.assertIn(b"seed-0 wrong", out)
+        self.assertIn(b"shrinking was interrupted", out)
+
     def test_wrong_options_for_seeds(self):
         for given, said in (("--seeds 3", b"needs --lab"), ("--seeds 3 --lab ovid", b"needs --lab"),
                             ("--seeds 5..5 --lab chat", b"'5..5': expected"), ("x --seeds 1 --lab chat", b"no folder")):
