@@ -12,7 +12,6 @@ import errno
 import resource
 import select
 import threading
-import time
 
 import datagrams
 import mirrors
@@ -20,14 +19,13 @@ import namespaces
 import socket_table
 import streams
 from socket_table import TCP, UDP
+from stalls import now
 
 FIRST_INTERVAL = 0.005  # seconds between two scans after a change, which others tend to follow;
 LAST_INTERVAL = 0.1     # each further interval is half as long again, up to this
 END_DELAY = 0.002       # lets a server that dies close its listeners too, before its peers notice and dial again
 CLASH_LIMIT = 1.0       # how long the port for a mirror may be taken, in seconds
 DESCRIPTORS = 1 << 14   # each connection between servers takes two; the relays fail if none is left
-
-now = getattr(time, "monotonic", time.time)
 
 
 class Batch(object):

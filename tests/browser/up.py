@@ -490,7 +490,7 @@ class Foreign(unittest.TestCase):
         for lab, text, where, shown, count in [("paxos", "hello", ".log", "hello", 3), ("commit", "add song url", "#events", "ack commit", 1)]:
             with self.subTest(lab), tempfile.TemporaryDirectory() as folder:
                 process = pathlib.Path(folder) / "process"
-                process.write_text('#!/bin/sh\nexec "%s" serve --protocol %s --state state "$@"\n' % (BINARY, lab))
+                process.write_text('#!/bin/sh\nexec "%s" serve --protocol "$CHATROOM_PROTOCOL" --state state "$@"\n' % BINARY)
                 process.chmod(0o755)
                 grid = Grid("3", "--servers", folder, "--protocol", lab)
                 self.addCleanup(grid.process.kill)
