@@ -57,13 +57,15 @@ fn replay_one<P: Protocol>(
         recorded_by = version;
         unknown = settings::unknown(header);
         let mut server = Node::<P>::new(config).map_err(|error| error.to_string())?;
-        if recorded_by.split('+').next() == Some(settings::FIRST_RELEASES) {
+        let number = recorded_by.split('+').next();
+        let mut releases = settings::RELEASES.into_iter();
+        if let Some((release, of_agents)) = releases.find(|(known, _)| Some(*known) == number) {
             let messages = if settings::has_agents(header) {
-                settings::AGENTS_OF_2B7BF95
+                of_agents
             } else {
                 P::VERSION
             };
-            server = server.with_release(settings::FIRST_RELEASES, messages);
+            server = server.with_release(release, messages);
         }
         Ok(if recorded_by == settings::WITHOUT_LIMITS {
             server.without_limits().without_client_budget()

@@ -14,11 +14,9 @@ use std::str::FromStr;
 /// earlier releases, such as [`WITHOUT_LIMITS`].
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+budget");
 
-/// The number that releases 01babe3, 502d186 and 2b7bf95 share. Their suffixes differ.
-pub(crate) const FIRST_RELEASES: &str = "0.1.0";
-
-/// The version of the agents' messages in release 2b7bf95.
-pub(crate) const AGENTS_OF_2B7BF95: u32 = 2;
+/// The numbers of earlier releases, each with the version of its agents' messages. A recording
+/// contains both. 01babe3, 502d186 and 2b7bf95 share the first number, and their suffixes differ.
+pub(crate) const RELEASES: [(&str, u32); 2] = [("0.1.0", 2), ("0.1.1", 3)];
 
 /// The version suffix of release 502d186, whose servers announced their limits, but had no memory
 /// budget for clients and no connection slots for operators.
