@@ -1,7 +1,7 @@
 //! A grid of agents is upgraded one server at a time, under load.
 
 use crate::server::{
-    BINARY, GridFile, Server, Signal, host, link_port, master_port, program, releases,
+    BINARY, GridFile, Release, Server, Signal, host, link_port, master_port, program, releases,
     repeat_if_stalled, until, wait_for,
 };
 use crate::{ask, master, metrics_port, wait_until_ready};
@@ -24,6 +24,9 @@ locks = { type = "locks", voters = 3, shards = 2 }
 
 /// The exit status of a server that can't run with its files.
 const REFUSED: i32 = 5;
+
+/// The releases whose agents store the same format as this one's.
+const SAME_FORMAT: [&str; 1] = ["b91f4b6"];
 
 /// A client that creates one key or lock after another. A request that was applied twice would
 /// fail, because its key or lock would already exist.
@@ -134,7 +137,8 @@ impl Grid {
     }
 }
 
-fn upgrade(old: &Path) {
+fn upgrade(release: &Release) {
+    let old = release.binary.as_path();
     let (grid, new) = (Grid::new(), Path::new(BINARY));
     let mut servers = [0, 1, 2].map(|id| grid.start(id, old));
     wait_until_ready("before the upgrade", &mut servers);
@@ -164,11 +168,18 @@ fn upgrade(old: &Path) {
     });
     writers.iter().for_each(|writer| writer.check(&servers));
 
-    // The old program would misread what is stored now. Its attempt must leave the files usable.
     drop(servers);
-    for id in 0..3 {
-        let (mut server, log) = Server::logged(grid.command(id, old), grid.host, master_port(id));
-        assert_eq!(server.status(), Some(REFUSED), "server {id}: {log:?}");
+    if SAME_FORMAT.contains(&release.commit) {
+        let mut servers = [0, 1, 2].map(|id| grid.start(id, old));
+        wait_until_ready("after going back", &mut servers);
+        writers.iter().for_each(|writer| writer.check(&servers));
+    } else {
+        // The old program would misread what is stored now. Its attempt must leave the files usable.
+        for id in 0..3 {
+            let command = grid.command(id, old);
+            let (mut server, log) = Server::logged(command, grid.host, master_port(id));
+            assert_eq!(server.status(), Some(REFUSED), "server {id}: {log:?}");
+        }
     }
     let mut servers = [0, 1, 2].map(|id| grid.start(id, new));
     wait_until_ready("after the upgrade", &mut servers);
@@ -189,6 +200,6 @@ fn upgrading_agents_loses_nothing() {
         .iter()
         .filter(|release| release.commit != "01babe3")
     {
-        repeat_if_stalled(|| upgrade(&release.binary));
+        repeat_if_stalled(|| upgrade(release));
     }
 }

@@ -11,7 +11,6 @@ sys.path[:0] = [str(HERE.parents[1] / folder) for folder in ("tools/kit", "cli/p
 
 from kit import ENVIRONMENT, PROGRAM, ROOT, Servers, until  # noqa: F401 (for the tests)
 
-COMMITS = (ROOT / ".ci/releases").read_text().split()
 # The time limit for what must happen, on a busy machine too, in seconds.
 TIMEOUT = 90
 

@@ -1,14 +1,18 @@
-//! The steps of samples that send requests of docs/entities/ENTITY-PROTOCOL.md.
+//! The steps of samples that send requests of docs/entities/ENTITY-PROTOCOL.md, or run
+//! `chatroom entity`.
 //!
 //! | step | what must hold |
 //! | --- | --- |
 //! | `once PORT REQUEST REPLY` | the request, taken once, gets a reply that [`fits`] |
 //! | `until PORT REQUEST REPLY` | the same for a read, which may be repeated |
 //! | `listed PORT TYPE FILTER PREFIX DIGEST` | the keys with this prefix, and their details, have this [`digest`] |
+//! | `prints WORDS LINES` | the command, run once, prints these lines |
+//! | `lists WORDS PATTERNS` | a read, which may be repeated, prints a line for each regular expression, and no more |
 
 use crate::samples::{Sample, number, word};
-use crate::server::{Master, TIMEOUT, wait_for};
+use crate::server::{Master, TIMEOUT, text, wait_for};
 use crate::steps::digest;
+use regex_lite::Regex;
 use serde_json::Value;
 
 /// Returns whether a reply begins with the `wanted` fields. `null` stands for any field, and what
@@ -22,6 +26,12 @@ fn fits(reply: &[String], wanted: &Value) -> bool {
             None => wanted.is_null() || field.parse::<Value>().is_ok_and(|json| json == *wanted),
         }
     })
+}
+
+/// Returns whether there are as many lines as patterns, and each pattern matches one.
+fn lists(printed: &str, patterns: &[Regex]) -> bool {
+    let has_line = |pattern: &Regex| printed.lines().any(|line| pattern.is_match(line));
+    printed.lines().count() == patterns.len() && patterns.iter().all(has_line)
 }
 
 impl Sample {
@@ -74,6 +84,24 @@ impl Sample {
         } else {
             let reply = ask();
             assert!(fits(&reply, &step[3]), "{context}: {reply:?}");
+        }
+    }
+
+    pub(crate) fn check_entity_command(&self, step: &Value, context: &str) {
+        let mut command = self.command("entity");
+        command.args(step[1].as_array().unwrap().iter().map(word));
+        command.args(["--server", &format!("{}:10000", self.host)]);
+        let wanted = step[2].as_array().unwrap().iter().map(word);
+        if step[0] == "prints" {
+            let output = command.output().unwrap();
+            let is_right = output.status.success() && text(&output.stdout).lines().eq(wanted);
+            assert!(is_right, "{context}: {output:?}");
+        } else {
+            let patterns: Vec<_> = wanted.map(|text| Regex::new(&text).unwrap()).collect();
+            wait_for(
+                || (context, command.output().unwrap()),
+                |(_, output)| output.status.success() && lists(text(&output.stdout), &patterns),
+            );
         }
     }
 }

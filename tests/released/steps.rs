@@ -8,8 +8,10 @@
 //! | `above PORT AGENT LINE NUMBER` | the reply ends with a higher number |
 //! | `watched PORT AGENT LINE CHANGES` | the reply to a watch has these changes |
 //! | `once`, `until`, `listed` | requests about [entities](crate::entities) |
+//! | `prints`, `lists` | commands of `chatroom entity`, [likewise](crate::entities) |
 //! | `edit FILE OLD NEW` | nothing: it replaces a text in a file |
 //! | `run ARGUMENTS STATUS PART…` | the command exits with this status, and prints these parts |
+//! | `script ARGUMENTS FILE STATUS PART…` | the same for a command that reads this file |
 //! | `table GRID VERSION` | all servers reach this version of the agents' table |
 //! | `kill SERVER` | the server was still running |
 //! | `box ARGUMENTS [LINE, REPLY]…` | a box of GoOvid prints these replies at its terminal |
@@ -22,6 +24,7 @@ use crate::server::{
 use crate::{metrics_port, reply, wait_until_ready};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::{env, fs};
@@ -33,8 +36,19 @@ pub(crate) fn digest(replies: &[String]) -> String {
     format!("{} {}", replies.len(), text(&sum[..16]))
 }
 
+/// Runs a command. `wanted` has its exit status, and then parts of what it prints.
+fn check_output(command: &mut Command, wanted: &[Value], context: &str) {
+    let output = command.output().unwrap();
+    let printed = [text(&output.stdout), text(&output.stderr)].concat();
+    let status = Some(number(&wanted[0]).into());
+    assert_eq!(output.status.code(), status, "{context}: {printed}");
+    for part in &wanted[1..] {
+        assert!(printed.contains(&word(part)), "{context}: {printed}");
+    }
+}
+
 impl Sample {
-    fn command(&self, arguments: &str) -> Command {
+    pub(crate) fn command(&self, arguments: &str) -> Command {
         let mut command = chatroom(&arguments.replace("127.0.0.1", &self.host.to_string()));
         command.current_dir(&*self.folder);
         // For Python, and the package that the program unpacks for it.
@@ -98,6 +112,7 @@ impl Sample {
                 );
             }
             "once" | "until" | "listed" => self.check_entities(step, context),
+            "prints" | "lists" => self.check_entity_command(step, context),
             "edit" => {
                 let file = self.folder.join(word(&step[1]));
                 let before = fs::read_to_string(&file).unwrap();
@@ -108,13 +123,13 @@ impl Sample {
                 if arguments.starts_with("restore") && !arguments.contains("--") {
                     arguments += " --server 127.0.0.1:10000";
                 }
-                let output = self.command(&arguments).output().unwrap();
-                let printed = [text(&output.stdout), text(&output.stderr)].concat();
-                let status = Some(number(&step[2]).into());
-                assert_eq!(output.status.code(), status, "{context}: {printed}");
-                for part in &fields[3..] {
-                    assert!(printed.contains(&word(part)), "{context}: {printed}");
-                }
+                check_output(&mut self.command(&arguments), &fields[2..], context);
+            }
+            "script" => {
+                let mut command = self.command(&word(&step[1]));
+                command.env("CHATROOM_HOST", self.host.to_string());
+                command.stdin(File::open(self.folder.join(word(&step[2]))).unwrap());
+                check_output(&mut command, &fields[3..], context);
             }
             "table" => {
                 let mut status = self.command(&format!("status --json --grid {}", word(&step[1])));
@@ -184,19 +199,25 @@ fn stored_files_of_502d186_open_whole() {
     assert_eq!(count, 19);
 }
 
+fn check_with_processes(sample: &Sample) {
+    let processes = sample.start_all("processes");
+    // The servers that `chatroom run` starts have no port for health checks.
+    for port in sample.list("ports") {
+        // `chatroom run` first listens there itself, to see that the port is free.
+        let client = || Master::connect((sample.host, number(port)), TIMEOUT);
+        let status = || (&sample.name, client().try_ask("status").ok());
+        let is_ready = |status: &String| !status.contains(" unready=");
+        wait_for(status, |(_, status)| status.as_ref().is_some_and(is_ready));
+    }
+    sample.check_steps(processes);
+}
+
 #[test]
 fn stored_files_of_2b7bf95_open_whole() {
-    let count = check_each("2b7bf95", |sample| {
-        let processes = sample.start_all("processes");
-        // The servers that `chatroom run` starts have no port for health checks.
-        for port in sample.list("ports") {
-            // `chatroom run` first listens there itself, to see that the port is free.
-            let client = || Master::connect((sample.host, number(port)), TIMEOUT);
-            let status = || (&sample.name, client().try_ask("status").ok());
-            let is_ready = |status: &String| !status.contains(" unready=");
-            wait_for(status, |(_, status)| status.as_ref().is_some_and(is_ready));
-        }
-        sample.check_steps(processes);
-    });
-    assert_eq!(count, 19);
+    assert_eq!(check_each("2b7bf95", check_with_processes), 19);
+}
+
+#[test]
+fn stored_files_of_b91f4b6_open_whole() {
+    assert_eq!(check_each("b91f4b6", check_with_processes), 5);
 }

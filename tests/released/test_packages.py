@@ -27,7 +27,7 @@ class TestPackages(unittest.TestCase):
 
     def test_store_and_chat(self):
         # The first release has no package.
-        for commit in ("502d186", "2b7bf95"):
+        for commit in ("502d186", "2b7bf95", "b91f4b6"):
             with self.subTest(commit):
                 store = self.start("--protocol", "kv", "--state", ".")
                 path = package(commit, store.folder / commit)
@@ -52,7 +52,7 @@ class TestPackages(unittest.TestCase):
 
     def test_agents(self):
         # The server can't tell the package of 502d186 from a client that 2b7bf95 promised the store's codes.
-        for commit, error in [("502d186", "ExpiredError"), ("2b7bf95", "RejectedError")]:
+        for commit, error in [("502d186", "ExpiredError"), ("2b7bf95", "RejectedError"), ("b91f4b6", "RejectedError")]:
             with self.subTest(commit):
                 grid, path = self.start_grid(commit)
                 grid.supervise(0, PROGRAM)
@@ -67,7 +67,11 @@ class TestPackages(unittest.TestCase):
                 """), ["ok value 1", error])
 
     def test_client_and_worker_of_entities(self):
-        grid, path = self.start_grid("2b7bf95")
+        for commit in ("2b7bf95", "b91f4b6"):
+            with self.subTest(commit):
+                self.check_entities(*self.start_grid(commit))
+
+    def check_entities(self, grid, path):
         grid.supervise(0, PROGRAM, PYTHONPATH=path)
         self.assertEqual(self.run_program(grid, path, """
             with chatroom.Entities(at, timeout=90) as client:

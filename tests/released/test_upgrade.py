@@ -1,10 +1,10 @@
-"""Entities are upgraded from the last release, one server or supervisor at a time, under load."""
+"""Entities are upgraded from each release that has them, one server or supervisor at a time, under load."""
 
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from earlier import COMMITS, PROGRAM, TIMEOUT, Grid, program, until
+from earlier import PROGRAM, TIMEOUT, Grid, program, until
 
 import chatroom
 
@@ -45,9 +45,11 @@ class Customer:
         test.assertEqual(self.client.get("Payee", self.key).read(), numbers)
 
 
-class TestUpgrade(unittest.TestCase):
+class TestFrom2b7bf95(unittest.TestCase):
+    commit = "2b7bf95"
+
     def setUp(self):
-        self.old = program(COMMITS[-1])
+        self.old = program(self.commit)
         self.grid = Grid(self, 3)
 
     def start(self, binaries):
@@ -99,15 +101,18 @@ class TestUpgrade(unittest.TestCase):
         ])
         closed.unlink()
 
-        # The old program would misread what is stored now. Its attempt must leave the files usable.
         self.grid.kill(0, 1, 2)
-        for number in range(3):
-            server(number, old)
-            self.assertEqual(self.grid.processes[number].wait(TIMEOUT), REFUSED)
-            self.grid.kill(number)
-            server(number, new)
+        self.go_back()
         for customer in customers:
             customer.check(self)
+
+    def go_back(self):
+        """The old program would misread what is stored now. Its attempt must leave the files usable."""
+        for number in range(3):
+            self.grid.serve(number, self.old)
+            self.assertEqual(self.grid.processes[number].wait(TIMEOUT), REFUSED)
+            self.grid.kill(number)
+            self.grid.serve(number, PROGRAM)
 
     def test_a_new_grid_of_both_releases_has_entities(self):
         self.start([PROGRAM, PROGRAM, self.old])
@@ -115,3 +120,12 @@ class TestUpgrade(unittest.TestCase):
         self.replace_under_load(customers, [])
         for customer in customers:
             customer.check(self)
+
+
+class TestFromB91f4b6(TestFrom2b7bf95):
+    commit = "b91f4b6"
+
+    def go_back(self):
+        """Its format is still the newest, so it serves all that is stored."""
+        for number in range(3):
+            self.grid.serve(number, self.old)
