@@ -21,6 +21,7 @@ from unittest import mock
 
 import chatroom
 import chatroom.aio
+from chatroom._entities.memory import clock
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
 DAY = 86_400
@@ -168,6 +169,42 @@ class Sleeps(Case):
         self.assertAlmostEqual(self.work(together), 3100, delta=50)
         self.assertEqual(self.harness.date, NOON)
 
+    def test_a_handler_that_polls_sees_what_really_happens(self):
+        def event():
+            happened = threading.Event()
+            threading.Timer(0.2, happened.set).start()
+            return happened
+
+        def blocking(_):
+            happened, deadline = event(), time.time() + 25
+            while not happened.is_set() and time.time() < deadline:
+                sleep(1)
+            return happened.is_set()
+
+        async def beside_a_watchdog(_):
+            happened, watchdog = event(), asyncio.ensure_future(asyncio.sleep(DAY))
+            while not happened.is_set() and not watchdog.done():
+                await asyncio.wait([asyncio.ensure_future(asyncio.sleep(1))])
+            return happened.is_set()
+
+        async def without_a_sleep_of_its_own(_):
+            loop, watchdog = asyncio.get_running_loop(), asyncio.ensure_future(asyncio.sleep(DAY))
+            threading.Timer(0.2, loop.call_soon_threadsafe, [watchdog.cancel]).start()
+            await asyncio.wait([watchdog])
+            return watchdog.cancelled()
+
+        for handler in (blocking, beside_a_watchdog, without_a_sleep_of_its_own):
+            with self.subTest(handler.__name__):
+                self.assertTrue(self.handle(handler))
+
+    def test_a_handler_really_sleeps_unless_that_would_outlast_a_call(self):
+        self.harness = chatroom.Harness(Desk, date=NOON, call_timeout=DAY)
+        slept = []
+        with mock.patch.dict(clock.REAL, sleep=slept.append):
+            now = self.handle(lambda _: [sleep(20), sleep(3600), sleep(20), sleep(20), time.time()][-1])
+        self.assertEqual([slept, now - NOON.timestamp()], [[20, 20, 20], 3660])
+
+    @mock.patch.dict(clock.REAL, sleep=lambda _: None)
     def test_a_handler_is_given_up_at_the_call_timeout_and_runs_again(self):
         def stubborn(_):
             with contextlib.suppress(BaseException):
@@ -190,6 +227,7 @@ class Sleeps(Case):
         for handler in (for_ever, lambda _: asyncio.to_thread(time.sleep, DAY)):
             self.assertRaises(TimeoutError, self.handle, handler)
 
+    @mock.patch.dict(clock.REAL, sleep=lambda _: None)
     def test_only_a_handler_must_not_block_the_event_loop(self):
         async def block(*pauses):
             for pause in pauses:

@@ -10,12 +10,11 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from .. import no_io
-from ..protocol import BLOCKED_TIMEOUT
+from ..protocol import BLOCKED_TIMEOUT, CALL_TIMEOUT
 
-# In seconds. A sleep below the first may be waiting for something real, such as a thread. So it takes real time,
-# until the run has really waited for as long as the second.
-LONG_SLEEP = 1
-_PATIENCE = 10
+# In seconds: the shortest sleep that a task skips, and the real wait after which it skips all.
+_LONG_SLEEP_OF_JOB = 1
+_PATIENCE_OF_JOB = 10
 # After this many readings, each advances a fixed date by a tick in nanoseconds, so that a loop that waits for it ends.
 _EXACT_READINGS = 1000
 _TICK = 10_000
@@ -60,10 +59,18 @@ def current() -> Stopwatch | None:
 
 
 class Stopwatch:
-    """The time of one run, in seconds. Only waiting counts against `limit`, so that a debugger may stop the run."""
+    """The time of one run, in seconds. Only waiting counts against `limit`, so that a debugger may stop the run.
+
+    Any sleep may be waiting for something real, such as a program. So a handler's sleeps really pass, unless one alone
+    would outlast a call. A task may sleep for hours, and only its short sleeps are real.
+    """
 
     def __init__(self, clock: Clock, limit: float, *, is_job: bool) -> None:
-        self.clock, self.limit, self._is_job = clock, limit, is_job
+        self.clock = clock
+        self.limit = limit
+        self.is_job = is_job
+        # The shortest sleep that may be skipped from the start.
+        self.long_sleep = _LONG_SLEEP_OF_JOB if is_job else min(limit, CALL_TIMEOUT)
         self.overdue: Overdue | None = None
         self._given_up = threading.Event()
         self._waited = self._skipped = 0.0
@@ -77,8 +84,12 @@ class Stopwatch:
 
     @property
     def is_impatient(self) -> bool:
-        """Whether every further sleep is skipped."""
-        return self._waited >= _PATIENCE
+        """Whether it has waited for so long that nothing real is likely to come."""
+        return self._waited >= (_PATIENCE_OF_JOB if self.is_job else CALL_TIMEOUT)
+
+    def may_skip(self, seconds: float) -> bool:
+        """Whether a sleep of this length need take no real time."""
+        return seconds >= self.long_sleep or (self.is_job and self.is_impatient and seconds > 0)
 
     @contextlib.contextmanager
     def timing(self) -> Iterator[None]:
@@ -96,7 +107,7 @@ class Stopwatch:
 
     def turn_loop(self) -> None:
         """Notes that the event loop has control."""
-        self._blocked = None if self._is_job else 0.0
+        self._blocked = None if self.is_job else 0.0
 
     def count(self, seconds: float) -> None:
         """Notes a real wait."""
@@ -125,7 +136,7 @@ class Stopwatch:
                     f"blocks the event loop for over {BLOCKED_TIMEOUT} s, after which servers kill its worker: "
                     "expected `await`, `asyncio.to_thread` or a plain `def`"
                 )
-        if seconds >= LONG_SLEEP or (self.is_impatient and seconds > 0):
+        if self.may_skip(seconds):
             self.skip(seconds)
         else:
             REAL["sleep"](seconds)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ..loops import unbind_from_loop
-from .clock import LONG_SLEEP, REAL, Stopwatch, current
+from .clock import REAL, Stopwatch, current
 
 
 class _Selector(selectors.DefaultSelector):
@@ -30,8 +30,8 @@ class _Selector(selectors.DefaultSelector):
             if not (ready := super().select(0)):
                 run.skip(timeout)
             return ready
-        # After each second, the run may have lost its patience.
-        timeout = min(LONG_SLEEP, run.left, math.inf if timeout is None else timeout)
+        # The run may lose its patience meanwhile.
+        timeout = min(run.long_sleep, run.left, math.inf if timeout is None else timeout)
         begin = REAL["monotonic"]()
         ready = super().select(timeout)
         run.count(min(timeout, REAL["monotonic"]() - begin))
@@ -39,10 +39,17 @@ class _Selector(selectors.DefaultSelector):
 
     def _may_skip(self, run: Stopwatch) -> bool:
         """Any timer but that of a sleep may be the timeout of something real, which must have its chance."""
-        if not self.sleeps or run.is_impatient:
-            return bool(self.sleeps)
-        # The loop has one socket of its own.
-        return max(self.sleeps.values()) >= LONG_SLEEP and not self.jobs and len(self.get_map()) == 1
+        if not self.sleeps:
+            return False
+        if run.is_job:
+            sleep = max(self.sleeps.values())
+            # The loop has one socket of its own.
+            is_idle = not self.jobs and len(self.get_map()) == 1
+        else:
+            # A long sleep, such as a watchdog's, must not hurry what the handler awaits beside it.
+            sleep = min(self.sleeps.values())
+            is_idle = len(self.sleeps) == len(asyncio.all_tasks())
+        return run.may_skip(sleep) and (is_idle or run.is_impatient)
 
 
 class _Loop(asyncio.SelectorEventLoop):
