@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
 """Builds and runs the tests.
 
-    python3 tests/run.py [--all | --long] [WORD...]
+    python3 tests/run.py [--servers | --long | --all] [WORD...]
 
 By default these are the unit, documentation and property tests, stored samples, the simulator's saved plans and
-pinned seeds, and a few smoke tests on real processes. --all adds the other tests on real servers, and those marked
-`#[ignore]` for being slow. runner/suites.py says what belongs where.
+pinned seeds, and a few smoke tests on real processes. --servers runs the other tests on real servers, --long those
+marked `#[ignore]` for being slow, and --all everything. runner/suites.py says what belongs where.
 
 Suites run side by side, since many wait for servers. What a suite prints is shown if it fails.
 """
@@ -39,6 +39,8 @@ def parse_options() -> argparse.Namespace:
     tiers = parser.add_mutually_exclusive_group()
     tiers.add_argument("--all", dest="tier", action="store_const", const=Tier.ALL,
                        help="also run the slow tests, and all tests on real servers")
+    tiers.add_argument("--servers", dest="tier", action="store_const", const=Tier.SERVERS,
+                       help="run only the tests on real servers, with the default's build")
     tiers.add_argument("--long", dest="tier", action="store_const", const=Tier.LONG,
                        help="run only the slow Rust tests, which are marked #[ignore]")
     parser.set_defaults(tier=Tier.DEFAULT)
@@ -59,9 +61,9 @@ def main() -> int:
             return 2
     chosen = choose(suites, options.tier, options.words)
 
-    if options.tier is not Tier.DEFAULT:
+    if options.tier in (Tier.LONG, Tier.ALL):
         build = Build.full()
-    elif options.words:
+    elif options.words or options.tier is Tier.SERVERS:
         # Their suites may also need the examples.
         build = Build.quick(only=[])
     else:

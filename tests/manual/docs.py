@@ -13,7 +13,8 @@ Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside
 first line is a comment with a file name is that file. Blocks marked `sh` are not run. After `chatroom run ... &`,
 the shell waits for the line `ready:` in order to compare it, and the log on standard error is not compared.
 
-The program is target/release/chatroom, or $CHATROOM_TEST_BINARY.
+The program is target/release/chatroom, or $CHATROOM_TEST_BINARY. The examples are those that
+`tests/run.py --servers` has built.
 """
 import argparse
 import difflib
@@ -49,6 +50,8 @@ APPLICATION = re.compile(r"(.*\bchatroom run [^>]*)&")
 START = """: >{folder}/ready; {command} >>{folder}/ready 2>{folder}/log &
 for _ in $(seq 1200); do grep -q ^ready: {folder}/ready || ! kill -0 $! 2>/dev/null && break; sleep 0.1; done
 grep ^ready: {folder}/ready || cat {folder}/log"""
+# The tests have built the examples, and in another profile cargo would compile the whole program again.
+BUILD_EXAMPLE = re.compile(r"cargo build -q --example (\w+)")
 MARK = "-- the output of a command ends --"
 # How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
 # Lock tokens count from the time of day.
@@ -97,8 +100,9 @@ def run_session(page):
             if line.startswith("$ "):
                 application = APPLICATION.fullmatch(line[2:])
                 command = START.format(command=application[1], folder=folder) if application else line[2:]
+                command = BUILD_EXAMPLE.sub(r"ls target/debug/examples/\1 >/dev/null", command)
                 script += [command, "echo '%s'" % MARK]
-    environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target"), CARGO_TERM_COLOR="never",
+    environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target/outside"), CARGO_TERM_COLOR="never",
                        PYTHONPATH=os.path.join(ROOT, "cli/python"))
     try:
         done = subprocess.run(["bash", "-c", "\n".join(script)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,

@@ -60,4 +60,4 @@ def show_skipped(outcomes: list[Outcome]) -> None:
     unable = [f"  {outcome.name}: {why}" for outcome in outcomes for why in skipped(outcome.output)]
     if unable:
         print("\nSkipped on this machine:", *unable, sep="\n")
-    print("\nOnly .ci/run tests the labs' tools, the browser, the manual, packages and time bounds.")
+    print("\nOnly .ci/run and .ci/release test the labs' tools, the browser, the manual, packages and time bounds.")

@@ -28,6 +28,7 @@ SMOKE = {
     "lab/smol": [f"--case={case}" for case in LAB_CASES],
     "lab/std": [f"--case={case}" for case in LAB_CASES],
     "released": ["stored_files"],
+    "runner/ci": [],
     "runner/runner": [],
     "store/conformance": ["-k", "TestAgentPython"],
 }
@@ -42,11 +43,18 @@ PROCESSORS = os.cpu_count() or 1
 
 
 class Tier(enum.Enum):
-    """Which tests of a Rust program run, as its arguments. `flood::figures` only prints measurements."""
+    DEFAULT = enum.auto()
+    # The suites that the default leaves out, as a whole or in part, without their slow tests.
+    SERVERS = enum.auto()
+    LONG = enum.auto()
+    ALL = enum.auto()
 
-    DEFAULT = ()
-    ALL = ("--include-ignored", "--skip=flood::figures")
-    LONG = ("--ignored", "--skip=flood::figures")
+
+# The arguments with which a Rust program runs its slow tests. `flood::figures` only prints measurements.
+SLOW_TESTS = {
+    Tier.LONG: ["--ignored", "--skip=flood::figures"],
+    Tier.ALL: ["--include-ignored", "--skip=flood::figures"],
+}
 
 
 @dataclass(frozen=True)
@@ -62,9 +70,10 @@ class Suite:
 
     def job(self, build: Build, tier: Tier) -> Job:
         if self.target is None:
+            program = os.environ.get("CHATROOM_TEST_BINARY") or build.programs["chatroom"]
             return Job(self.name, [sys.executable, *self.arguments], self.folder, {
-                "CHATROOM_TEST_BINARY": build.programs["chatroom"],
-                "LAB_BINARY": build.programs["chatroom"],
+                "CHATROOM_TEST_BINARY": program,
+                "LAB_BINARY": program,
                 "RUST_CLIENT": build.programs.get("store_conformance", ""),
             }, needs_tests=True)
         # The tests of the program itself start servers and wait for them.
@@ -76,7 +85,7 @@ class Suite:
         if tier is Tier.DEFAULT:
             # The same cases each time, so that only a change makes them fail. `--all` draws new ones.
             environment["PROPTEST_RNG_SEED"] = os.environ.get("PROPTEST_RNG_SEED", "0")
-        command = [build.tests[self.target.source], *tier.value, *self.arguments]
+        command = [build.tests[self.target.source], *SLOW_TESTS.get(tier, []), *self.arguments]
         return Job(self.name, command, self.folder, environment, self.is_part)
 
 
@@ -136,13 +145,15 @@ def choose(suites: list[Suite], tier: Tier, words: list[str]) -> list[Suite]:
     """Returns the suites to run. One that a word selects runs as a whole."""
     if tier is Tier.LONG:
         suites = [suite for suite in suites if suite.target]
-    if tier is Tier.DEFAULT:
+    if tier in (Tier.DEFAULT, Tier.SERVERS):
         suites = [suite for suite in suites if not (suite.target and suite.target.package in BENCHMARKS)]
+    if tier is Tier.SERVERS:
+        suites = [suite for suite in suites if not suite.is_default or SMOKE.get(suite.name)]
     if words:
         return [suite for suite in suites if any(word in suite.name for word in words)]
     if tier is not Tier.DEFAULT:
         return suites
     return [
-        replace(suite, arguments=suite.arguments + SMOKE[suite.name], is_part=True) if suite.name in SMOKE else suite
+        replace(suite, arguments=suite.arguments + SMOKE[suite.name], is_part=True) if SMOKE.get(suite.name) else suite
         for suite in suites if suite.is_default
     ]

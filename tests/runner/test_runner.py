@@ -109,6 +109,11 @@ class Tiers(unittest.TestCase):
         self.assertLessEqual(set(self.targets), {suite.target for suite in suites.choose(self.suites, Tier.ALL, [])})
         self.assertLess(set(self.names(Tier.DEFAULT)), set(self.names(Tier.ALL)))
 
+    def test_servers_has_what_the_default_leaves_out(self):
+        benchmarks = {suite.name for suite in self.suites if suite.target and suite.target.package in cargo.BENCHMARKS}
+        whole = {suite.name for suite in suites.choose(self.suites, Tier.DEFAULT, []) if suite in self.suites}
+        self.assertCountEqual(self.names(Tier.SERVERS), set(self.names(Tier.ALL)) - whole - benchmarks)
+
     def test_no_two_suites_have_one_name(self):
         self.assertCountEqual(self.names(Tier.ALL), set(self.names(Tier.ALL)))
 

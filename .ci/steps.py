@@ -1,0 +1,140 @@
+"""Every check, and its tier. `.ci/run` runs the gate, and `.ci/release` all the rest."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+
+class Tier(enum.Enum):
+    GATE = ".ci/run"
+    RELEASE = ".ci/release"
+
+
+class Lane(enum.Enum):
+    """The steps of a lane run in the table's order, and the lanes side by side.
+
+    Most tests wait for servers, so something is always compiled or simulated beside them, at a low priority.
+    """
+
+    MAIN = enum.auto()
+    # Tests that hardly use a processor, and no address of the main lane's.
+    SIDE = enum.auto()
+    BUILDS = enum.auto()
+    SWEEPS = enum.auto()
+    # After all other lanes, on an idle machine.
+    ALONE = enum.auto()
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    tier: Tier
+    lane: Lane
+    # For bash, in the repository's root.
+    command: str
+    # The steps that must have passed before, separated by spaces. They run too, whatever their tier.
+    needs: str = ""
+    # Debian's packages, separated by spaces.
+    packages: str = ""
+
+
+GATE, RELEASE = Tier
+MAIN, SIDE, BUILDS, SWEEPS, ALONE = Lane
+
+PYTHON = "target/python/bin/python"
+PIP = "-m pip install --quiet --no-compile"
+TEST_TOOLS = "openssl xz-utils iproute2 curl wrk"
+BROWSER = "chromium chromium-driver"
+# A folder for builds in the background, so that no test waits for cargo's lock.
+BESIDE = "CARGO_TARGET_DIR=$PWD/target/beside"
+# Each target runs for seconds, and would take longer than that to optimise fully.
+FUZZ = f"{BESIDE} CARGO_PROFILE_RELEASE_OPT_LEVEL=1 tools/fuzz/smoke.sh"
+STOP_SWEEPS = "$CI_SCRATCH/stop-sweeps"
+
+STEPS = [
+    # The README's two commands. The first builds only if nothing else has.
+    Step("first-run", GATE, MAIN, "python3 master.py < tests/message.input | diff tests/message.output -"),
+    Step("tests", GATE, MAIN, "python3 tests/run.py", packages="xz-utils"),
+
+    Step("python", GATE, BUILDS, f"python3 -m venv target/python; {PYTHON} {PIP} --requirement .ci/requirements.txt"),
+    Step("fmt", GATE, BUILDS, "cargo fmt --all --check"),
+    Step("lint", GATE, BUILDS, ".ci/lint", needs="python", packages="shellcheck npm"),
+
+    # The program that all further steps share.
+    Step("build", GATE, MAIN, "./build"),
+    Step("servers", GATE, MAIN, "CHATROOM_TEST_BINARY=$PWD/target/release/chatroom python3 tests/run.py --servers",
+         needs="build", packages=TEST_TOOLS),
+    Step("lab", GATE, SIDE, f"{PYTHON} -m unittest discover -s tests/lab", needs="build python", packages="iproute2"),
+    Step("lab-cases", GATE, SIDE, ".ci/lab-cases", needs="build"),
+    Step("released-build", GATE, BUILDS, ".ci/released build"),
+    Step("clippy", GATE, BUILDS, "cargo clippy --workspace --all-targets --locked -- -D warnings"),
+    Step("released", GATE, MAIN, ".ci/released", needs="build released-build", packages="iproute2 curl"),
+    Step("docs", GATE, MAIN, "python3 tests/manual/docs.py", needs="servers", packages="curl"),
+    Step("seeds", GATE, SWEEPS, ".ci/sweeps fresh", needs="build"),
+
+    Step("suites-build", RELEASE, BUILDS, "cargo test --workspace --locked --quiet --no-run"),
+    Step("earlier-releases", RELEASE, BUILDS, ".ci/last-release"),
+    Step("sweeps", RELEASE, SWEEPS, ".ci/sweeps", needs="build"),
+
+    # These need only the program, and so run while the tests are compiled.
+    Step("deploy", RELEASE, MAIN,
+         ".ci/units; promtool check rules docs/deploy/alerts.yml; promtool test rules docs/deploy/alerts.test.yml",
+         packages="prometheus systemd"),
+    Step("manifests", RELEASE, MAIN,
+         f"{PYTHON} .ci/manifests docs/deploy/kubernetes/chatroom.yaml docs/deploy/sweep-job.yaml; .ci/overlays",
+         needs="python"),
+    Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
+    Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
+    Step("pythons", RELEASE, MAIN, ".ci/pythons", needs="build"),
+    Step("pytest", RELEASE, MAIN, f"{PYTHON} -m unittest discover -s tests/entities -p test_simulation.py -k pytest",
+         needs="build python"),
+    # An environment of its own, since schemathesis would also be a plugin of pytest.
+    Step("openapi", RELEASE, MAIN,
+         f"python3 -m venv target/schemathesis; target/schemathesis/bin/python {PIP} schemathesis==4.32.5; "
+         "target/schemathesis/bin/python -m unittest discover -s tests/entities -p test_openapi.py", needs="build"),
+    Step("people", RELEASE, MAIN, "tests/people/crowd.py 30",
+         needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
+    Step("marking", RELEASE, MAIN,
+         "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 20",
+         needs="build", packages="iproute2"),
+
+    # The slow tests and mixed versions. The others run again, with new cases and on a program with debug assertions.
+    Step("all-tests", RELEASE, MAIN, "REQUIRE_RELEASES=1 python3 tests/run.py --all",
+         needs="build suites-build earlier-releases", packages=TEST_TOOLS),
+    Step("long", RELEASE, MAIN, ".ci/long", needs="build earlier-releases", packages="iproute2"),
+    Step("browser", RELEASE, MAIN, "CHATROOM_BROWSER=must tests/browser/run.sh",
+         needs="suites-build", packages=f"{BROWSER} npm"),
+
+    Step("rustdoc", RELEASE, BUILDS, f"{BESIDE} RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked -q"),
+    Step("semver", RELEASE, BUILDS, f".ci/tool cargo-semver-checks@0.51.0; {BESIDE} .ci/semver"),
+    Step("outside", RELEASE, BUILDS, ".ci/outside"),
+    Step("least-rust", RELEASE, BUILDS, f"{BESIDE} .ci/least-rust"),
+    # The program as the server image has it.
+    Step("server-only", RELEASE, BUILDS,
+         f"{BESIDE} cargo clippy --no-default-features --features=_server-only --locked -- -D warnings"),
+    Step("packages", RELEASE, BUILDS, f"{BESIDE} .ci/packages"),
+    Step("deny", RELEASE, BUILDS, ".ci/tool cargo-deny; cargo deny --locked check bans licenses sources"),
+    Step("platforms-build", RELEASE, BUILDS, f"{BESIDE} .ci/platforms build"),
+    Step("cargo-deb", RELEASE, BUILDS, ".ci/tool cargo-deb@3.8.0 --no-default-features"),
+    Step("fuzz-build", RELEASE, BUILDS, f".ci/tool cargo-fuzz; {FUZZ} 0"),
+    Step("fuzz", RELEASE, BUILDS, f"{FUZZ} 5", needs="fuzz-build"),
+    Step("instructions", RELEASE, BUILDS, f"{BESIDE} python3 tools/bench/instructions.py", packages="valgrind"),
+    Step("install", RELEASE, MAIN, "python3 tests/packages/install.py",
+         needs="build cargo-deb", packages="dpkg-dev iproute2 xz-utils"),
+    Step("platforms", RELEASE, MAIN, f"{BESIDE} .ci/platforms", needs="platforms-build"),
+
+    # Further seeds, for as long as the main lane is busy.
+    Step("more-sweeps", RELEASE, SWEEPS, f'.ci/sweeps rest "{STOP_SWEEPS}"', needs="build"),
+    Step("stop-sweeps", RELEASE, MAIN, f'touch "{STOP_SWEEPS}"'),
+
+    # Grids whose ports the system may also assign to dials.
+    Step("ports", RELEASE, ALONE,
+         "for runtime in std smol; do python3 tests/network/ports.py --runtime $runtime --grids 50; "
+         "python3 tests/network/ports.py --runtime $runtime --grids 1 --size 199 --base-port 40000 "
+         "--master-ports 50000 --at-once; done", needs="build"),
+    Step("crowd", RELEASE, ALONE,
+         "python3 tests/store/crowd.py kv; python3 tests/store/crowd.py --tls --runtime smol agent chat",
+         needs="build"),
+    Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build earlier-releases", packages=TEST_TOOLS),
+]
