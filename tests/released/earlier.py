@@ -16,7 +16,7 @@ TIMEOUT = 90
 
 
 def require(is_there, what):
-    """Skips the test if something of an earlier release is missing, except in CI."""
+    """Skips the test if something of an earlier release is missing, except in .ci/release."""
     assert is_there or "REQUIRE_RELEASES" not in os.environ, what
     if not is_there:
         raise unittest.SkipTest(what)

@@ -1,7 +1,7 @@
 """Which suites there are, and which of them run by default.
 
 Every test target of the workspace and every file `test_*.py` is a suite, and `--all` runs them all. A new one also
-runs by default, unless `ONLY_WITH_ALL` matches it. A single slow test in Rust is marked `#[ignore = "slow: why"]`.
+runs by default, unless `ON_SERVERS` matches it. A single slow test in Rust is marked `#[ignore = "slow: why"]`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from .cargo import BENCHMARKS, ROOT, Build, Target
 from .execution import Job
 
 # Suites on real servers and real time. So are all others in tests/, except those in `SMOKE`.
-ONLY_WITH_ALL = ["runtime-*/suite", "runtime-std/threads", "cli/python/addresses", "cli/python/servers",
+ON_SERVERS = ["runtime-*/suite", "runtime-std/threads", "cli/python/addresses", "cli/python/servers",
                  "cli/python/signals"]
 LAB_CASES = ["message", "ten_broadcasts", "non_ascii", "late_joiner", "crash_detected", "restart_empty_log"]
 # These run by default, with arguments that select a part of them.
@@ -99,7 +99,7 @@ class Documentation(Suite):
 def is_default(name: str, source: Path) -> bool:
     if name in SMOKE:
         return True
-    return ROOT / "tests" not in source.parents and not any(fnmatch(name, pattern) for pattern in ONLY_WITH_ALL)
+    return ROOT / "tests" not in source.parents and not any(fnmatch(name, pattern) for pattern in ON_SERVERS)
 
 
 def rust_suites(target: Target) -> list[Suite]:

@@ -118,7 +118,7 @@ class Tiers(unittest.TestCase):
         self.assertCountEqual(self.names(Tier.ALL), set(self.names(Tier.ALL)))
 
     def test_each_rule_names_a_suite(self):
-        for pattern in [*suites.ONLY_WITH_ALL, *suites.SMOKE, *suites.COMBINED, *suites.SLOWEST]:
+        for pattern in [*suites.ON_SERVERS, *suites.SMOKE, *suites.COMBINED, *suites.SLOWEST]:
             self.assertTrue(any(fnmatch(suite.name, pattern) for suite in self.suites), pattern)
 
     def test_a_word_selects_a_suite_of_either_tier(self):

@@ -84,7 +84,7 @@ pub struct Release {
 /// with a notice.
 ///
 /// # Panics
-/// If one is missing and `REQUIRE_RELEASES` is set, as in CI.
+/// If one is missing and `REQUIRE_RELEASES` is set, as in `.ci/release`.
 pub fn releases() -> &'static [Release] {
     static FOUND: OnceLock<Vec<Release>> = OnceLock::new();
     let commits = include_str!("../../.ci/releases");
