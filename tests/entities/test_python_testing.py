@@ -274,6 +274,62 @@ class Invariants(unittest.TestCase):
         worker.act()
         self.assertRegex(" ".join(worker.rest()), "violated no-exception .* `event` came after its handler had ended")
 
+    def test_what_may_be_shared_or_stubbed_on_purpose_is_a_warning(self):
+        worker = Worker(self, """
+            import collections
+
+            @chatroom.entity
+            class Meter:
+                times = collections.deque()
+
+                def tick(self, ctx, label: str):
+                    self.times.append(ctx.now)
+                    ctx.send(interface(), "ann").act()
+
+            def interface():
+                @chatroom.entity
+                class Thing:
+                    def act(self, ctx): ...
+
+                return Thing
+            """)
+        for _ in range(2):
+            self.assertEqual(worker.ask("task", 1, "Meter", "a", "id", 0, 0, "client", "tick", '{"label":"x"}')[3], "ok")
+        verdict, report = worker.rest()
+        send, change = json.loads(report)["warnings"]
+        self.assertEqual((verdict, worker.ask("reset", 1)), ("holds", ["ready"]))
+        self.assertIn("a send to app.interface.<locals>.Thing reaches app.Thing", send)
+        self.assertIn("Meter.times has changed", change)
+
+    def test_a_deque_of_arguments_or_an_unrelated_namesake_is_refused(self):
+        for mistake, message in [
+            ("self.texts.append(text)", "Board.texts has changed"),
+            ("ctx.send(namesake(), text).act()", "reaches app.Thing"),
+        ]:
+            worker = Worker(self, f"""
+                import collections
+
+                @chatroom.entity
+                class Board:
+                    texts = collections.deque()
+
+                    def pin(self, ctx, text: str):
+                        {mistake}
+
+                def namesake():
+                    @chatroom.entity
+                    class Thing:
+                        colour: str = ""
+
+                        def act(self, ctx): ...
+
+                    return Thing
+                """)
+            worker.ask("task", 1, "Board", "a", "id", 0, 0, "client", "pin", '{"text":"hello"}')
+            self.assertRegex(" ".join(worker.rest()), f"violated .*{message}")
+            self.assertEqual(worker.ask("reset", 1), [""])
+            self.assertIn(message, worker.process.stderr.read())
+
     def test_an_exception_fails_only_its_own_run(self):
         worker = Worker(self, "def act(): raise KeyError(7)")
         worker.act(code="failed")

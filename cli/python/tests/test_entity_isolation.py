@@ -1,4 +1,4 @@
-"""What a call changes is stored, or is an error: nothing passes to other keys, and nothing vanishes."""
+"""What a call changes is stored, or is reported: nothing passes to other keys or vanishes in silence."""
 
 # An entity's defaults are copied for each key, and these spellings are evaluated by Python 3.9 too.
 # ruff: noqa: FA100, RUF008, RUF009, RUF012
@@ -55,10 +55,10 @@ def define(hints=None, base=object, **members):
     return cls, call
 
 
-def answer(cls, handler, report=lambda task, error: None):
+def answer(cls, handler, report=lambda task, error: None, warn=None):
     """Runs a client's call as a worker does, on the current thread."""
     call = task.Task("1", cls.__name__, "a", "id", "0", "0", "client", handler)
-    host = types.SimpleNamespace(code=Code({cls.__name__: type_of(cls)}, {}, None), report=report)
+    host = types.SimpleNamespace(code=Code({cls.__name__: type_of(cls)}, {}, None), report=report, warn=warn)
     host.is_test = host.has_spans = False
     return task.start(host, call)
 
@@ -184,22 +184,35 @@ class Tally:
 
 
 class ClassAttributes(unittest.TestCase):
-    def test_a_change_fails_its_call_and_reaches_no_other_key(self):
+    def warned(self, call, *actions):
+        """Returns the attributes that the warnings of some calls name."""
+        with mock.patch.object(logging.getLogger("chatroom"), "warning") as log:
+            for action in actions:
+                call(action)
+        return [logged.args[-1].partition(" has changed")[0] for logged in log.call_args_list]
+
+    def test_a_change_takes_effect_with_one_warning(self):
         for make, change in [
             (collections.deque, lambda value: value.append(decimal.Decimal(1))),
             (bytearray, lambda value: value.append(1)),
-            (collections.UserDict, lambda value: value.update(a=1)),
+            (collections.UserDict, lambda value: value.update({len(value): 1})),
             (lambda: ([], 1), lambda value: value[0].append(1)),
             (Settings, lambda value: value.tags.append("a")),
-            (lambda: types.SimpleNamespace(n=0), lambda value: setattr(value, "n", 1)),
+            (lambda: types.SimpleNamespace(n=0), lambda value: setattr(value, "n", value.n + 1)),
+            (Tally, lambda value: setattr(value, "count", value.count + 1)),
+            (itertools.count, next),
         ]:
-            own = define(shared=make())
-            inherited = define(base=type("Base", (), {"shared": make()}))
-            for (_, call), reach in itertools.product([own, inherited], [lambda entity: entity, type]):
-                with self.subTest(make()):
-                    with self.assertRaisesRegex(ValueError, "Thing.shared: expected no change of a class attribute"):
-                        call(lambda entity, ctx, change=change, reach=reach: change(reach(entity).shared))
-                    self.assertEqual(call(lambda entity, ctx: repr(entity.shared), "b"), repr(make()))
+            for is_inherited, reach in itertools.product([False, True], [lambda entity: entity, type]):
+                value = make()
+                cls, call = define(base=type("Base", (), {"shared": value})) if is_inherited else define(shared=value)
+
+                def act(entity, ctx, change=change, reach=reach, value=value):
+                    self.assertIs(reach(entity).shared, value)
+                    change(value)
+
+                with self.subTest(value):
+                    self.assertEqual(self.warned(call, act, act), ["Thing.shared"])
+                    self.assertIs(vars(cls.__base__ if is_inherited else cls)["shared"], value)
 
     def test_so_does_a_change_in_a_dataclass_of_the_state(self):
         @dataclass
@@ -209,30 +222,48 @@ class ClassAttributes(unittest.TestCase):
 
             def __post_init__(self): ...
 
+        def fill(entity, ctx):
+            entity.carts[0].items.append("a")
+            entity.carts[0].cache.append(1)
+
         cls, call = define({"carts": list[Cart]}, carts=field(default_factory=lambda: [Cart()]))
-        with self.assertRaisesRegex(ValueError, "Cart.items: expected no change of a class attribute"):
-            call(lambda entity, ctx: entity.carts[0].items.append("a"))
-        call(lambda entity, ctx: entity.carts[0].cache.append(1))
-        self.assertEqual(call(lambda entity, ctx: [entity.carts[0].items, Cart.cache], "b"), [["gift"], [1]])
+        self.assertEqual(self.warned(call, fill), ["Cart.items"])
+        self.assertEqual(call(lambda entity, ctx: [entity.carts[0].items, Cart.cache], "b"), [["gift", "a"], [1]])
         self.assertIsNone(call.harness.state(cls, "b"))
 
-    def test_objects_that_are_not_copied_are_inspected_too(self):
-        _, call = define(tally=Tally(), ids=itertools.count())
-        with self.assertRaisesRegex(ValueError, "Thing.tally"):
-            call(lambda entity, ctx: setattr(entity.tally, "count", 1))
-        with self.assertRaisesRegex(ValueError, "Thing.ids"):
-            call(lambda entity, ctx: next(entity.ids))
-
     def test_the_class_is_not_the_entity(self):
-        cls, call = define({"items": list[int], "n": int}, type("Base", (), {"total": 0}), items=[], n=0)
-        for name, mistake in [
+        base = type("Base", (), {"total": 0})
+        cls, call = define({"items": list[int], "n": int}, base, items=[], n=0, token=None)
+        for name, change in [
             ("items", lambda entity, ctx: cls.items.append(1)),
             ("n", lambda entity, ctx: setattr(cls, "n", cls.n + 1)),
             ("total", lambda entity, ctx: setattr(cls, "total", cls.total + 1)),
-        ] * 2:
-            with self.subTest(name), self.assertRaisesRegex(ValueError, f"Thing.{name}: expected no change"):
-                call(mistake)
-        self.assertEqual(call(lambda entity, ctx: [entity.items, cls.n, entity.total]), [[], 0, 0])
+            ("token", lambda entity, ctx: setattr(cls, "token", "secret")),
+        ]:
+            self.assertEqual(self.warned(call, change, change), [f"Thing.{name}"])
+        self.assertEqual(call(lambda entity, ctx: [entity.total, entity.token]), [2, "secret"])
+
+    def test_servers_warn_of_a_change_that_only_later_calls_make(self):
+        tally = Tally()
+        calls = itertools.count()
+
+        def count(self, ctx):
+            tally.count = next(calls)
+
+        cls, _ = define(tally=tally, count=count)
+        warn = mock.Mock()
+        answers = {answer(cls, "count", warn=warn) for _ in range(task._INSPECTION_INTERVAL + 1)}
+        self.assertEqual((answers, warn.call_count), ({"done\t1\treturn\tok\tnull"}, 1))
+
+    def test_a_mock_is_left_alone(self):
+        cls, call = define(client=Settings())
+        with mock.patch.object(cls, "client", Tally()):
+            self.assertEqual(self.warned(call, lambda entity, ctx: setattr(entity.client, "count", 1)), [])
+        spy = mock.MagicMock()
+        spy.pay.return_value = None
+        _, call = define(client=spy)
+        self.assertEqual(self.warned(call, lambda entity, ctx: entity.client.pay(5)), [])
+        self.assertEqual(spy.mock_calls, [mock.call.pay(5)])
 
     def test_reading_is_allowed(self):
         marker = Tally()
@@ -250,6 +281,7 @@ class ClassAttributes(unittest.TestCase):
                 entity.log.debug("reading")
             return [entity.steps[0] is marker, entity.steps[1], entity.table[7], entity.pattern.pattern, cls.limit]
 
+        self.assertEqual(self.warned(call, read), [])
         self.assertEqual(call(read), [True, [2], 3, "a", 4])
         cls.steps[1].append(5)
         with mock.patch.object(cls, "limit", 6):
@@ -268,7 +300,8 @@ class ClassAttributes(unittest.TestCase):
             cls._key = cls._key or "secret"
             return [len(entity.cache), len(entity.SEEN), len(entity.pool)]
 
-        self.assertEqual([call(share), call(share)], [[1, 1, 1], [2, 2, 2]])
+        self.assertEqual(self.warned(call, share), [])
+        self.assertEqual(call(share), [2, 2, 2])
 
 
 class AfterTheEnd(unittest.TestCase):
@@ -317,13 +350,23 @@ class AfterTheEnd(unittest.TestCase):
 
 
 class Names(unittest.TestCase):
-    def test_a_send_does_not_reach_another_class_of_the_same_name(self):
-        other, _ = define()
-        cls, call = define()
-        with self.assertRaisesRegex(TypeError, "are both the entity type Thing"):
-            call(lambda entity, ctx: ctx.send(other, "b").act())
-        with self.assertRaisesRegex(TypeError, "are both the entity type Thing"):
-            chatroom.Harness(other, cls)
+    def test_a_send_reaches_a_stub_of_the_same_name_with_one_warning(self):
+        real, _ = define()
+        stub, _ = define(act=lambda self, ctx: ctx.publish("stub"))
+
+        @chatroom.entity
+        class Sender:
+            def run(self, ctx):
+                ctx.send(real, "b").act()
+                ctx.send(real, "b").act()
+
+        # The last class of a name is served.
+        harness = chatroom.Harness(Sender, real, stub)
+        with self.assertLogs("chatroom") as logs:
+            harness.get(Sender, "a").run()
+        [warning] = logs.output
+        self.assertRegex(warning, r"Sender.run: a send to .*Thing reaches .*Thing")
+        self.assertEqual(harness.events(stub, "b"), ["stub", "stub"])
 
     def test_a_subclass_or_a_second_import_is_the_same_type(self):
         with tempfile.TemporaryDirectory() as folder:
@@ -338,7 +381,9 @@ class Names(unittest.TestCase):
 
         for served in (second, chatroom.entity(type("Bell", (first,), {}))):
             harness = chatroom.Harness(Ringer, served)
-            harness.get(Ringer, "a").pull()
+            with mock.patch.object(logging.getLogger("chatroom"), "warning") as log:
+                harness.get(Ringer, "a").pull()
+            log.assert_not_called()
             self.assertEqual(harness.events(served, "b"), [1])
 
     def test_an_internal_handler_stays_hidden(self):

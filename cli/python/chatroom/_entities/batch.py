@@ -96,6 +96,9 @@ class _Batch(Host):
     def report(self, task: Task, error: BaseException) -> None:
         self._host.report(task, error)
 
+    def warn(self, task: Task, warning: str, *, fails_test: bool) -> None:
+        self._host.warn(task, warning, fails_test=fails_test)
+
     def emit(self, task: Task, event: str) -> None:
         self._host.emit(task, event)
 

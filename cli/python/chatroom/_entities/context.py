@@ -117,8 +117,11 @@ class Context:
         if not isinstance(entity, str):
             # A message names its receiver only by the name of the class.
             meant = type_of(entity)
-            if (served := types.get(meant.name, meant)) is not meant:
-                served.check_stands_for(meant)
+            served = types.get(meant.name, meant)
+            if served is not meant and not served.stands_for(meant):
+                written, reached = (f"{kind.cls.__module__}.{kind.cls.__qualname__}" for kind in (meant, served))
+                warning = f"a send to {written} reaches {reached}: rename one, unless they are the same entity type"
+                self._scope.host.warn(self._scope.task, warning, fails_test=served.is_unrelated_to(meant))
 
         def send(call: Invocation) -> None:
             if call.signature is None and call.type in types:

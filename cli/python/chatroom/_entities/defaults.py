@@ -17,8 +17,6 @@ from collections.abc import Iterator
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from .shared import unguarded
-
 _PURE_MODULES = ("builtins", "collections", "copy", "dataclasses", "math", "string")
 # Their instances never change. `date` and `datetime` also have methods that read the clock.
 _VALUES = ("datetime.timedelta", "datetime.timezone", "datetime.time", "decimal.Decimal", "uuid.UUID")
@@ -114,7 +112,7 @@ def _construction(cls: type) -> Iterator[object]:
     if hooks:
         # They can reach every other member through `self`.
         yield from hooks
-        yield from (unguarded(member) for name, member in members if not name.startswith("__"))
+        yield from (member for name, member in members if not name.startswith("__"))
 
 
 def _model_construction(model: Any) -> Iterator[object]:

@@ -5,15 +5,16 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import inspect
+import itertools
 import os
 import re
 import sys
 import typing
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
-from . import maps, protocol, shared, wire
+from . import maps, protocol, wire
 from .codec import ANY, INFERRED, NONE, Builder, Codec, Fields, Unknown, codec_for, default_of
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
@@ -128,6 +129,8 @@ class Handler(Signature):
             _is_hidden(vars(base).get(name), name) for base in owner.__mro__
         )
         self.is_query = hasattr(function, _QUERY)
+        # Numbers its calls in this process.
+        self.calls = itertools.count()
         if self.is_query and self.result is not None:
             raise TypeError(f"{place} is a callback: expected no @chatroom.query, which could not keep the result")
 
@@ -179,13 +182,19 @@ def _as_stored(codec: Codec, factories: dict[str, Callable[[], Any]], name: str)
     return codec.decode(codec.encode(factories[name](), None), None)
 
 
-def _guard_record(record: Any) -> None:
-    """Guards the attributes of a dataclass that are neither fields nor shared on purpose."""
-    hints = of_class(record)
-    for name in dir(record):
-        is_class_variable = (typing.get_origin(hints.get(name)) or hints.get(name)) is ClassVar
-        if not (name in record.__dataclass_fields__ or is_class_variable or name.isupper() or name.startswith("__")):
-            shared.guard(record, name)
+def _members(cls: type) -> dict[str, Any]:
+    return {name: member for base in reversed(cls.__mro__[:-1]) for name, member in vars(base).items()}
+
+
+def _data_attributes(cls: type) -> Iterator[tuple[type, str, object]]:
+    """Yields the attributes of a class that are neither code nor shared on purpose."""
+    hints = of_class(cls)
+    for name, member in _members(cls).items():
+        hint = unalias(hints.get(name))
+        is_declared = (typing.get_origin(hint) or hint) is ClassVar or name.isupper() or name.startswith("__")
+        is_lazy = name.startswith("_") and member is None
+        if not (is_declared or is_lazy or isinstance(member, type) or hasattr(type(member), "__get__")):
+            yield cls, name, member
 
 
 class EntityType:
@@ -210,9 +219,7 @@ class EntityType:
         self._index, self.io = index, io
         # The version to which older states are converted, if any are.
         self.upgrades_to = None if upgrade is None else version
-        self._members = {
-            name: shared.unguarded(member) for base in reversed(cls.__mro__[:-1]) for name, member in vars(base).items()
-        }
+        self._members = _members(cls)
         module = sys.modules.get(cls.__module__)
         file = getattr(module, "__file__", None)
         # Where the class is written, and the run of that file which defined it.
@@ -222,6 +229,8 @@ class EntityType:
         self.factories: dict[str, Callable[[], Any]] = {}
         # The dataclasses within the state. `fields` finds them.
         self.records: list[type] = []
+        # The class attributes that a call is not expected to change. `fields` finds them too.
+        self.shared: list[tuple[type, str, object]] = []
         constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
         for name in (constructor, "__slots__"):
             if self._members.get(name):
@@ -245,12 +254,14 @@ class EntityType:
         except Mismatch as error:
             raise TypeError(f"the default of {error}") from None
 
-    def check_stands_for(self, other: EntityType) -> None:
-        """Raises `TypeError` unless calls that are meant for another class of this name may run on this one."""
+    def stands_for(self, other: EntityType) -> bool:
+        """Returns whether calls that are meant for another class of this name are certainly meant for this one too."""
         is_imported_twice = self._source == other._source and self._import is not other._import
-        if other.cls not in self.cls.__mro__ and not is_imported_twice:
-            meant, served = (f"{kind.cls.__module__}.{kind.cls.__qualname__}" for kind in (other, self))
-            raise TypeError(f"{meant} and {served} are both the entity type {self.name}: expected different names")
+        return other.cls in self.cls.__mro__ or is_imported_twice
+
+    def is_unrelated_to(self, other: EntityType) -> bool:
+        """Returns whether two classes have fields, as an interface or a stub need not, and none in common."""
+        return bool(self.factories and other.factories) and self.factories.keys().isdisjoint(other.factories)
 
     @cached_property
     def fields(self) -> Fields:
@@ -271,11 +282,8 @@ class EntityType:
             is_exempt = name in hints or name.isupper() or name.startswith("__")
             if not is_exempt and isinstance(member, (list, dict, set, maps.Map, dataclasses.Field)):
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
-            if name in fields.codecs or not is_exempt:
-                shared.guard(self.cls, name)
         self.records = builder.dataclasses()
-        for record in self.records:
-            _guard_record(record)
+        self.shared = [attribute for cls in (self.cls, *self.records) for attribute in _data_attributes(cls)]
         return fields
 
     @cached_property
@@ -298,11 +306,6 @@ class EntityType:
     @cached_property
     def _attributes(self) -> set[str]:
         return {*self.fields.codecs, *self.maps}
-
-    @cached_property
-    def guarded(self) -> tuple[type, ...]:
-        """The classes whose attributes a call must not change. `fields` completes them."""
-        return (*self.cls.__mro__, *self.records)
 
     @cached_property
     def indexes(self) -> dict[str, Codec]:

@@ -144,7 +144,6 @@ class Harness:
         self._types: dict[str, EntityType] = {}
         for kind in map(type_of, entities):
             kind.check()
-            kind.check_stands_for(self._types.get(kind.name, kind))
             self._types[kind.name] = kind
         self._agenda = Agenda(None if date is None else wire.dump_date(date, "Harness: date"))
         limit = wire.milliseconds(call_timeout, "Harness: call_timeout", 0.001)

@@ -33,6 +33,7 @@ class Host(ABC):
 
     def __init__(self, code: Code) -> None:
         self.code = code
+        self._warned: set[str] = set()
 
     @abstractmethod
     def report(self, task: Task, error: BaseException) -> None:
@@ -40,6 +41,15 @@ class Host(ABC):
 
         That may happen after the task's answer, and during a garbage collection.
         """
+
+    def warn(self, task: Task, warning: str, *, fails_test: bool) -> None:
+        """Logs once what may be a mistake or be meant. With `fails_test`, `chatroom test` refuses the application."""
+        if warning not in self._warned:
+            self._warned.add(warning)
+            # Most workers never need this module, and should start quickly.
+            import logging
+
+            logging.getLogger("chatroom").warning("warning in %s.%s: %s", task.type, task.handler, warning)
 
     @abstractmethod
     def read(self, task: Task, request: Sequence[str]) -> list[str]:

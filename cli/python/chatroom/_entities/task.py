@@ -25,6 +25,8 @@ from .wire import Mismatch
 
 # For how many turns of the event loop a test lets a handler's tasks outlive it.
 _LINGERING_TURNS = 100
+# Outside tests, class attributes are inspected in a handler's first call, and then in one of this many.
+_INSPECTION_INTERVAL = 101
 
 
 def start(host: Host, task: Task, cancellation: jobs.Cancellation | None = None) -> Answer:
@@ -204,7 +206,8 @@ class _Call(Run):
         for items in self._context._maps.values():
             maps.connect(items, self._scope)
         self._initial = self._context._fields() if handler.is_query else None
-        self._reads = shared.Reads(kind.guarded)
+        is_inspected = host.is_test or next(handler.calls) % _INSPECTION_INTERVAL == 0
+        self._shared = shared.Snapshot(kind.shared) if is_inspected else None
         self._released: weakref.ref[Any] | None = None
 
     def _call(self) -> object:
@@ -225,8 +228,7 @@ class _Call(Run):
         self._scope.end(has_succeeded=True)
         if self._scope.obstacle is not None:
             raise Retry(self._scope.obstacle)
-        if error := self._reads.end():
-            raise error
+        self._inspect_classes()
         self._context._check_started()
         effects = [self._reply(value)]
         span = self._span
@@ -239,6 +241,11 @@ class _Call(Run):
             span.end()
         self._release()
         return answer
+
+    def _inspect_classes(self) -> None:
+        if self._shared is not None:
+            for warning, fails_test in self._shared.warnings(self._arguments.values()):
+                self._host.warn(self._task, warning, fails_test=fails_test)
 
     def _changes(self) -> list[Effect]:
         """Returns the effects on the state and the maps."""
@@ -296,7 +303,5 @@ class _Call(Run):
             error = Retry(self._scope.obstacle)
         if self._span is not None:
             self._span.end(error)
-        answer = super()._failed(error)
-        if shared_change := self._reads.end():
-            self._report(shared_change)
-        return answer
+        self._inspect_classes()
+        return super()._failed(error)

@@ -130,6 +130,8 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
         # If this message ends the worker, the simulator must not blame an earlier one.
         simulator.flush()
         if message.startswith("reset\t"):
+            if current.refusal is not None:
+                sys.exit(current.refusal)
             current = _Run(new, old, simulator, message.split("\t")[1], outside, warnings)
             simulator.send("ready")
         elif message.startswith("use\t"):
@@ -208,10 +210,16 @@ class _Run(Host):
         self._version = new
         self._simulator = simulator
         self._seed = run_seed
-        self._invariants = Invariants(outside, warnings, old)
+        self._warnings = list(warnings)
+        self._invariants = Invariants(outside, self._warnings, old)
+        # How often each call was given up, by its id, and the types and names of the handlers that no longer are.
+        self._lapses: collections.Counter[str] = collections.Counter()
+        self._slow_handlers: set[tuple[str, str]] = set()
         self._attempts: collections.Counter[str] = collections.Counter()
         # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
         self._violation: str | None = None
+        # Why no further run begins. Class attributes are not reset, so a shrunk story could not be trusted.
+        self.refusal: str | None = None
         SESSIONS.reset()
         seed(run_seed)
         CLOCK.reset()
@@ -308,6 +316,13 @@ class _Run(Host):
     def emit(self, task: protocol.Task, event: str) -> None:
         self._simulator.send(protocol.emit(task, event))
         self._simulator.flush()
+
+    def warn(self, task: protocol.Task, warning: str, *, fails_test: bool) -> None:
+        if fails_test and self._version is self._new:
+            self.refusal = f"{task.type}.{task.handler}: {warning}"
+            self.report(task, wire.Mismatch(warning))
+        elif warning not in self._warnings:
+            self._warnings.append(warning)
 
     def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
