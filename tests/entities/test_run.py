@@ -222,6 +222,17 @@ class Reloads(Case):
         self.release(calls)
         until(lambda: len(app.workers()) == 1, "the old workers have ended")
 
+    def test_a_handlers_process_outlives_a_reload_but_not_the_supervisor(self):
+        app = self.start("--no-reload")
+        worker, _ = self.counter().session()
+        spawned = self.counter().spawn()
+        app.process.send_signal(signal.SIGHUP)
+        until(lambda: not Path(f"/proc/{worker}").exists(), "the supervisor has reaped the old worker")
+        self.assertEqual(self.counter().add(), 1)
+        self.assertTrue(is_running(spawned))
+        app.process.kill()
+        until(lambda: not is_running(spawned), "the worker's child has ended")
+
     def test_a_crashed_worker_is_replaced_although_the_code_on_disk_is_broken(self):
         script = f'#!/bin/sh\nPYTHONPATH={ROOT}/cli/python exec {sys.executable} -m chatroom._worker app.py\n'
         for name in ["app.py", "executable"]:

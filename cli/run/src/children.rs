@@ -2,7 +2,7 @@
 //!
 //! A *reaper*, another copy of this program, waits for its standard input to close, and then kills
 //! them. Servers join the reaper's process group. Each worker has a session of its own, whose id the
-//! reaper is told. So the processes that handlers start end with their worker, and have no terminal
+//! reaper is told. So the processes that handlers start can be killed with it, and have no terminal
 //! at which a prompt would stop them all. A Ctrl-C reaches no child, so the supervisor can stop them
 //! in order.
 //!
@@ -10,7 +10,9 @@
 //! jobs while the supervisor is paused.
 
 use chatroom_serve::failure::Failure;
-use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, setsid};
+use rustix::process::{
+    Pid, Signal, getpid, kill_process, kill_process_group, setsid, test_kill_process_group,
+};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::collections::BTreeMap;
 use std::env;
@@ -111,6 +113,12 @@ impl Session {
     /// Returns the status of the first process, if that has exited.
     pub(crate) fn status(&mut self) -> Option<ExitStatus> {
         self.leader.try_wait().ok()?
+    }
+
+    /// Returns whether a process is left in the group. If none is, another group may get its id.
+    pub(crate) fn has_processes(&self) -> bool {
+        let group = Pid::from_raw(self.leader.id().cast_signed());
+        group.is_some_and(|group| test_kill_process_group(group).is_ok())
     }
 
     pub(crate) fn kill(&self) {

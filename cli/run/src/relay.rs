@@ -76,7 +76,10 @@ pub(crate) struct Relay {
     /// The results of reads that no server could be asked for.
     failed_reads: Vec<(Claim, String)>,
     /// Workers that have been given up, each with the time at which it is killed.
-    exiting: Vec<(Session, Instant)>,
+    exiting: Vec<(WorkerId, Session, Instant)>,
+    /// The processes that handlers have started in workers which have since exited, as in a deploy.
+    /// Their calls have finished, so they may run for as long as the supervisor does.
+    orphans: Vec<Session>,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
     last_connection: ConnectionId,
     /// Connections that have failed, for the owner to replace.
@@ -99,6 +102,7 @@ impl Relay {
             failed_starts: Vec::new(),
             failed_reads: Vec::new(),
             exiting: Vec::new(),
+            orphans: Vec::new(),
             connections: BTreeMap::new(),
             last_connection: GATEWAY,
             lost: Vec::new(),
@@ -126,11 +130,12 @@ impl Relay {
             to.pool.handle_data(self, claim, &result);
         }
         self.flush(&mut to.pool);
-        for (session, deadline) in &self.exiting {
+        for (_, session, deadline) in &self.exiting {
             if *deadline <= self.last_round {
                 session.kill();
             }
         }
+        self.orphans.retain(Session::has_processes);
 
         let mut owners = vec![Owner::Wakeups];
         let mut sockets = vec![PollFd::new(wakeups, PollFlags::IN)];
@@ -274,8 +279,13 @@ impl Relay {
                 to.handle_failure(self, id, &what);
             }
         }
-        self.exiting
-            .retain_mut(|(session, _)| session.status().is_none());
+        for (id, mut session, deadline) in mem::take(&mut self.exiting) {
+            if session.status().is_none() {
+                self.exiting.push((id, session, deadline));
+            } else if id < jobs::FIRST_WORKER {
+                self.orphans.push(session);
+            }
+        }
     }
 
     /// Closes all sockets, and gives the workers time to exit by themselves.
@@ -284,7 +294,7 @@ impl Relay {
         while let Some(id) = self.workers.keys().next() {
             self.end(*id);
         }
-        for (mut session, deadline) in self.exiting {
+        for (_, mut session, deadline) in self.exiting {
             while session.status().is_none() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -329,14 +339,14 @@ impl Workers for Relay {
     fn end(&mut self, worker: WorkerId) {
         if let Some(process) = self.workers.remove(&worker) {
             self.exiting
-                .push((process.session, Instant::now() + EXIT_TIMEOUT));
+                .push((worker, process.session, Instant::now() + EXIT_TIMEOUT));
         }
     }
 
     fn kill(&mut self, worker: WorkerId) {
         if let Some(process) = self.workers.remove(&worker) {
             process.session.kill();
-            self.exiting.push((process.session, Instant::now()));
+            self.exiting.push((worker, process.session, Instant::now()));
         }
     }
 
