@@ -343,6 +343,30 @@ class Faults(Case):
                 self.assert_error(self.request("GET", f"/{name}"), 404, "not-found", "public/")
             self.assert_error(self.request("GET", "/public/link.json"), 404, "not-found")
 
+    def test_data_files_that_the_page_asks_for_are_public(self):
+        self.app = App(self, SOURCE, "--static", ".", http=True)
+        code = {
+            "index.html": """<script src="js/app.js?v=2"></script> <a href='help/'>Help</a> <script src="loop.js">
+                Keys come from "keys.json". <code>open("keys.json")</code> <a href="//other.test/../../keys.json">""",
+            "js/app.js": """import { draw } from "./draw.js"; fetch( 'data/first%20day.json' ); fetch("today.json")""",
+            "js/draw.js": """import "./app.js"; d3.json("/map.json#top")""",
+            "help/index.html": """<a href="../terms.txt">Terms</a>""",
+            "deploy.js": """import token from "./token.json";""",
+        }
+        public = ["data/first day.json", "map.json", "terms.txt"]
+        private = ["keys.json", "token.json", "data/map.json"]
+        for name in *code, *public, *private:
+            (self.app.folder / name).parent.mkdir(exist_ok=True)
+            (self.app.folder / name).write_text(code.get(name, name))
+        (self.app.folder / "loop.js").symlink_to("keys.json")
+        (self.app.folder / "today.json").symlink_to("data/first day.json")
+        for name in public:
+            self.assertEqual(self.request("GET", "/" + name.replace(" ", "%20")).read().decode(), name)
+        self.assertEqual(self.request("GET", "/today.json").read(), b"data/first day.json")
+        self.assertEqual(self.request("GET", "/deploy.js").read().decode(), code["deploy.js"])
+        for name in *private, "loop.js":
+            self.assert_error(self.request("GET", f"/{name}"), 404, "not-found")
+
     def test_clients_that_never_read_are_disconnected_when_their_memory_is_needed(self):
         self.app = App(self, SOURCE, "--http-timeout", "10m", http=True)
         readers = []

@@ -2,13 +2,16 @@
 //!
 //! A directory of its own holds only what is meant for browsers. One that contains the application
 //! or the working directory, as with `--static .`, also holds credentials and what handlers write.
-//! There, *data files* are served only if their path says that they are public.
+//! There, *data files* are served only if their path says that they are public, or if the web page
+//! asks for them.
 
+use crate::links;
 use crate::response::{self, Body, Failure, Response};
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderName};
 use std::borrow::Cow;
+use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -24,7 +27,10 @@ const BUDGET: usize = 128 << 20;
 const PUBLIC_FILES: [&str; 2] = ["manifest.json", "robots.txt"];
 const PUBLIC_FOLDERS: [&str; 2] = ["public", "static"];
 const PRIVATE_DATA: &str = "it contains the application or the working directory, so .json and \
-    .txt files are served only from its folders public/ and static/";
+    .txt files are served only from its folders public/ and static/, or if index.html asks for \
+    them by name";
+/// How many pages and scripts are searched for the name of a data file.
+const MAX_SEARCHED: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Directory {
@@ -77,6 +83,35 @@ impl Directory {
         resolved.any(|place| place.starts_with(root))
     }
 
+    /// Returns whether an index.html above a data file asks for it, itself or through the scripts
+    /// and pages that it names. Other scripts may be tools that read credentials.
+    fn is_asked_for(&self, data: &Path) -> bool {
+        let indexes = data.ancestors().skip(1).map(|it| it.join("index.html"));
+        let mut pending: VecDeque<_> = indexes.map(|page| (page.clone(), page)).collect();
+        let mut seen = HashSet::new();
+        for _ in 0..MAX_SEARCHED {
+            let Some((page, file)) = pending.pop_front() else {
+                break;
+            };
+            let Ok((_, content)) = self.read(&file.to_string_lossy()) else {
+                continue;
+            };
+            let text = String::from_utf8_lossy(&content.bytes);
+            // A script fetches relative to its page, and imports relative to itself.
+            let targets = links::addresses(&text)
+                .flat_map(|address| [&page, &file].map(|base| links::resolve(base, address)));
+            for target in targets.filter(|target| seen.insert(target.clone())) {
+                match target.extension().and_then(|it| it.to_str()) {
+                    _ if target == data => return true,
+                    Some("html") => pending.push_back((target.clone(), target)),
+                    Some("js" | "mjs") => pending.push_back((page.clone(), target)),
+                    _ => {}
+                }
+            }
+        }
+        false
+    }
+
     pub(crate) async fn get(&self, segments: &[Cow<'_, str>]) -> Result<Response, Failure> {
         let mut name = segments.join("/");
         if name.is_empty() || name.ends_with('/') {
@@ -126,12 +161,14 @@ impl Directory {
         }
         let root = self.root.canonicalize().map_err(|_| missing())?;
         let is_private = |path: &Path| is_unpublished_data(path) && self.is_shared(&root);
-        if is_private(Path::new(name)) {
+        let must_be_asked_for = is_private(Path::new(name));
+        if must_be_asked_for && !self.is_asked_for(Path::new(name)) {
             return Err(refusal(format!(": {PRIVATE_DATA}")));
         }
         let path = root.join(name).canonicalize().map_err(|_| missing())?;
         // A symbolic link may lead out of the root, or to a private file.
-        if path.strip_prefix(&root).ok().is_none_or(is_private) || !path.is_file() {
+        let target = path.strip_prefix(&root).map_err(|_| missing())?;
+        if (!must_be_asked_for && is_private(target)) || !path.is_file() {
             return Err(missing());
         }
         let content_type = content_type(&path).ok_or_else(missing)?;

@@ -19,6 +19,7 @@ mod files;
 mod find;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod links;
 mod merged;
 mod openapi;
 mod options;
