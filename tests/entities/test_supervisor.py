@@ -2,7 +2,6 @@
 
 import os
 import signal
-import sys
 import unittest
 from pathlib import Path
 
@@ -359,18 +358,6 @@ class Code(unittest.TestCase):
         (app.folder / "shop.web.main.state").rename(app.folder / "main.state")
         app.start()
         self.assertIn("state in main.state", app.log())
-
-    def test_an_active_conda_environment_is_used_unless_it_is_the_base(self):
-        for name, is_used in [("work", True), ("base", False)]:
-            app = App(self, FIRST_VERSION, start=False)
-            python = app.folder / "conda/bin/python3"
-            python.parent.mkdir(parents=True)
-            python.write_text(f'#!/bin/sh\ntouch used\nexec "{sys.executable}" "$@"\n')
-            python.chmod(0o755)
-            app.environment.pop("VIRTUAL_ENV", None)
-            app.environment.update(CONDA_PREFIX=str(app.folder / "conda"), CONDA_DEFAULT_ENV=name)
-            app.start()
-            self.assertEqual((app.folder / "used").exists(), is_used)
 
 
 if __name__ == "__main__":

@@ -54,11 +54,10 @@ impl Program {
             let why = "this name hides the Python package `chatroom`: rename the file";
             return Err(wrong(io::ErrorKind::InvalidInput, why));
         }
-        Ok(Self {
-            // Symbolic links stay unresolved, since a deploy may redirect them.
-            path: path::absolute(path)?,
-            python: is_python.then(Python::find).transpose()?,
-        })
+        // Symbolic links stay unresolved, since a deploy may redirect them.
+        let path = path::absolute(path)?;
+        let python = is_python.then(|| Python::find(&path)).transpose()?;
+        Ok(Self { path, python })
     }
 
     /// Starts a worker, and returns its process and the socket for its messages. The worker

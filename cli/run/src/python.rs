@@ -1,5 +1,6 @@
 //! Finds a Python interpreter, and gives it the package `chatroom` unless that is installed.
 
+use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,14 @@ if sys.version_info < (3, 9): sys.exit(4)
 folders = getattr(importlib.util.find_spec('chatroom'), 'submodule_search_locations', None) or []
 sys.exit(0 if any(os.path.exists(folder + '/_worker.py') for folder in folders) else 3)";
 
+/// Runs the source in its first argument. Files in the working directory must not stand in for
+/// the standard library.
+const RUN_SOURCE: &str = "\
+import sys
+if sys.version_info < (3, 9): sys.exit(4)
+sys.path[:] = filter(None, sys.path)
+exec(sys.argv.pop(1))";
+
 /// An interpreter that can import `chatroom`.
 #[derive(Clone, Debug)]
 pub(crate) struct Python {
@@ -26,16 +35,13 @@ pub(crate) struct Python {
 }
 
 impl Python {
-    /// Prefers the active virtual or conda environment, then the virtual one in which this program
-    /// is installed, then `python3` on the `PATH`.
-    pub(crate) fn find() -> io::Result<Self> {
-        let is_virtual = |folder: &PathBuf| folder.join("pyvenv.cfg").exists();
-        let active = env::var_os("VIRTUAL_ENV").map(PathBuf::from);
-        let program = env::current_exe()?;
-        let own = program.ancestors().nth(2).map(Path::to_owned);
-        let interpreter = (active.filter(is_virtual).or_else(conda_environment))
-            .or_else(|| own.filter(is_virtual))
-            .map_or_else(|| "python3".into(), |folder| folder.join("bin/python3"));
+    /// Chooses the interpreter that has the most of what `application` imports.
+    pub(crate) fn find(application: &Path) -> io::Result<Self> {
+        let mut candidates = candidates()?;
+        if candidates.len() > 1 {
+            candidates.sort_by_cached_key(|each| Reverse(suitability(each, application)));
+        }
+        let interpreter = candidates.remove(0);
         let unusable = |why: String| {
             let shown = interpreter.display();
             io::Error::other(format!("{shown}: {why}: expected Python 3.9 or later"))
@@ -69,6 +75,41 @@ impl Python {
         command.envs(self.search_path.iter().map(|path| ("PYTHONPATH", path)));
         command
     }
+}
+
+/// Returns one or two interpreters, of which the first wins a tie.
+///
+/// An active conda environment may be meant for the application, or be left from other work. And
+/// this program's virtual environment may be the project's, or one that pipx has made for it alone.
+fn candidates() -> io::Result<Vec<PathBuf>> {
+    let is_virtual = |folder: &PathBuf| folder.join("pyvenv.cfg").exists();
+    let interpreter = |folder: PathBuf| folder.join("bin/python3");
+    let active = env::var_os("VIRTUAL_ENV").map(PathBuf::from);
+    if let Some(active) = active.filter(is_virtual) {
+        return Ok(vec![interpreter(active)]);
+    }
+    let conda = conda_environment().map(interpreter);
+    let own = env::current_exe()?.ancestors().nth(2).map(Path::to_owned);
+    if let Some(own) = own.filter(is_virtual) {
+        return Ok([interpreter(own)].into_iter().chain(conda).collect());
+    }
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut on_path = env::split_paths(&path).map(|folder| folder.join("python3"));
+    let first = on_path.find(|file| file.exists());
+    let conda = conda.filter(|conda| Some(conda) != first.as_ref());
+    Ok(conda.into_iter().chain(["python3".into()]).collect())
+}
+
+/// Returns the numbers that imports.py prints, or `None` if the interpreter is too old or broken.
+fn suitability(interpreter: &Path, application: &Path) -> Option<Vec<u32>> {
+    let mut command = Command::new(interpreter);
+    command.args(["-c", RUN_SOURCE, include_str!("imports.py")]);
+    command.arg(application);
+    let output = command.output().ok().filter(|it| it.status.success())?;
+    // A `sitecustomize` may have printed something before.
+    let text = String::from_utf8_lossy(&output.stdout);
+    let numbers = text.lines().last()?.split(' ');
+    numbers.map(|number| number.parse().ok()).collect()
 }
 
 /// Returns the active conda environment, if it has a Python. Conda activates `base` in every shell,

@@ -108,4 +108,5 @@ def format_exception(error: BaseException) -> str:
     except Exception:  # noqa: BLE001 (an exception's `__getattr__` may raise anything)
         summary = traceback.TracebackException(Exception, Exception(describe(error)), error.__traceback__)
     summary.stack[:] = [frame for frame in summary.stack if not frame.filename.startswith(_PACKAGE)]
-    return "".join(summary.format()).replace(f"{Mismatch.__module__}.{Mismatch.__name__}:", "ValueError:")
+    text = "".join(summary.format()).replace(f"{Mismatch.__module__}.{Mismatch.__name__}:", "ValueError:")
+    return f"{text.rstrip()} (in {sys.executable})\n" if isinstance(error, ImportError) else text
