@@ -83,8 +83,16 @@ class Limits(unittest.TestCase):
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         return done.stdout + done.stderr
 
-    def test_an_index_overflows_until_it_is_a_map_or_bounded(self):
-        report = self.expect(1, shop())
+    def deploy(self, status, send=SEND, rest=""):
+        """Rehearses a deploy that removes the bound of the collection."""
+        (self.folder / "before.py").write_text(shop(add=f"if len(self.rows) < 30:\n    {PUT}", send=send))
+        return self.expect(status, shop(send=send, rest=rest), "--old", "before.py")
+
+    def test_an_index_whose_entities_may_be_few_gets_a_warning(self):
+        self.assertIn(f"warning: {ADVICE}", self.expect(0, shop()))
+
+    def test_a_new_index_overflows_until_it_is_a_map_or_bounded(self):
+        report = self.deploy(1)
         self.assertIn('violates limits: the state of Listing("all") is full, so a call of add is lost', report)
         self.assertRegex(report, r"the limit of a state is lowered from 256 KiB to \d+ bytes")
         self.assertIn(ADVICE, report)
@@ -111,13 +119,13 @@ class Limits(unittest.TestCase):
                 self.assertNotIn("Listing.rows", self.expect(0, code))
 
     def test_a_callback_hears_of_the_overflow(self):
-        self.assertIn(f"warning: {ADVICE}", self.expect(0, shop(send=HEARD)))
+        self.assertIn(f"warning: {ADVICE}", self.deploy(0, HEARD))
         invariant = """
             @testing.at_rest
             def all_are_listed(world):
                 assert all(order.is_listed for order in world.states(Order).values())
         """
-        report = self.expect(1, shop(send=HEARD, rest=invariant))
+        report = self.deploy(1, HEARD, invariant)
         self.assertIn("violates all_are_listed", report)
         self.assertIn("listed() with failed", report)
 

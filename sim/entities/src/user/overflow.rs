@@ -2,7 +2,8 @@
 //!
 //! No seed has the thousands of calls that fill a state, and a small limit for all would fail code
 //! that bounds its collections. So the seeds only note which collections grow. Each of those is
-//! [probed](probe), and only one that has no bound gets a run with a small limit.
+//! [probed](probe), and one that has no bound gets a warning, since its entities may be few. Only
+//! if a deploy introduces it does it get a run with a small limit.
 
 mod collection;
 mod probe;
@@ -132,8 +133,8 @@ impl Index {
 
 impl ApplicationTest {
     /// Looks for a collection that outgrows a state, once all seeds of `summary` have passed. Returns
-    /// a run in which that does harm, or else adds a warning. It does nothing if the limit on states
-    /// is set.
+    /// a run in which one that a deploy introduces does harm, or else adds a warning. It does nothing
+    /// if the limit on states is set.
     ///
     /// # Errors
     /// The worker can't be started.
@@ -151,7 +152,9 @@ impl ApplicationTest {
         for (field, index) in &indexes {
             if old.contains_key(field) || may_be_renamed {
                 warnings.insert(format!("as in the old code, {}", index.advice()));
-            } else if let Some(mut found) = self.overfill(index)? {
+            } else if self.worker.has_old()
+                && let Some(mut found) = self.overfill(index)?
+            {
                 found.story.push(format!("note: {}", index.advice()));
                 found.story.push(
                     "note: if there will never be that many, pass --limit state=256KiB".into(),
