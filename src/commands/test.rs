@@ -98,15 +98,15 @@ pub(crate) struct Test {
     #[arg(long, value_parser = timeout, value_name = "TIME", default_value = HANG_AFTER)]
     hang_after: Duration,
     /// How long a Python handler may sleep before it is stopped and tried again, as with `chatroom
-    /// run`. The default is 30s.
+    /// run`. The default is 30s, with only a warning for a handler that always needs longer.
     #[arg(long, value_parser = timeout, value_name = "TIME")]
     call_timeout: Option<Duration>,
     /// Lower a limit, as in state=2KiB for each state, or quota=10KiB for all data of a type. May be
-    /// repeated. Without the first, only a collection that has no bound gets a small limit.
+    /// repeated. Without the first, the test looks for collections that have no bound.
     #[arg(long, value_parser = limit, value_name = "NAME=SIZE", conflicts_with = "replay")]
     limit: Vec<Limit>,
-    /// How many seeds run at once, each in a worker of its own. The default is the number of
-    /// processors. The report does not depend on it.
+    /// How many seeds run at once, each in a worker of its own. The default is 1, or with --from
+    /// the number of processors. The report does not depend on it, unless the seeds share files.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
 }

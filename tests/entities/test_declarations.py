@@ -83,6 +83,19 @@ class Command(Project):
         self.assertIn("replay: chatroom test counter.py --tests tests/rules.py --replay", said)
         self.assertIn("typo.py", self.simulate(files, "--tests", "typo.py", status=2))
 
+    def test_a_found_file_that_needs_a_missing_module_stops_only_a_rehearsal(self):
+        files = {"counter.py": COUNTER, "before.py": COUNTER, "tests/test_counter.py": "import missing" + FALSE}
+        said = self.simulate(files, status=0)
+        self.assertIn("cannot load tests/test_counter.py: No module named 'missing'", said)
+        self.assertIn("warning: tests/test_counter.py has declarations, and was not loaded", said)
+        self.assertIn("ModuleNotFoundError", self.simulate(files, "--old", "before.py", status=2))
+        self.simulate({"counter.py": COUNTER, "test_counter.py": "import missing"}, status=2)
+
+    def test_the_tests_of_another_application_of_that_name_are_not_loaded(self):
+        files = {"shop/counter.py": COUNTER, "shop/__init__.py": "", "test_counter.py": FALSE}
+        self.simulate({**files, "counter.py": COUNTER}, status=0)
+        self.simulate({**files, "counter.py": "from shop.counter import Counter"}, status=1)
+
     def test_the_summary_counts_evaluations_and_names_an_idle_invariant(self):
         source = COUNTER.replace("+= 1", "+= 0") + TRUE + "@testing.invariant(Counter)\ndef idle(counter): ..."
         said = self.simulate({"counter.py": source}, status=0)

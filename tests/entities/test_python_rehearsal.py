@@ -478,6 +478,7 @@ class Deadlines(unittest.TestCase):
             """)})
         for source, reason in cases.items():
             with self.subTest(source):
+                worker.ask("reset", 0)
                 worker.ask("check", "Thing", source.encode().hex(), "{}")
                 for _ in range(6):
                     self.assertRegex(" ".join(worker.run()), f"^again .*{reason}" if reason else "^done 1 return ok")

@@ -167,6 +167,11 @@ class Jobs(Command):
         self.write(handlers, "raise KeyError(7)")
         self.assertEqual(self.shell("chatroom test app.py --jobs 3", 2).count("KeyError: 7"), 1)
 
+    def test_by_default_one_process_runs_all_seeds_so_that_they_may_share_files(self):
+        self.write("def act(self, ctx): ...", ACT + "open(f'{os.getpid()}.pid', 'w').close()")
+        self.shell("chatroom test app.py --seeds 4")
+        self.assertEqual(len(list(self.folder.glob("*.pid"))), 1)
+
     def test_long_work_shows_progress_and_a_signal_leaves_nothing_behind(self):
         self.write("def act(self, ctx): open(f'{os.getpid()}.pid', 'w').close(); os.read(os.pipe()[0], 1)")
         self.commit()
@@ -186,6 +191,15 @@ class Jobs(Command):
 
 
 class Report(Command):
+    def test_a_handler_that_is_always_late_fails_once_the_call_timeout_is_known(self):
+        self.write("def act(self, ctx): time.sleep(45)", ACT + "import time")
+        test = "chatroom test app.py --seeds 4"
+        self.assertIn("warning: Thing.act keeps sleeping past the default call timeout", self.shell(test))
+        self.assertNotIn("call timeout", self.shell(f"{test} --call-timeout 1m"))
+        self.assertIn("violates stuck", self.shell(f"{test} --call-timeout 30s", 1))
+        self.write("def act(self, ctx): ...", name="before.py")
+        self.assertIn("violates stuck", self.shell(f"{test} --old before.py", 1))
+
     def test_the_summary_says_what_was_not_tested(self):
         self.write("""
             def act(self, ctx): pay(); ctx.start(work)()

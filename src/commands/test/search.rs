@@ -48,12 +48,7 @@ impl Search<'_> {
 
     pub(super) fn run(&self, seeds: &Range<u64>) -> io::Result<Verdict> {
         let count = seeds.end - seeds.start;
-        let processors = || thread::available_parallelism().map_or(1, NonZero::get) as u64;
-        let jobs = self
-            .options
-            .jobs
-            .map_or_else(processors, u64::from)
-            .min(count);
+        let jobs = self.jobs().min(count);
         let (mut test, capture) = self.load_first()?;
         let turns = Turns::new();
         let (own, helped) = thread::scope(|scope| {
@@ -105,6 +100,16 @@ impl Search<'_> {
             Some(found) => Verdict::Violated(found.into()),
             None => Verdict::Passed(summary.into()),
         })
+    }
+
+    /// Returns how many seeds may run at once. Seeds whose code shares a file or a port would fail
+    /// each other, so only the long survey of a backup takes that risk unasked.
+    fn jobs(&self) -> u64 {
+        match (self.options.jobs, &self.backup) {
+            (Some(jobs), _) => jobs.into(),
+            (None, Some(_)) => thread::available_parallelism().map_or(1, NonZero::get) as u64,
+            (None, None) => 1,
+        }
     }
 
     /// Loads the application for the first thread. Only its workers' output is shown when they

@@ -28,8 +28,8 @@ class Deadline:
     """Adds up the sleeps of one run at a time. Those of other threads overlap with them, and do not count."""
 
     def __init__(self) -> None:
-        # In milliseconds.
-        self.call_timeout = protocol.CALL_TIMEOUT * 1000
+        # In milliseconds, if the test names that of its servers.
+        self.call_timeout: int | None = None
         self._thread = threading.get_ident()
         self._begin(math.inf, 0)
 
@@ -45,12 +45,12 @@ class Deadline:
         self._blocked: float | None = None
 
     @contextlib.contextmanager
-    def watching(self, task: protocol.Task, luck: random.Random) -> Iterator[None]:
-        """A task runs within this block."""
+    def watching(self, task: protocol.Task, luck: random.Random, *, is_exempt: bool) -> Iterator[None]:
+        """A task runs within this block. If it `is_exempt`, a handler may sleep for any time."""
         if task.origin == protocol.JOB:
             self._begin(int(task.timeout) / 1000, _SPARE_SLEEPS_OF_JOB)
         else:
-            self._begin(self.call_timeout / 1000, luck.choice(_SPARE_SLEEPS), may_block=False)
+            self._begin(math.inf if is_exempt else self._call_seconds(), luck.choice(_SPARE_SLEEPS), may_block=False)
         try:
             yield
         finally:
@@ -104,8 +104,12 @@ class Deadline:
         if self.is_killed:
             raise Killed
 
+    def _call_seconds(self) -> float:
+        return protocol.CALL_TIMEOUT if self.call_timeout is None else self.call_timeout / 1000
+
     def _timeout(self) -> str:
-        return f"no result within the call timeout of {self._limit:g} s"
+        limit = self._call_seconds() if math.isinf(self._limit) else self._limit
+        return f"no result within the call timeout of {limit:g} s"
 
 
 DEADLINE = Deadline()

@@ -9,23 +9,41 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from .._entities.definition import is_entity
-from ._modules import file_of, is_users, loaded_from, package_root
+from ._modules import file_of, import_file, is_users, loaded_from, package_root
 from ._suite import SUITE
 
 # `simulate` sets this variable to a JSON array with the places of the declarations that the worker must have.
 # Names that begin with CHATROOM_ belong to the command, which rejects those that it does not know.
 EXPECTED = "_ENTITY_TEST_DECLARATIONS"
 _DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock)\b(?!\.)")
+_ENTITY = re.compile(r"@(?:\w+\.)?entity\b")
 _IMPORT = re.compile(r"^\s*(?:from|import) (.*)", re.MULTILINE)
 _SIMULATE = re.compile(r"\bsimulate\(")
 
 
 def test_files(application: Path) -> list[Path]:
     """Returns the files that are loaded because they are named after the application."""
-    beside = application.with_name(f"test_{application.stem}.py")
+    beside = _beside(application)
     # The others may be unit tests, whose imports the worker's interpreter lacks.
-    others = [file for file in _near(application) if _is_named_after(file, application.stem) and _declares(_text(file))]
+    others = [file for file in _near(application) if _is_for(file, application) and _declares(_text(file))]
     return list(dict.fromkeys([beside, *others] if beside.exists() else others))
+
+
+def load_tests(application: Path) -> None:
+    """Imports all `test_files`."""
+    for file in test_files(application):
+        import_file(file)
+
+
+def load_usable_tests(application: Path) -> None:
+    """Leaves to `overlooked` those that were only found, and need a missing module, such as a test runner."""
+    for file in test_files(application):
+        try:
+            import_file(file)
+        except ModuleNotFoundError as error:
+            if file == _beside(application):
+                raise
+            sys.stderr.write(f"cannot load {os.path.relpath(file)}: {error}\n")
 
 
 def overlooked(application: Path, type_names: Iterable[str]) -> list[Path]:
@@ -102,6 +120,17 @@ def _belongs(entity: type, application: Path) -> bool:
     if loaded_from(application):
         return any(value is entity for value in _globals(str(application)))
     return bool(re.search(rf"\b{entity.__name__}\b", _text(application)))
+
+
+def _beside(application: Path) -> Path:
+    return application.with_name(f"test_{application.stem}.py")
+
+
+def _is_for(file: Path, application: Path) -> bool:
+    """Whether a file is named after the application, and not after another of that name in its own folder."""
+    if not _is_named_after(file, application.stem):
+        return False
+    return file.parent == application.parent or not _ENTITY.search(_text(file.with_name(application.name)))
 
 
 def _is_named_after(file: Path, module: str) -> bool:

@@ -64,7 +64,11 @@ def import_file(path: Path) -> None:
     loader = importlib.machinery.SourceFileLoader(name, str(path))
     module = sys.modules[name] = ModuleType(name)
     vars(module).update(__file__=str(path), __package__=package, __spec__=importlib.util.spec_from_loader(name, loader))
-    loader.exec_module(module)
+    try:
+        loader.exec_module(module)
+    except BaseException:
+        sys.modules.pop(name, None)
+        raise
 
 
 class OneModulePerFile(importlib.abc.MetaPathFinder, importlib.abc.Loader):

@@ -26,10 +26,10 @@ from typing import Any, ClassVar, NamedTuple, TypeVar
 from .._entities import hook, jobs
 from .._entities.application import format_failure, load
 from .._entities.host import Code
-from ._discovery import test_files
+from ._discovery import load_tests, load_usable_tests
 from ._isolation import seed
 from ._mocks import Mocks
-from ._modules import file_of, import_file, is_library, loaded_from, package_root
+from ._modules import file_of, is_library, loaded_from, package_root
 from ._overrides import Overrides
 from ._suite import SUITE, Suite
 
@@ -119,7 +119,7 @@ class Version:
         version._variables = contextvars.copy_context()
         version.code = code
         version.module = loaded_from(file)[0]
-        version.run(version._load_tests)
+        version.run(version._load_tests, load_usable_tests)
         return version
 
     def load_old(self, file: str) -> Version:
@@ -154,14 +154,13 @@ class Version:
         if self.file.parent == new.file.parent:
             # This copy stands for the file whose name its neighbours know.
             sys.modules.setdefault(new.module.__name__, self.module)
-        self._load_tests()
+        self._load_tests(load_tests)
 
-    def _load_tests(self) -> None:
+    def _load_tests(self, load_files: Callable[[Path], None]) -> None:
         # Tests name a module of a package by its full name.
         sys.path.append(str(package_root(self.file)))
         self._imported = set(sys.modules)
-        for file in test_files(self.file):
-            import_file(file)
+        load_files(self.file)
 
     @functools.cached_property
     def test_modules(self) -> set[str]:

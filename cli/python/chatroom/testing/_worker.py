@@ -23,7 +23,7 @@ from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
 from .._startup import restore_path
 from ._deadline import DEADLINE, Killed
-from ._discovery import EXPECTED, overlooked
+from ._discovery import EXPECTED, load_tests, overlooked
 from ._explain import explain
 from ._invariants import Invariants, violated
 from ._isolation import CLOCK, NetworkUse, block_programs, isolate, seed
@@ -32,11 +32,13 @@ from ._outside import Outside
 from ._services import TRAFFIC
 from ._session import SESSIONS
 from ._versions import Version
-from ._workload import add_generated, make_calls
+from ._workload import add_generated, as_sent, make_calls
 
 # The most bytes that are read at once, and the most answers that wait for those to further `check` messages.
 _CHUNK = 64 << 10
 _MAX_UNSENT = 64
+# A call that is given up this often is taken to be late every time. After twice as many, it would violate `stuck`.
+_MAX_LAPSES = 25
 
 
 def prepare() -> None:
@@ -100,6 +102,9 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     old = None
     for line in simulator.lines:
         verb, _, value = line.partition("\t")
+        if verb in ("old", "isolate"):
+            # A rehearsal must not go on without some of its mocks or invariants.
+            new.run(load_tests, new.file)
         if verb == "load":
             new.run(import_file, Path(value))
             simulator.send("ready")
@@ -283,17 +288,30 @@ class _Run(Host):
             CLOCK.epoch = (int(task.date) - int(task.time)) / 1000
         luck = random.Random(f"luck {attempt}")
         earlier = self._violation
-        with TRAFFIC.handling(luck), DEADLINE.watching(task, luck):
+        is_exempt = (task.type, task.handler) in self._slow_handlers
+        with TRAFFIC.handling(luck), DEADLINE.watching(task, luck, is_exempt=is_exempt):
             answer = self._finish(host, task)
+            if DEADLINE.lapse and task.origin != protocol.JOB:
+                self._note_lapse(task)
         if self._version is self._old and answer.startswith("again\t"):
             # Old code may leave to the new code what it does not understand. If that never comes, the call is stuck.
             self._violation = earlier
         return answer
 
+    def _note_lapse(self, task: protocol.Task) -> None:
+        """Exempts a handler that is always late from a call timeout that is only a guess. A rehearsal stays strict."""
+        self._lapses[task.id] += 1
+        if self._lapses[task.id] == _MAX_LAPSES and DEADLINE.call_timeout is None and self._old is None:
+            self._slow_handlers.add((task.type, task.handler))
+            self._warnings.append(
+                f"{task.type}.{task.handler} keeps sleeping past the default call timeout of "
+                f"{protocol.CALL_TIMEOUT} s, so such servers never finish it: name yours with --call-timeout"
+            )
+
     def _finish(self, host: Host, task: protocol.Task) -> str:
         timeout = _Timeout(task.timeout) if task.origin == protocol.JOB else None
         with no_io.watching(self, task):
-            answer = tasks.start(host, task, timeout)
+            answer = tasks.start(host, task._replace(arguments=as_sent(task.arguments)), timeout)
         if not isinstance(answer, str):
             # Importing asyncio would double the start-up time of an application that does not need it.
             from ._loop import complete
