@@ -1,5 +1,6 @@
 """The application of cli/entity/tests/cases.txt, whose handlers do what their arguments say."""
 
+import functools
 import json
 import re
 from datetime import datetime, timedelta, timezone
@@ -73,6 +74,17 @@ def authorize(request):
     return stop(verb, rest)
 
 
+@functools.cache
+def other():
+    """Returns the receiver of messages. A worker would serve it if the module named it."""
+
+    @chatroom.entity
+    class Other:
+        def run(self, ctx, steps: str) -> Any: ...
+
+    return Other
+
+
 @chatroom.entity(io=False)
 class Puppet:
     value: Any = None
@@ -123,13 +135,13 @@ class Puppet:
         callback = {"then": self.resume, "context": {"steps": expand(then)}} if then else {}
         if verb == "send":
             key, steps = words(message, 2)
-            ctx.send("Other", key, **callback).run(steps=steps)
+            ctx.send(other(), key, **callback).run(steps=steps)
         elif verb == "ask":
             ctx.ask(*words(message, 2), **callback)
         elif verb == "post":
             name, delay, timeout, key, steps = words(message, 5)
             options = {"name": given(name), "delay": given(delay, duration) or 0, "timeout": given(timeout, duration)}
-            ctx.send("Other", key, **options, **callback).run(steps=steps)
+            ctx.send(other(), key, **options, **callback).run(steps=steps)
         else:
             name, delay, steps = words(message, 3)
             ctx.publish(ctx.start(work, name=given(name), delay=given(delay, duration) or 0, **callback)(steps))

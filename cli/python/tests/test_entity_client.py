@@ -12,6 +12,7 @@ from unittest import mock
 
 import chatroom
 import chatroom.aio
+from chatroom._entities.definition import type_of
 
 TIMEOUT = 90
 TRACE = f"00-{1:032x}-{2:016x}-01"
@@ -88,6 +89,13 @@ class Dialogues(unittest.TestCase):
             peer = peer if code == "pending" else Peer(self)
             self.assertEqual(peer.read(), first)
         peer.send(first[1], "ok", "7")
+        self.assertEqual(result.result(), 7)
+
+    def test_a_retry_finds_the_attempt_of_a_client_that_did_not_mark_its_arguments(self):
+        with mock.patch.object(type_of(Bill).handlers["get"], "has_checks", new=True):
+            result, peer = self.threads.submit(self.client.get(Bill, "k", idempotency_key="i").get), Peer(self)
+            self.assertEqual(peer.answer("rejected", "another call")[4], " {}")
+        self.assertEqual(peer.answer("ok", '"7"')[4], "{}")
         self.assertEqual(result.result(), 7)
 
     def test_a_waiting_call_delays_no_other_and_stays_the_oldest(self):

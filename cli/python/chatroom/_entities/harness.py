@@ -315,7 +315,7 @@ class Harness:
         queue, signature = self._queue(task), function_of(task).signature
         with self._agenda.turn():
             jobs = queue.running
-            return [Attempt(self._agenda, queue, job, signature.load_arguments(job.start.arguments)) for job in jobs]
+            return [Attempt(self._agenda, queue, job, signature.load_passed(job.start.arguments)) for job in jobs]
 
     def release(self, task: Callable[..., object]) -> None:
         """Reverses `hold`, and runs the function for each attempt that was being held."""

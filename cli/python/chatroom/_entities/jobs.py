@@ -238,7 +238,7 @@ def start(host: Host, task: protocol.Task, cancellation: Cancellation) -> run.An
         function = host.code.tasks.get(task.handler)
         if function is None:
             raise Mismatch(f"the code has no task {task.handler!r}: expected {' or '.join(host.code.tasks) or 'none'}")
-        arguments = function.signature.load_arguments(task.arguments)
+        arguments = function.signature.load_passed(task.arguments)
     except Mismatch as error:
         # Newer code may have started it.
         host.report(task, error)

@@ -26,6 +26,13 @@ class Invocation(NamedTuple):
     arguments: str
     signature: Handler | None
 
+    def from_client(self) -> Invocation:
+        """Returns the call as a client sends it, or raises `InvalidError`."""
+        try:
+            return self if self.signature is None else self._replace(arguments=self.signature.as_typed(self.arguments))
+        except wire.Mismatch as error:
+            raise InvalidError(str(error)) from None
+
     def load_value(self, text: str) -> Any:
         """Parses the reply for a client."""
         try:

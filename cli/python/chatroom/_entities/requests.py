@@ -7,7 +7,7 @@ import re
 import sys
 from typing import Any, NamedTuple
 
-from .._errors import UnavailableError, UncertainError
+from .._errors import RejectedError, UnavailableError, UncertainError
 from .._request import Kind
 from .._steps import Driver, Steps
 from .._turns import Turns
@@ -40,7 +40,15 @@ class Requester:
 
     def call(self, invocation: Invocation, options: Options) -> Steps[Any]:
         """Calls a handler, and returns its result."""
-        return invocation.load_value((yield from self._ask(call_message(protocol.CALL, invocation, options))))
+        message = call_message(protocol.CALL, invocation, options)
+        try:
+            reply = yield from self._ask(message)
+        except RejectedError:
+            if invocation.arguments == message.fields[-1]:
+                raise
+            # Servers of 0.1.0 compare a retry byte for byte, and an older client may have made the first attempt.
+            reply = yield from self._ask(message._replace(fields=[*message.fields[:-1], invocation.arguments]))
+        return invocation.load_value(reply)
 
     def submit(self, invocation: Invocation, options: Options) -> Steps[None]:
         """Returns once a call is in its mailbox."""
@@ -92,7 +100,7 @@ def call_message(verb: str, invocation: Invocation, options: Options) -> Message
         caller = _caller(options)
         return Message(
             verb,
-            [invocation.type, invocation.key, invocation.handler, invocation.arguments],
+            [invocation.type, invocation.key, invocation.handler, invocation.from_client().arguments],
             Kind.WRITE,
             is_new=bool(caller) or verb != protocol.CALL,
             idempotency_key=None if key is None else wire.name(key, "idempotency_key"),

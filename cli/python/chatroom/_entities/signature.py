@@ -2,19 +2,43 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from . import protocol, wire
-from .codec import ANY, INFERRED, NONE, STRING, Builder, Codec, Fields, Schemas, default_of, loads_exactly
+from .codec import ANY, INFERRED, NONE, STRING, Builder, Checks, Codec, Fields, Schemas, default_of, loads_exactly
 from .wire import Mismatch
+
+
+class _Parameters(Fields):
+    """Converts the arguments of a function, with the checks of one `Builder`."""
+
+    def __init__(
+        self, place: str, parameters: Sequence[inspect.Parameter], hints: Mapping[str, Any], builder: Builder
+    ) -> None:
+        super().__init__()
+        self.rest: Codec | None = None
+        for parameter in parameters:
+            if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
+                raise TypeError(f"{place}({parameter}): expected a parameter that takes one argument by name")
+            codec = builder.field(hints.get(parameter.name, Any), f"{place}({parameter.name})", parameter.default)
+            if parameter.kind is parameter.VAR_KEYWORD:
+                self.rest = codec
+                continue
+            self.codecs[parameter.name] = codec
+            if parameter.default is not parameter.empty and (default := default_of(parameter.default)):
+                self.defaults[parameter.name] = default
 
 
 class Signature:
     """Converts what passes in and out of a function. `leading` are the parameters before those of a call's arguments.
 
     A function with `**rest` takes any further arguments, and ignores unknown fields within the others.
+
+    Arguments are either input, which is JSON from outside, or values that typed code has passed. Only input is
+    converted by the validators in `Annotated`. A value that violates a constraint fails the code that passes it.
     """
 
     def __init__(
@@ -27,36 +51,28 @@ class Signature:
         self.place = place
         returns = hints.get("return", Any)
         self.returns = INFERRED if returns is Any else Builder().field(returns, place)
-        self.parameters = Fields()
-        self._positional = []
-        self._rest: Codec | None = None
+        self._positional = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
         # Python can't pass a further argument with one of these names.
         self._taken = {parameter.name for parameter in leading if parameter.kind is not parameter.POSITIONAL_ONLY}
-        builder = Builder(checks_constraints=True)
-        for parameter in parameters:
-            if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
-                raise TypeError(f"{place}({parameter}): expected a parameter that takes one argument by name")
-            codec = builder.field(hints.get(parameter.name, Any), f"{place}({parameter.name})", parameter.default)
-            if parameter.kind is parameter.VAR_KEYWORD:
-                self._rest = codec
-                continue
-            self.parameters.codecs[parameter.name] = codec
-            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
-                self._positional.append(parameter.name)
-            if parameter.default is not parameter.empty and (default := default_of(parameter.default)):
-                self.parameters.defaults[parameter.name] = default
+        builder = Builder(checks=Checks.ALL)
+        self.parameters = self._constrained = self._plain = _Parameters(place, parameters, hints, builder)
+        # Without checks, input and passed values are read alike.
+        self.has_checks = builder.has_checks
+        if self.has_checks:
+            self._constrained = _Parameters(place, parameters, hints, Builder(checks=Checks.CONSTRAINTS))
+            self._plain = _Parameters(place, parameters, hints, Builder())
 
     def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = protocol.MAX_PAYLOAD) -> str:
         """Checks the arguments of a call, and returns their JSON. The receiver fills in defaults."""
         if len(args) > len(self._positional):
             raise wire.expected(f"at most {len(self._positional)} positional arguments", len(args), self.place)
         given, data = dict(zip(self._positional, args)), {}
-        codecs = self.parameters.codecs
+        codecs = self._constrained.codecs
         for name, value in kwargs.items():
             if name not in codecs:
-                if self._rest is None:
+                if self._constrained.rest is None:
                     raise self.parameters.unknown_field(name).within(self.place)
-                codecs = {**codecs, name: self._rest}
+                codecs = {**codecs, name: self._constrained.rest}
             if name in given:
                 raise Mismatch("expected one value, got two", f"{self.place}.{name}")
             given[name] = value
@@ -70,22 +86,48 @@ class Signature:
             raise error.within(f"{self.place}.{name}") from None
         return wire.dumps(data, self.place, limit)
 
+    def as_typed(self, text: str) -> str:
+        """Checks what `dump_arguments` has returned as a worker checks a client's call, and marks it as passed."""
+        if not self.has_checks:
+            return text
+        self.check_arguments(text)
+        return wire.bounded(protocol.TYPED + text[1:], protocol.MAX_PAYLOAD, self.place)
+
+    def receive(self, text: str, origin: str) -> dict[str, Any]:
+        """Returns the arguments of a call by their names, with the defaults."""
+        if origin not in (protocol.CLIENT, protocol.QUERY):
+            return self.load_arguments(text) if text.startswith(protocol.BY_NAME) else self.load_passed(text)
+        # Whatever a client says of itself, its call must pass the checks of this code.
+        arguments = self.load_arguments(text)
+        return self.load_passed(text) if text.startswith(protocol.TYPED) else arguments
+
     def load_arguments(self, text: str) -> dict[str, Any]:
-        """Returns the arguments in a call's JSON by their names, with the defaults."""
+        """Validates input."""
+        return self._load(self.parameters, text)
+
+    def load_passed(self, text: str) -> dict[str, Any]:
+        """Reads what typed code has passed. It may be older than a constraint, and nobody could pass it again."""
+        if self.has_checks:
+            # Constraints choose among the alternatives of a union, and some normalize, as `to_lower` does.
+            with contextlib.suppress(Mismatch):
+                return self._load(self._constrained, text)
+        return self._load(self._plain, text)
+
+    def _load(self, parameters: _Parameters, text: str) -> dict[str, Any]:
         try:
-            return self._decode(loads_exactly(text or "{}", ""))
+            return self._decode(parameters, loads_exactly(text or "{}", ""))
         except Mismatch:
             # Only now may 2.0 be an integer, so that it remains a float wherever a union allows one.
-            return self._decode(loads_exactly(text or "{}", "", with_wholes=True))
+            return self._decode(parameters, loads_exactly(text or "{}", "", with_wholes=True))
 
-    def _decode(self, data: Any) -> dict[str, Any]:
-        if self._rest is None:
-            return self.parameters.decode(data, None)
-        arguments = self.parameters.decode(data, {})
+    def _decode(self, parameters: _Parameters, data: Any) -> dict[str, Any]:
+        if parameters.rest is None:
+            return parameters.decode(data, None)
+        arguments = parameters.decode(data, {})
         try:
             for name, item in data.items():
-                if name not in self.parameters.codecs:
-                    arguments[STRING.decode(name, None)] = self._rest.decode(item, {})
+                if name not in parameters.codecs:
+                    arguments[STRING.decode(name, None)] = parameters.rest.decode(item, {})
         except Mismatch as error:
             raise error.within(f".{name}") from None
         return {name: value for name, value in arguments.items() if name not in self._taken}
@@ -99,10 +141,10 @@ class Signature:
 
     def arguments_schema(self, schemas: Schemas) -> dict[str, Any]:
         """Returns the JSON schema of what `load_arguments` accepts."""
-        schemas.is_open = self._rest is not None
+        schemas.is_open = self.parameters.rest is not None
         schema = self.parameters.schema(schemas)
-        if self._rest is not None:
-            schema["additionalProperties"] = self._rest.schema(schemas)
+        if self.parameters.rest is not None:
+            schema["additionalProperties"] = self.parameters.rest.schema(schemas)
         schemas.is_open = False
         return schema
 

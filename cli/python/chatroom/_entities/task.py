@@ -91,7 +91,7 @@ def _start(host: Host, task: Task) -> Answer:
             problem = f"{kind.name} has no handler {task.handler!r}: expected {' or '.join(known) or 'no call'}"
             return _reject(host, task, protocol.NOT_FOUND, Mismatch(problem))
         try:
-            arguments = handler.load_arguments(task.arguments)
+            arguments = handler.receive(task.arguments, task.origin)
             if handler.result is not None:
                 results = (_result(handler.result, task),)
         except Mismatch as error:

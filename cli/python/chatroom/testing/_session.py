@@ -40,7 +40,7 @@ class Session:
 
     def get(self, entity: type[E], key: str, *, caller: str = "") -> AsyncRef[E]:
         """Returns an entity whose methods are coroutines: `await client.get(Account, "ann").deposit(5)`."""
-        return AsyncRef(type_of(entity).cls, key, lambda call: self._call(call, caller))
+        return AsyncRef(type_of(entity).cls, key, lambda call: self._call(call.from_client(), caller))
 
     async def generate(self, *entities: type[Any], caller: str = "") -> Any:
         """Makes a random call to one of these types, or to any, and returns its result."""

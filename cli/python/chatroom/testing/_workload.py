@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
-from .._entities import wire
+from .._entities import protocol, wire
 from .._entities.definition import E, Handler, type_of
 from .._entities.host import Types
 from .._entities.proxy import Invocation, Sender
@@ -21,6 +21,8 @@ _MAX_TRIES = 1000
 _DEFAULT_PROBABILITY = 0.3
 # For how many calls a session counts.
 _SESSION_CALLS = 4
+# A plan keeps no space before a call's arguments, so this member stands for `protocol.TYPED` there.
+_TYPED = "$typed"
 
 
 class Client:
@@ -34,7 +36,7 @@ class Client:
 
     def get(self, entity: type[E], key: str, *, caller: str = "") -> Sender[E]:
         """Returns an entity whose methods record calls: `client.get(Account, "ann").deposit(5)`."""
-        return Sender(type_of(entity).cls, key, lambda call: self._record(call, caller))
+        return Sender(type_of(entity).cls, key, lambda call: self._record(call.from_client(), caller))
 
     def generate(self, *entities: type[Any], caller: str = "") -> None:
         """Records a random call to one of these types, or to any, with arguments that fit the annotations."""
@@ -106,10 +108,20 @@ def describe_call(types: Types, call: Invocation, caller: str) -> dict[str, Any]
         raise TypeError(f"the application has no type {call.type}: expected {' or '.join(types)}")
     if types[call.type].handlers[call.handler].is_internal:
         raise TypeError(f"{call.type}.{call.handler} is internal: expected a handler that clients can call")
-    step = {"type": call.type, "key": call.key, "handler": call.handler, "arguments": json.loads(call.arguments)}
+    arguments = json.loads(call.arguments)
+    if call.arguments.startswith(protocol.TYPED):
+        arguments[_TYPED] = True
+    step = {"type": call.type, "key": call.key, "handler": call.handler, "arguments": arguments}
     if caller:
         step["caller"] = wire.name(caller, "caller")
     return step
+
+
+def as_sent(text: str) -> str:
+    """Returns the arguments of a call that `describe_call` has described, as a real client sends them."""
+    if _TYPED not in text or not (arguments := json.loads(text)).pop(_TYPED, False):
+        return text
+    return protocol.TYPED + wire.dumps(arguments, "arguments")[1:]
 
 
 def _arguments(handler: Handler) -> str:

@@ -11,9 +11,10 @@ from typing import Any, TypeVar, cast
 
 from .._entities.codec import Unknown
 from .._entities.definition import EntityType, Handler, type_of
-from .._entities.protocol import INVALID, NOT_FOUND, OK
+from .._entities.protocol import CLIENT, INVALID, NOT_FOUND, OK
 from .._entities.wire import Mismatch, expected
 from ._services import TRAFFIC, Activity
+from ._workload import as_sent
 
 T = TypeVar("T")
 
@@ -142,7 +143,7 @@ def read_state(kind: EntityType, state: str, unknown: Unknown = None) -> Any:
 
 
 def _decode(call: Mapping[str, Any], signature: Handler) -> Call:
-    arguments = signature.load_arguments(json.dumps(call["arguments"]))
+    arguments = signature.receive(as_sent(json.dumps(call["arguments"])), CLIENT)
     value = signature.load_value(json.dumps(call.get("value"))) if call["code"] == OK else None
     reason, caller = call.get("reason", ""), call.get("caller", "")
     return Call(call["key"], call["handler"], arguments, call["code"], value, reason, caller)

@@ -5,7 +5,7 @@ call that produced it, and never reaches a later call.
 """
 
 from .base import Codec, Extra, Schemas, Unknown
-from .builder import ANY, INFERRED, Builder, codec_for
+from .builder import ANY, INFERRED, Builder, Checks, codec_for
 from .records import Fields, default_of
 from .scalars import NONE, STRING, loads_exactly
 
@@ -15,6 +15,7 @@ __all__ = [
     "NONE",
     "STRING",
     "Builder",
+    "Checks",
     "Codec",
     "Extra",
     "Fields",

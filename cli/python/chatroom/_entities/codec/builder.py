@@ -15,7 +15,7 @@ from .. import hints
 from ..wire import expected
 from .base import Codec, Schema, Schemas, Unknown
 from .containers import Array, Dict, Tuple
-from .models import Constrained, Model, has_constraints, is_pydantic_type
+from .models import Constrained, Model, has_constraints, is_converter, is_pydantic_type
 from .records import Dataclass, NamedTuple, Record, TypedDict
 from .scalars import NONE, SCALARS, STRING, Choice, Flags
 from .texts import text_codec
@@ -116,15 +116,26 @@ class _Recursion(Codec):
         return schemas.refer(self._identity, self.name, lambda: self.target.schema(schemas))
 
 
+class Checks(enum.Enum):
+    """What a codec applies of the rest of an `Annotated`."""
+
+    NONE = enum.auto()
+    # Those that hold for every value that validation yields, so that repeating them changes nothing.
+    CONSTRAINTS = enum.auto()
+    ALL = enum.auto()
+
+
 class Builder:
     """Makes codecs. It makes only one for each class and alias, which lets those contain each other.
 
-    Constraints in `Annotated` are only for arguments: version 0.1.0 has stored states without checking them.
+    `checks` are only for arguments: version 0.1.0 has stored states without them.
     `unbound` is the codec for a type variable that has no value.
     """
 
-    def __init__(self, *, checks_constraints: bool = False, unbound: Codec = ANY) -> None:
-        self._checks_constraints = checks_constraints
+    def __init__(self, *, checks: Checks = Checks.NONE, unbound: Codec = ANY) -> None:
+        self._checks = checks
+        # Whether some codec so far has a check.
+        self.has_checks = False
         self._unbound = unbound
         self._known: dict[object, Codec] = {}
 
@@ -168,15 +179,29 @@ class Builder:
         raise TypeError(getattr(kind, "_not_a_value", f"unsupported type {hint!r}: expected {_SUPPORTED}"))
 
     def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
+        builder, checks = self, list(metadata)
+        if self._checks is Checks.CONSTRAINTS:
+            checks = []
+            for item in metadata:
+                if not is_converter(item):
+                    checks.append(item)
+                elif type(item).__name__ != "BeforeValidator":
+                    # The constraints so far are about what it takes, and not about what it returns.
+                    builder, checks = Builder(), []
         known = dict(self._known)
         try:
-            codec = self.codec(plain)
+            codec = builder.codec(plain)
         except TypeError:
             if not has_constraints(metadata):
                 raise
             self._known = known
             return Model(hint)
-        return Constrained(codec, hint) if self._checks_constraints and has_constraints(metadata) else codec
+        if self._checks is Checks.NONE or not has_constraints(checks):
+            return codec
+        self.has_checks = True
+        # A discriminator needs the fields of its alternatives.
+        is_tagged = any(hasattr(item, "discriminator") and item.discriminator for item in checks)
+        return Constrained(codec, plain if is_tagged else _outline(plain), checks)
 
     def _alias(self, hint: Any) -> Codec:
         key = self._identity(hint)
@@ -238,7 +263,24 @@ class Builder:
     def _identity(self, hint: Any) -> object:
         # The arguments need not be hashable, and unions are equal even if their order differs.
         kind = typing.get_origin(hint) or hint
-        return kind, repr(typing.get_args(hint)), self._checks_constraints
+        return kind, repr(typing.get_args(hint)), self._checks
+
+
+def _outline(hint: Any) -> Any:
+    """Returns a type without its parts, which pydantic would validate again after their own codecs."""
+    hint = hints.unalias(hint)
+    kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if kind is Annotated or hints.qualifiers(hint):
+        return _outline(arguments[0])
+    if hasattr(hint, "__supertype__"):
+        return _outline(hint.__supertype__)
+    if kind in _UNIONS:
+        return typing.Union[tuple(map(_outline, arguments))]
+    if not isinstance(kind, type):
+        return hint
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return Any
+    return dict if hasattr(kind, "__total__") else _ARRAYS.get(kind) or _DICTS.get(kind) or hint
 
 
 def codec_for(hint: Any) -> Codec:

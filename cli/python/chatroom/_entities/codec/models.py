@@ -47,6 +47,11 @@ def has_constraints(metadata: Sequence[object]) -> bool:
         return False
 
 
+def is_converter(item: object) -> bool:
+    """Returns whether an item of `Annotated` runs code of its own on input, and so may make anything of it."""
+    return is_pydantic_type(item) and type(item).__name__ not in ("PlainSerializer", "WrapSerializer")
+
+
 def _adapter(hint: Any) -> Any:
     if not getattr(hint, "__pydantic_complete__", True):
         # This raises `NameError` as long as the model names a class that is not defined.
@@ -81,16 +86,16 @@ def _schema(adapter: Any) -> Schema:
 
 
 class Constrained(Codec):
-    """A type that has a codec of its own, with constraints such as `Field(gt=0)`."""
+    """A type that has a codec of its own, with validators, or constraints such as `Field(gt=0)`."""
 
-    def __init__(self, plain: Codec, hint: Any) -> None:
+    def __init__(self, plain: Codec, outline: Any, metadata: Sequence[Any]) -> None:
         self._plain = plain
         self.name, self.collation = plain.name, plain.collation
         try:
-            self._adapter = _adapter(hint)
+            self._adapter = _adapter(Annotated[(outline, *metadata)])
         except TypeError:
-            # Such as `typing.TypedDict`, before Python 3.12.
-            self._adapter = _adapter(Annotated[(Any, *hint.__metadata__)])
+            # Pydantic does not know every type that has a codec.
+            self._adapter = _adapter(Annotated[(Any, *metadata)])
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = self._plain.decode(data, unknown)
