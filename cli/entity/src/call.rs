@@ -1,5 +1,6 @@
 //! Converts between an entity's enum of calls and a handler's name with JSON arguments.
 
+use crate::guard::Guard;
 use crate::json::{Json, Object, to_json};
 use crate::{Entity, Error, ErrorKind, Result, Value, names};
 use chatroom_entity_protocol::Invocation;
@@ -33,21 +34,20 @@ impl Call {
     }
 
     /// Encodes a call, and checks that none of its arguments turns into another value.
-    pub(crate) fn encode<E: Entity>(call: &E::Call) -> Result<Self> {
+    pub(crate) fn encode<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<Self> {
         let call = Self::of::<E>(call)?;
         if !call.arguments.may_lose() {
             return Ok(call);
         }
         let read_back = call.decode::<E>().and_then(|call| Self::of::<E>(&call));
         let read_back = read_back.as_ref().map(|call| &call.arguments);
-        match call.arguments.loss(read_back.ok()) {
-            Some(loss) => Err(Error::failed(format!(
-                "can't call {}.{}: {loss}",
-                E::NAME,
-                call.handler
-            ))),
-            None => Ok(call),
+        if let Some(loss) = call.arguments.loss(read_back.ok()) {
+            guard.check_loss(
+                format_args!("can't call {}.{}", E::NAME, call.handler),
+                &loss,
+            )?;
         }
+        Ok(call)
     }
 
     fn of<E: Entity>(call: &E::Call) -> Result<Self> {
@@ -73,10 +73,16 @@ impl Call {
 
     /// Encodes a call and checks that it can be read back. An unreadable call from an entity would
     /// block its receiver's mailbox.
-    pub(crate) fn encode_checked<E: Entity>(call: &E::Call) -> Result<Self> {
-        let call = Self::encode::<E>(call)?;
-        match call.decode::<E>() {
-            Ok(_) => Ok(call),
+    pub(crate) fn encode_checked<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<Self> {
+        let call = Self::encode::<E>(call, guard)?;
+        call.check::<E>()?;
+        Ok(call)
+    }
+
+    /// Fails unless an entity of type `E` can read this call.
+    pub(crate) fn check<E: Entity>(&self) -> Result<()> {
+        match self.decode::<E>() {
+            Ok(_) => Ok(()),
             Err(error) => Err(Error::failed(format!("can't call {}", error.reason()))),
         }
     }

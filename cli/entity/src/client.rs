@@ -7,6 +7,7 @@ pub use chatroom_client::{Config, Tls};
 pub use search::Search;
 
 use crate::call::Call;
+use crate::guard::Guard;
 use crate::reader::{Reader, Source};
 use crate::{Entity, state};
 use chatroom_client::entities as untyped;
@@ -201,14 +202,22 @@ impl<E: Entity> Ref<E> {
         idempotency_key: Option<&str>,
     ) -> Result<T, Error> {
         let call = encode::<E>(call)?;
-        let arguments = call.arguments.to_string();
-        let reply = self.client.call(
-            E::NAME,
-            &self.key,
-            &call.handler,
-            &arguments,
-            idempotency_key,
-        )?;
+        let send = |arguments: String| {
+            self.client.call(
+                E::NAME,
+                &self.key,
+                &call.handler,
+                &arguments,
+                idempotency_key,
+            )
+        };
+        let reply = match send(call.arguments.to_string()) {
+            // Servers of 0.1.0 compare a retry byte for byte, and its clients sorted all objects.
+            Err(error) if error.code == Code::Rejected => {
+                send(call.arguments.to_value().to_string())
+            }
+            reply => reply,
+        }?;
         parse_reply(&reply)
     }
 }
@@ -223,7 +232,10 @@ impl Source for NoItems {
 }
 
 fn encode<E: Entity>(call: &E::Call) -> Result<Call, Error> {
-    Call::encode::<E>(call).map_err(|error| Error::new(Code::Invalid, error.reason()))
+    let guard = Guard::Client {
+        entity_type: E::NAME,
+    };
+    Call::encode::<E>(call, guard).map_err(|error| Error::new(Code::Invalid, error.reason()))
 }
 
 fn parse_reply<T: DeserializeOwned>(reply: &str) -> Result<T, Error> {

@@ -3,13 +3,14 @@
 use crate::call::Call;
 use crate::deletion::Rerun;
 use crate::effect::{self, Due, Effects};
+use crate::guard::Guard;
 use crate::job::{self, Function};
-use crate::json::{Json, NULL, to_json};
+use crate::json::{Json, NULL};
 use crate::reader::Reader;
 use crate::state::{Changes, Original};
 use crate::task::{Attempt, Registry};
 use crate::testing::mocks::Mocks;
-use crate::{Entity, Error, Reply, Result, Schedule, Sent, Started, schedule};
+use crate::{Entity, Error, Reply, Result, Schedule, Sent, Started, names, schedule};
 use chatroom_entity_protocol::{Effect, Task, is_name};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -134,16 +135,30 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Calls an entity of type `To` exactly once, after this call has committed.
     pub fn send<To: Entity>(&mut self, key: &str, call: To::Call) -> Sent<'_, E> {
-        let call = match self.registry.types.get(To::NAME) {
-            Some(receiver) if !receiver.is::<To>() => Err(Error::failed(format!(
+        let effect = Call::encode_checked::<To>(&call, self.guard()).and_then(|call| {
+            self.check_receiver::<To>(&call)?;
+            effect::send(To::NAME, key, &call)
+        });
+        self.sent(effect)
+    }
+
+    /// A message names its receiver only by [`Entity::NAME`], which another type may have too.
+    fn check_receiver<To: Entity>(&self, call: &Call) -> Result<()> {
+        let served = self.registry.types.get(To::NAME);
+        let Some(receiver) = served.filter(|served| !served.is::<To>()) else {
+            return Ok(());
+        };
+        // A type without a state can only stand for the served one.
+        if !names::of::<To>().fields.is_empty() {
+            let problem = format!(
                 "a send to {} would reach {}, which is also named {}: expected different names",
                 type_name::<To>(),
                 receiver.rust_name,
                 To::NAME
-            ))),
-            _ => Call::encode_checked::<To>(&call),
-        };
-        self.sent(call.and_then(|call| effect::send(To::NAME, key, &call)))
+            );
+            self.guard().doubt("namesake", problem)?;
+        }
+        (receiver.check)(call)
     }
 
     /// Sends one line of text along a route of the grid's file to an agent, such as a key-value
@@ -191,13 +206,13 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     fn timer(&mut self, name: &str, due: Result<Due<'_>>, call: &E::Call) {
-        let call = if self.deletions > 0 {
-            Err(Error::failed(
-                "expected no timer after ctx.delete(), which would discard it",
-            ))
-        } else {
-            Call::encode_checked::<E>(call)
-        };
+        if self.deletions > 0 {
+            let problem = "expected no timer after ctx.delete(), which would discard it";
+            if let Err(error) = self.guard().doubt("timer", problem) {
+                self.effects.push(Err(error));
+            }
+        }
+        let call = Call::encode_checked::<E>(call, self.guard());
         self.effects
             .push(call.and_then(|call| effect::timer(name, due?, &call)));
     }
@@ -210,7 +225,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Appends an event to this entity's stream, to which clients can subscribe.
     pub fn publish(&mut self, event: impl Serialize) {
-        let event = to_json("the event", event);
+        let event = self.output("the event", event);
         self.effects
             .push(event.and_then(|event| effect::event(&event)));
     }
@@ -233,8 +248,8 @@ impl<'a, E: Entity> Context<'a, E> {
     /// Removes this entity's state, maps and timers when the call ends, and fails the deferred
     /// calls that have no reply by then. Its sends and tasks go on.
     ///
-    /// Setting a timer afterwards fails the call. Changing the state afterwards fails it in tests,
-    /// which find that by running the handler again. Under a server, the worker logs a warning.
+    /// Setting a timer or changing the state afterwards fails the call in tests, which find a
+    /// change by running the handler again. Under a server, the worker logs a warning.
     pub fn delete(&mut self) {
         self.deletions += 1;
         if self.rerun == Some(Rerun::UntilDelete(self.deletions)) {
@@ -252,7 +267,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Replies to a deferred call of this entity, unless it already has a reply.
     pub fn reply(&mut self, token: &str, value: impl Serialize) {
-        let value = to_json("the reply", value);
+        let value = self.output("the reply", value);
         self.effects
             .push(value.and_then(|value| effect::reply(token, &value)));
     }
@@ -286,7 +301,33 @@ impl<'a, E: Entity> Context<'a, E> {
     fn sent(&mut self, effect: Result<String>) -> Sent<'_, E> {
         let index = self.effects.len();
         self.effects.push(effect);
-        Sent::new(&mut self.effects[index])
+        let guard = self.guard();
+        Sent::new(&mut self.effects[index], guard)
+    }
+
+    fn guard(&self) -> Guard<'a> {
+        if self.mocks.is_some() {
+            return Guard::Test;
+        }
+        Guard::Handler {
+            entity_type: self.task.entity_type,
+            handler: self.task.invocation.handler,
+        }
+    }
+
+    fn output(&self, what: &'static str, value: impl Serialize) -> Result<Json> {
+        let output = Json::of(what, value)?;
+        self.check_output(what, &output)?;
+        Ok(output)
+    }
+
+    /// The reader of a reply or an event is unknown, and may well expect `null` for a NaN.
+    fn check_output(&self, what: &'static str, output: &Json) -> Result<()> {
+        let Some(loss) = output.loss(None) else {
+            return Ok(());
+        };
+        self.guard()
+            .doubt(what, format_args!("{what} has no JSON form: {loss}"))
     }
 
     /// Returns the reply of a query as its only effect, or fails if it has done more.
@@ -296,6 +337,7 @@ impl<'a, E: Entity> Context<'a, E> {
         original: &Original,
         entity: &E,
     ) -> Result<Effects> {
+        self.check_output("the reply", &reply.0)?;
         let done = if !self.effects.is_empty() || self.deferred || self.deletions > 0 {
             "has an effect".to_owned()
         } else if let Some(field) = original.changed_field(entity)? {
@@ -312,6 +354,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Returns all effects of a successful handler.
     pub(crate) fn finish(self, reply: &Reply, original: Original, entity: &E) -> Result<Effects> {
+        self.check_output("the reply", &reply.0)?;
         let ending = if !self.deferred {
             effect::ending(&reply.0)
         } else if reply.0 == NULL || reply.0 == Json::SomeNull {
@@ -324,7 +367,7 @@ impl<'a, E: Entity> Context<'a, E> {
         let (maps, state) = if self.deletions > 0 {
             (Vec::new(), Some(Ok(Effect::Delete.to_string())))
         } else {
-            let Changes { maps, state } = original.save(entity)?;
+            let Changes { maps, state } = original.save(entity, self.guard())?;
             (maps, state.map(|state| effect::state(&state)))
         };
         let effects = [ending]

@@ -9,14 +9,8 @@
 use crate::json::Object;
 use crate::state::{self, Original};
 use crate::task::{self, Attempt};
-use crate::{Context, Entity, Error, Result, panics};
+use crate::{Context, Entity, Error, Result, guard, panics};
 use chatroom_entity_protocol::Task;
-use std::collections::BTreeSet;
-use std::io::{self, Write};
-use std::sync::{Mutex, PoisonError};
-
-/// The type and name of each handler that has had its warning.
-static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// How far a handler is run again. It is also stopped at a `Service`, whose mock would notice.
 #[derive(Clone, Copy, PartialEq)]
@@ -90,12 +84,9 @@ fn rerun<E: Entity>(attempt: Attempt<'_>, until: Rerun) -> Option<Object> {
 fn warn(task: &Task<'_>, field: &str) {
     let handler = format!("{}.{}", task.entity_type, task.invocation.handler);
     let message = format!(
-        "warning: {handler}, key {:?}: ctx.delete() discards the change of `{field}`, even if the \
-         change comes after it; if that is meant, end with `*self = Self::default()`\n",
+        "{handler}, key {:?}: ctx.delete() discards the change of `{field}`, even if the \
+         change comes after it; if that is meant, end with `*self = Self::default()`",
         task.key
     );
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
-    if warned.insert(handler) {
-        let _ = io::stderr().write_all(message.as_bytes());
-    }
+    guard::warn_once(&handler, "deletion", message);
 }

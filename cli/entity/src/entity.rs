@@ -1,6 +1,6 @@
 //! The trait that an application implements.
 
-use crate::json::{Json, to_json};
+use crate::json::Json;
 use crate::{Context, Index, Map, Result, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -68,7 +68,7 @@ pub struct Reply(pub(crate) Json);
 /// after [`Context::defer`].
 ///
 /// # Errors
-/// Fails if `value` has no JSON form, such as a NaN or a map with tuples as keys.
+/// Fails if `value` has no JSON form, such as a map with tuples as keys.
 pub fn reply(value: impl Serialize) -> Result<Reply> {
-    to_json("the reply", value).map(Reply)
+    Json::of("the reply", value).map(Reply)
 }

@@ -37,7 +37,7 @@ pub(crate) enum Json {
     Map(usize),
 }
 
-/// Encodes a reply or an event, whose reader's type is unknown.
+/// Encodes a value whose reader's type is unknown.
 pub(crate) fn to_json(what: &str, value: impl Serialize) -> Result<Json> {
     let json = Json::of(what, value)?;
     match json.loss(None) {
@@ -48,10 +48,14 @@ pub(crate) fn to_json(what: &str, value: impl Serialize) -> Result<Json> {
 
 /// Like [`Json::loss`], for an object.
 pub(crate) fn loss(fields: &Object, read_back: Option<&Object>) -> Option<Loss> {
-    fields.iter().find_map(|(name, field)| {
+    gravest(fields.iter().filter_map(|(name, field)| {
         let back = read_back.map(|fields| fields.get(name).unwrap_or(&NULL));
         Some(field.loss(back)?.within(name))
-    })
+    }))
+}
+
+fn gravest(losses: impl Iterator<Item = Loss>) -> Option<Loss> {
+    losses.min_by_key(|loss| !loss.is_number)
 }
 
 /// Returns whether two objects are equal, and have the same order at every level.
@@ -149,8 +153,8 @@ impl Json {
         self.loss(Some(&NULL)).is_some()
     }
 
-    /// Describes the first part that `null` misrepresents. `read_back` is what the reader makes of
-    /// this JSON, if that is known: a type may have its own rule for `null`.
+    /// Describes a part that `null` misrepresents, a number first. `read_back` is what the reader
+    /// makes of this JSON, if that is known: a type may have its own rule for `null`.
     pub(crate) fn loss(&self, read_back: Option<&Self>) -> Option<Loss> {
         let problem = match self {
             Self::NotFinite(float) if read_back != Some(self) => {
@@ -161,10 +165,10 @@ impl Json {
             }
             Self::Scalar(_) | Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => return None,
             Self::Array(elements) => {
-                return elements.iter().enumerate().find_map(|(index, element)| {
+                return gravest(elements.iter().enumerate().filter_map(|(index, element)| {
                     let back = read_back.map(|json| json.as_array().get(index).unwrap_or(&NULL));
                     Some(element.loss(back)?.within(index))
-                });
+                }));
             }
             Self::Object(fields) => {
                 let empty = Object::new();
@@ -174,8 +178,11 @@ impl Json {
                 );
             }
         };
-        let path = Vec::new();
-        Some(Loss { path, problem })
+        Some(Loss {
+            path: Vec::new(),
+            problem,
+            is_number: matches!(self, Self::NotFinite(_)),
+        })
     }
 
     fn is_identical(&self, other: &Self) -> bool {
@@ -233,6 +240,7 @@ impl Json {
 pub(crate) struct Loss {
     path: Vec<String>,
     problem: String,
+    pub(crate) is_number: bool,
 }
 
 impl Loss {

@@ -57,6 +57,7 @@ mod deletion;
 mod effect;
 mod entity;
 mod error;
+mod guard;
 mod hook;
 mod index;
 mod job;

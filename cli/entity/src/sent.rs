@@ -6,6 +6,7 @@
 
 use crate::call::{Call, RESULT};
 use crate::effect::{self, Amendment};
+use crate::guard::Guard;
 use crate::json::Json;
 use crate::{Entity, Error, Result, Task};
 use chatroom_entity_protocol::Invocation;
@@ -18,13 +19,18 @@ use std::time::Duration;
 /// A message to an agent has no name, delay or timeout: any of them fails the call.
 pub struct Sent<'a, E> {
     effect: &'a mut Result<String>,
+    guard: Guard<'a>,
     entity: PhantomData<fn(E)>,
 }
 
 impl<'a, E: Entity> Sent<'a, E> {
-    pub(crate) fn new(effect: &'a mut Result<String>) -> Self {
+    pub(crate) fn new(effect: &'a mut Result<String>, guard: Guard<'a>) -> Self {
         let entity = PhantomData;
-        Self { effect, entity }
+        Self {
+            effect,
+            guard,
+            entity,
+        }
     }
 
     /// Names the send for [`Context::cancel`](crate::Context::cancel), and cancels the timer, send
@@ -52,7 +58,7 @@ impl<'a, E: Entity> Sent<'a, E> {
     /// other fields, up to 4 KiB of JSON, are stored until the result arrives.
     pub fn then<T>(self, callback: impl FnOnce(Result<T>) -> E::Call) {
         let call = callback(Err(Error::failed("the result has not arrived yet")));
-        match encode_callback::<E>(&call) {
+        match encode_callback::<E>(&call, self.guard) {
             Ok((handler, arguments)) => self.amend(Ok(Amendment::Callback(Invocation {
                 handler: &handler,
                 arguments: &arguments,
@@ -107,8 +113,8 @@ impl<'a, E: Entity, T: Task> Started<'a, E, T> {
 }
 
 /// Returns the handler, and its arguments without the result.
-fn encode_callback<E: Entity>(call: &E::Call) -> Result<(String, String)> {
-    let mut call = Call::encode_checked::<E>(call)?;
+fn encode_callback<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<(String, String)> {
+    let mut call = Call::encode_checked::<E>(call, guard)?;
     let has_result = if let Json::Object(fields) = &mut call.arguments {
         fields.shift_remove(RESULT).is_some()
     } else {

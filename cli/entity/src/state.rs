@@ -3,6 +3,7 @@
 //! A stored field is *unknown* if it is absent when the freshly read struct is serialized again.
 //! Such fields are copied into the new state.
 
+use crate::guard::Guard;
 use crate::json::{self, Json, Object};
 use crate::lazy_map::field::{self, Maps};
 use crate::reader::Reader;
@@ -75,7 +76,7 @@ impl Original {
         Ok(names.find(is_changed).cloned())
     }
 
-    pub(crate) fn save<E: Entity>(self, entity: &E) -> Result<Changes> {
+    pub(crate) fn save<E: Entity>(self, entity: &E, guard: Guard<'_>) -> Result<Changes> {
         let (new, maps) = split(entity)?;
         if !maps.keys().eq(self.maps.keys()) {
             return Err(Error::failed(
@@ -96,14 +97,14 @@ impl Original {
             changes.maps.extend(items.effects(name, self.is_new)?);
         }
         if !is_same {
-            changes.state = Some(self.merge::<E>(new)?);
+            changes.state = Some(self.merge::<E>(new, guard)?);
         }
         Ok(changes)
     }
 
     /// Adds the unknown fields to a new state.
-    fn merge<E: Entity>(mut self, mut new: Object) -> Result<Json> {
-        check_readable::<E>(&new)?;
+    fn merge<E: Entity>(mut self, mut new: Object, guard: Guard<'_>) -> Result<Json> {
+        check_readable::<E>(&new, guard)?;
         // A field's alias looks unknown, but can't be stored beside the field's current name.
         let fields = names::of::<E>().fields;
         self.stored
@@ -229,14 +230,14 @@ fn read_with<E: Entity>(stored: &Object, mut defaults: Object) -> Result<E> {
 
 /// Fails the call that makes a state unreadable, which would otherwise block all later calls, or
 /// that leaves a state which they would read as another one.
-fn check_readable<E: Entity>(state: &Object) -> Result<()> {
-    let unreadable =
-        |reason: &str| Error::failed(format!("the new state could not be read back: {reason}"));
+fn check_readable<E: Entity>(state: &Object, guard: Guard<'_>) -> Result<()> {
+    const UNREADABLE: &str = "the new state could not be read back";
     let read_back = read::<E>(state, None).and_then(|entity| to_object(&entity));
     if let Some(loss) = json::loss(state, read_back.as_ref().ok()) {
-        return Err(unreadable(&loss.to_string()));
+        guard.check_loss(UNREADABLE, &loss)?;
     }
-    let read_back = read_back.map_err(|error| unreadable(error.reason()))?;
+    let read_back =
+        read_back.map_err(|error| Error::failed(format!("{UNREADABLE}: {}", error.reason())))?;
     match read_back.keys().find(|name| !state.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(Error::failed(format!(

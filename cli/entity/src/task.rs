@@ -49,6 +49,7 @@ pub(crate) struct Type {
     id: TypeId,
     pub(crate) rust_name: &'static str,
     pub(crate) io: bool,
+    pub(crate) check: fn(&Call) -> Result<()>,
     pub(crate) run: Run,
     pub(crate) describe: fn() -> Result<Value>,
 }
@@ -59,6 +60,7 @@ impl Type {
             id: TypeId::of::<E>(),
             rust_name: type_name::<E>(),
             io: E::IO,
+            check: Call::check::<E>,
             run: run::<E>,
             describe: manifest::describe::<E>,
         }

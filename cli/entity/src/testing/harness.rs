@@ -6,6 +6,7 @@ mod store;
 
 use super::Random;
 use crate::call::Call;
+use crate::guard::Guard;
 use crate::json::{self, Json};
 use crate::reader::Reader;
 use crate::{Entity, Result, Service, Value, app, schedule, state};
@@ -115,8 +116,10 @@ impl<E: Entity> Harness<E> {
     /// # Errors
     /// Returns the handler's error. After [`Error::retry`](crate::Error::retry), the next call has the same id.
     pub fn call(&mut self, call: E::Call) -> Result<Value> {
-        self.server
-            .call(&Call::encode_checked::<E>(&call)?, &self.caller)
+        self.server.call(
+            &Call::encode_checked::<E>(&call, Guard::Test)?,
+            &self.caller,
+        )
     }
 
     /// Lets time pass, and runs the timers, tasks and callbacks that become due, in order.

@@ -5,6 +5,7 @@ use super::session::Sessions;
 use super::{Random, Workload, World, generator};
 use crate::call::Call;
 use crate::effect::plain;
+use crate::guard::Guard;
 use crate::json::Json;
 use crate::task::{self, Registry};
 use crate::worker::link::Link;
@@ -78,7 +79,7 @@ fn handlers<E: Entity>() -> BTreeSet<String> {
     let names = variants.map(|&name| {
         let call = panics::catch(|| {
             let call = generator::variant::<E::Call>(name, &mut random).ok()?;
-            Call::encode::<E>(&call).ok()
+            Call::encode::<E>(&call, Guard::Test).ok()
         });
         let call = call.ok().flatten();
         let name = call.as_ref().map_or(name, |call| &call.handler);

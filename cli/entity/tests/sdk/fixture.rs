@@ -146,7 +146,9 @@ impl Worker {
             let mut app = App::new();
             // Generated calls go to all types, and only those to `Till` are wanted.
             if env::var_os("CHATROOM_WORKER").is_some_and(|mode| mode == "serve") {
-                app = app.entity::<crate::values::Board>();
+                app = app
+                    .entity::<crate::values::Board>()
+                    .entity::<crate::values::Race>();
             }
             app.entity::<Till>()
                 .mock(roll)
@@ -166,7 +168,7 @@ impl Worker {
         }
         let mut worker = Self::spawn("serving::effects_are_encoded", mode);
         let types = if mode == "serve" {
-            "Board|Till"
+            "Board|Race|Till"
         } else {
             "Till"
         };

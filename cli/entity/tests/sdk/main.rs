@@ -3,6 +3,8 @@
 
 mod batches;
 mod cases;
+#[cfg(feature = "client")]
+mod client;
 mod fixture;
 mod harness;
 mod manifest;

@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 type Ranking = IndexMap<String, u32>;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Race<const COPY: u32 = 1> {
+pub(crate) struct Race<const COPY: u32 = 1> {
     ranking: Ranking,
     best: Option<f32>,
     winner: Option<Option<u32>>,
@@ -19,7 +19,7 @@ struct Race<const COPY: u32 = 1> {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Call {
+pub(crate) enum Call {
     Rank { ranking: Ranking },
     Reverse,
     Forward,
@@ -57,6 +57,8 @@ impl<const COPY: u32> Race<COPY> {
                 "send" => _ = ctx.send::<Self>("other", Call::Best { time }),
                 "no winner" => self.winner = Some(None),
                 "send to a namesake" => _ = ctx.send::<Race<9>>("other", Call::Reverse),
+                "send to a stub" => _ = ctx.send::<Stub>("other", StubCall::Reverse),
+                "send to a wrong stub" => _ = ctx.send::<Stub>("other", StubCall::Restart),
                 "timer" => _ = ctx.after(SECOND, Call::Reverse),
                 "lap" => self.laps += 1,
                 "tick" => self.laps = tick(),
@@ -66,6 +68,25 @@ impl<const COPY: u32> Race<COPY> {
             }
         }
         reply(())
+    }
+}
+
+/// How another crate might describe `Race`.
+#[derive(Default, Serialize, Deserialize)]
+struct Stub {}
+
+#[derive(Serialize, Deserialize)]
+enum StubCall {
+    Reverse,
+    Restart,
+}
+
+impl Entity for Stub {
+    const NAME: &str = "Race";
+    type Call = StubCall;
+
+    fn handle(&mut self, _: &mut Context<Self>, _: StubCall) -> Result<Reply> {
+        unreachable!("no application serves a stub")
     }
 }
 
@@ -80,7 +101,7 @@ fn act(action: &str) -> (Result<Value>, Option<Value>) {
     (race.call(Call::Do { action }), race.stored())
 }
 
-fn ranking() -> Ranking {
+pub(crate) fn ranking() -> Ranking {
     ["zoe", "ann", "max"]
         .map(String::from)
         .into_iter()
@@ -208,6 +229,51 @@ fn a_send_reaches_no_other_type_of_the_same_name() {
         act("send to a namesake").0.unwrap_err(),
         "Race<9> would reach",
     );
+}
+
+#[test]
+fn a_stub_stands_for_the_served_type_if_that_understands_the_call() {
+    assert_eq!(act("send to a stub").0, Ok(Value::Null));
+    assert_contains(
+        act("send to a wrong stub").0.unwrap_err(),
+        "Race has no handler `Restart`",
+    );
+}
+
+fn race_task(action: &str) -> String {
+    format!(r#"task|1|Race|a|id|0|0|client|Do|{{"action":"{action}"}}"#)
+}
+
+#[test]
+fn under_a_server_what_a_correct_program_may_do_is_logged_once() {
+    for (action, effect, warning) in [
+        ("reply", "return|ok|[null]", "0: expected a finite number"),
+        ("publish", "event|null", "the event has no JSON form"),
+        ("no winner, lap", r#""winner":null"#, "expected a `Some`"),
+        (
+            "send to a namesake",
+            "send|Race|other",
+            "Race<9> would reach",
+        ),
+        ("delete, timer", "|delete", "expected no timer"),
+    ] {
+        let mut worker = Worker::start("serve");
+        for _ in 0..2 {
+            let answer = worker.ask(&race_task(action));
+            assert_contains(&answer, "done|1|return|ok|");
+            assert_contains(&answer, effect);
+        }
+        assert_eq!(worker.finish().matches(warning).count(), 1, "{action}");
+    }
+}
+
+#[test]
+fn under_a_server_what_is_certainly_wrong_fails() {
+    let mut worker = Worker::start("serve");
+    for action in ["store", "no winner, store", "send", "send to a wrong stub"] {
+        assert_contains(worker.ask(&race_task(action)), "done|1|return|failed|");
+    }
+    worker.finish();
 }
 
 #[test]

@@ -1,0 +1,63 @@
+//! Reports what is probably a mistake, but also occurs in correct programs.
+
+use crate::json::Loss;
+use crate::{Error, Result};
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::sync::{Mutex, PoisonError};
+
+/// The handler and the topic of each warning so far.
+static WARNED: Mutex<BTreeSet<(String, &str)>> = Mutex::new(BTreeSet::new());
+
+/// A doubt fails a call in tests. Elsewhere it is logged, once for each handler and topic.
+#[derive(Clone, Copy)]
+pub(crate) enum Guard<'a> {
+    Test,
+    Handler {
+        entity_type: &'a str,
+        handler: &'a str,
+    },
+    #[cfg(feature = "client")]
+    Client {
+        entity_type: &'a str,
+    },
+}
+
+impl Guard<'_> {
+    pub(crate) fn doubt(self, topic: &'static str, problem: impl Display) -> Result<()> {
+        let place = match self {
+            Self::Test => return Err(Error::failed(problem)),
+            Self::Handler {
+                entity_type,
+                handler,
+            } => format!("{entity_type}.{handler}"),
+            #[cfg(feature = "client")]
+            Self::Client { entity_type } => format!("a client of {entity_type}"),
+        };
+        warn_once(
+            &place,
+            topic,
+            format_args!("{place} goes on, though a test would fail: {problem}"),
+        );
+        Ok(())
+    }
+
+    /// Judges a part of a state or an argument that is read back as another value. A program need
+    /// not tell `Some(None)` from `None`, but a number that disappears is wrong.
+    pub(crate) fn check_loss(self, what: impl Display, loss: &Loss) -> Result<()> {
+        let problem = format_args!("{what}: {loss}");
+        if loss.is_number {
+            return Err(Error::failed(problem));
+        }
+        self.doubt("Some", problem)
+    }
+}
+
+/// Logs a warning, unless `handler` has had one on this topic.
+pub(crate) fn warn_once(handler: &str, topic: &'static str, message: impl Display) {
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.insert((handler.to_owned(), topic)) {
+        let _ = io::stderr().write_all(format!("warning: {message}\n").as_bytes());
+    }
+}
