@@ -70,6 +70,7 @@ def sample(rng: random.Random, depth: int) -> Sample:
             Sample(form, {"item": data}, {"item": value}),
             Sample(Annotated[hint, Field(description="described")], data, value),
             Sample(Annotated[list[hint], Field(min_length=1)], [data], [value]),
+            Sample(Annotated[list[hint], BeforeValidator(lambda a: a * 2)], [data], [value] * 2),
             Sample(Annotated[list[hint], Field(max_length=1), AfterValidator(lambda a: a * 2)], [data], [value] * 2),
         ]
     )
@@ -173,6 +174,46 @@ class Validation(unittest.TestCase):
         till = chatroom.Harness(Till).get(Till, "a")
         self.assertEqual([till.pay(500), till.pay()], [500, 250])
         self.assertRaisesRegex(chatroom.InvalidError, "Till.pay.amount: Input should be greater", till.pay, -5)
+
+    def test_a_parser_of_another_type_leaves_a_value_as_it_is(self) -> None:
+        for kind, parse, value in [
+            (int, lambda text: int(text.replace(",", "")), 500),
+            (list[str], lambda text: text.split(","), ["a", "b"]),
+            (datetime, lambda text: datetime.strptime(text, "%d.%m.%Y %z"), DATE),
+        ]:
+            with self.subTest(kind):
+                seen: dict[str, Any] = {}
+                relay = application(Annotated[kind, BeforeValidator(parse)], seen)
+                harness = chatroom.Harness(relay)
+                self.assertEqual(harness.get(relay, "a").look(value), value)
+                harness.get("Relay", "a").note(way="input", value=value)
+                self.assertEqual(seen, {"input": value})
+
+    def test_a_check_before_validation_still_rejects(self) -> None:
+        def reject(number: int) -> int:
+            raise ValueError("no int will do")
+
+        for hint, value in [
+            (Annotated[int, BeforeValidator(reject)], 1),
+            (Annotated[int, Field(gt=0), BeforeValidator(lambda text: text.strip())], -1),
+            (Annotated[int, AfterValidator(lambda text: text.strip())], 1),
+            (Annotated[dict[str, Any], BeforeValidator(lambda form: {"name": form["name"].strip()})], {"name": {}}),
+            (Annotated[list[Any], BeforeValidator(lambda names: [name.strip() for name in names])], [[]]),
+            (Annotated[Any, BeforeValidator(lambda number: int(number) + 1)], [1]),
+            (Annotated[Union[int, str], BeforeValidator(lambda number: max(number, 0))], "-5"),
+            (Annotated[datetime, BeforeValidator(lambda date: max(date, DATE))], DATE.replace(tzinfo=None)),
+        ]:
+            with self.subTest(hint):
+                relay = application(hint, {})
+                self.assertRaises(chatroom.InvalidError, chatroom.Harness(relay).get(relay, "a").look, value)
+
+    def test_the_parts_that_a_parser_returns_get_their_types(self) -> None:
+        def split(value: Any) -> Any:
+            return value.split(",") if isinstance(value, str) else value
+
+        for parser in (BeforeValidator(split), WrapValidator(lambda value, inner: inner(split(value)))):
+            relay = application(Annotated[Union[list[int], str], parser], {})
+            self.assertEqual(type_of(relay).handlers["look"].load_arguments('{"value":"1,2"}'), {"value": [1, 2]})
 
     def test_no_client_escapes_the_checks(self) -> None:
         for origin in (protocol.CLIENT, protocol.QUERY):

@@ -15,12 +15,14 @@ from .. import hints
 from ..wire import expected
 from .base import Codec, Schema, Schemas, Unknown
 from .containers import Array, Dict, Tuple
-from .models import Constrained, Model, has_constraints, is_converter, is_pydantic_type
+from .models import Constrained, Model, has_constraints, is_converter, is_parser, is_pydantic_type
 from .records import Dataclass, NamedTuple, Record, TypedDict
 from .scalars import NONE, SCALARS, STRING, Choice, Flags
 from .texts import text_codec
 from .unions import Union
 
+# How many levels of a parser's result get their types. An alias may contain itself.
+_PARSED_DEPTH = 4
 _UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))
 # The class that each kind of collection is read as.
 _ARRAYS: dict[Any, type] = {
@@ -185,7 +187,7 @@ class Builder:
             for item in metadata:
                 if not is_converter(item):
                     checks.append(item)
-                elif type(item).__name__ != "BeforeValidator":
+                elif not is_parser(item):
                     # The constraints so far are about what it takes, and not about what it returns.
                     builder, checks = Builder(), []
         known = dict(self._known)
@@ -201,7 +203,9 @@ class Builder:
         self.has_checks = True
         # A discriminator needs the fields of its alternatives.
         is_tagged = any(hasattr(item, "discriminator") and item.discriminator for item in checks)
-        return Constrained(codec, plain if is_tagged else _outline(plain), checks)
+        # What such a validator hands to pydantic has not been through the codecs of the parts.
+        is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
+        return Constrained(codec, plain if is_tagged else _outline(plain, _PARSED_DEPTH if is_parsed else 0), checks)
 
     def _alias(self, hint: Any) -> Codec:
         key = self._identity(hint)
@@ -266,21 +270,24 @@ class Builder:
         return kind, repr(typing.get_args(hint)), self._checks
 
 
-def _outline(hint: Any) -> Any:
-    """Returns a type without its parts, which pydantic would validate again after their own codecs."""
+def _outline(hint: Any, depth: int) -> Any:
+    """Returns a type with `depth` levels of parts, but not their checks, which their own codecs have applied."""
     hint = hints.unalias(hint)
     kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
     if kind is Annotated or hints.qualifiers(hint):
-        return _outline(arguments[0])
+        return _outline(arguments[0], depth)
     if hasattr(hint, "__supertype__"):
-        return _outline(hint.__supertype__)
+        return _outline(hint.__supertype__, depth)
     if kind in _UNIONS:
-        return typing.Union[tuple(map(_outline, arguments))]
+        return typing.Union[tuple(_outline(argument, depth) for argument in arguments)]
     if not isinstance(kind, type):
         return hint
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return Any
-    return dict if hasattr(kind, "__total__") else _ARRAYS.get(kind) or _DICTS.get(kind) or hint
+    container: Any = dict if hasattr(kind, "__total__") else _ARRAYS.get(kind) or _DICTS.get(kind)
+    if container and arguments and depth and not hasattr(kind, "__total__"):
+        return container[tuple(_outline(argument, depth - 1) for argument in arguments)]
+    return container or hint
 
 
 def codec_for(hint: Any) -> Codec:

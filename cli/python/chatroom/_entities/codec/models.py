@@ -8,6 +8,7 @@ import dataclasses
 import importlib
 import json
 import math
+import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Any
 
@@ -52,6 +53,11 @@ def is_converter(item: object) -> bool:
     return is_pydantic_type(item) and type(item).__name__ not in ("PlainSerializer", "WrapSerializer")
 
 
+def is_parser(item: object) -> bool:
+    """Returns whether an item of `Annotated` converts input before the type and the constraints are checked."""
+    return type(item).__name__ == "BeforeValidator"
+
+
 def _adapter(hint: Any) -> Any:
     if not getattr(hint, "__pydantic_complete__", True):
         # This raises `NameError` as long as the model names a class that is not defined.
@@ -85,12 +91,25 @@ def _schema(adapter: Any) -> Schema:
     return schema
 
 
+def _is_parsed_already(value: object, error: Exception) -> bool:
+    """Returns whether a parser of text has failed only for a value's type: "'int' object has no attribute 'split'"."""
+    # Otherwise a check may have tripped over a text, or over a part.
+    if isinstance(value, (str, dict)) or (isinstance(value, list) and any(isinstance(p, (list, dict)) for p in value)):
+        return False
+    return type(value).__name__ in re.findall(r"\w+", str(error))
+
+
 class Constrained(Codec):
     """A type that has a codec of its own, with validators, or constraints such as `Field(gt=0)`."""
 
     def __init__(self, plain: Codec, outline: Any, metadata: Sequence[Any]) -> None:
         self._plain = plain
         self.name, self.collation = plain.name, plain.collation
+        others = [item for item in metadata if not is_parser(item)]
+        self._without_parsers: Codec | None = None
+        # With `Any`, only the parser says what the handler expects.
+        if len(others) < len(metadata) and outline is not Any:
+            self._without_parsers = Constrained(plain, outline, others) if others else plain
         try:
             self._adapter = _adapter(Annotated[(outline, *metadata)])
         except TypeError:
@@ -100,7 +119,12 @@ class Constrained(Codec):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = self._plain.decode(data, unknown)
         with _checking(self.name):
-            return self._adapter.validate_python(value)
+            try:
+                return self._adapter.validate_python(value)
+            except (AttributeError, TypeError) as error:
+                if self._without_parsers is None or not _is_parsed_already(value, error):
+                    raise
+        return self._without_parsers.decode(data, unknown)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         data = self._plain.encode(value, unknown)
