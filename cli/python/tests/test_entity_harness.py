@@ -204,6 +204,12 @@ class Sleeps(Case):
             now = self.handle(lambda _: [sleep(20), sleep(3600), sleep(20), sleep(20), time.time()][-1])
         self.assertEqual([slept, now - NOON.timestamp()], [[20, 20, 20], 3660])
 
+    def test_the_sleep_that_reaches_the_call_timeout_is_skipped(self):
+        slept = []
+        with mock.patch.dict(clock.REAL, sleep=slept.append):
+            self.assertRaises(TimeoutError, self.handle, lambda _: [sleep(2**power) for power in range(5)])
+        self.assertEqual(slept, [1, 2, 4, 8])
+
     @mock.patch.dict(clock.REAL, sleep=lambda _: None)
     def test_a_handler_is_given_up_at_the_call_timeout_and_runs_again(self):
         def stubborn(_):

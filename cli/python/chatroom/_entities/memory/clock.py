@@ -136,7 +136,8 @@ class Stopwatch:
                     f"blocks the event loop for over {BLOCKED_TIMEOUT} s, after which servers kill its worker: "
                     "expected `await`, `asyncio.to_thread` or a plain `def`"
                 )
-        if self.may_skip(seconds):
+        # Nothing that happens meanwhile can save a run whose time ends within this sleep.
+        if self.may_skip(seconds) or seconds >= self.left:
             self.skip(seconds)
         else:
             REAL["sleep"](seconds)
