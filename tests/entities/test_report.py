@@ -200,6 +200,20 @@ class Report(Command):
         self.write("def act(self, ctx): ...", name="before.py")
         self.assertIn("violates stuck", self.shell(f"{test} --old before.py", 1))
 
+    def test_a_handler_that_sleeps_for_ever_is_stuck_at_any_call_timeout(self):
+        self.write("def act(self, ctx): [time.sleep(1) for _ in iter(int, 1)]", ACT + "import time")
+        self.assertIn("violates stuck", self.shell("chatroom test app.py --seeds 1", 1))
+        self.write("def act(self, ctx): [time.sleep(0.1) for _ in range(600)]", ACT + "import time")
+        self.assertIn("keeps sleeping", self.shell("chatroom test app.py --seeds 1"))
+
+    def test_a_refusal_in_the_only_seed_gives_its_reason(self):
+        self.write("""
+            texts = __import__("collections").deque()
+            def act(self, ctx, text: str): self.texts.append(text)
+            """, "")
+        said = self.shell("chatroom test app.py --seeds 1", 2)
+        self.assertRegex(said, "Thing.texts has changed.*\n.*the worker has ended the test")
+
     def test_the_summary_says_what_was_not_tested(self):
         self.write("""
             def act(self, ctx): pay(); ctx.start(work)()

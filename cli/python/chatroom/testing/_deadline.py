@@ -15,6 +15,8 @@ from .._entities import protocol
 # sleeps, including the one that has made it late. A job is meant to notice its timeout, and gets more.
 _SPARE_SLEEPS = (0, 10)
 _SPARE_SLEEPS_OF_JOB = 1000
+# An exempt handler that begins this many sleeps after the call timeout is taken to have no end.
+_EXTRA_SLEEPS = 10_000
 
 # Whether an `async def` mock is running. Even its `time.sleep` stands for a service's delay, which blocks no loop.
 IS_REMOTE = contextvars.ContextVar("chatroom.remote", default=False)
@@ -33,12 +35,14 @@ class Deadline:
         self._thread = threading.get_ident()
         self._begin(math.inf, 0)
 
-    def _begin(self, limit: float, spare_sleeps: int, *, may_block: bool = True) -> None:
+    def _begin(self, limit: float, spare_sleeps: int, *, may_block: bool = True, extra_sleeps: int = 0) -> None:
         # Why the run is too late, if it is.
         self.lapse: str | None = None
         self.is_killed = False
         self._limit = limit
         self._spare_sleeps = spare_sleeps
+        # How many sleeps may still end beyond the limit without making the run late.
+        self._extra_sleeps = extra_sleeps
         self._may_block = may_block
         self._slept = 0.0
         # The seconds slept since the event loop last ran, while it runs a coroutine.
@@ -46,11 +50,13 @@ class Deadline:
 
     @contextlib.contextmanager
     def watching(self, task: protocol.Task, luck: random.Random, *, is_exempt: bool) -> Iterator[None]:
-        """A task runs within this block. If it `is_exempt`, a handler may sleep for any time."""
+        """A task runs within this block. If it `is_exempt`, a handler may sleep for any time, but not for ever."""
         if task.origin == protocol.JOB:
             self._begin(int(task.timeout) / 1000, _SPARE_SLEEPS_OF_JOB)
         else:
-            self._begin(math.inf if is_exempt else self._call_seconds(), luck.choice(_SPARE_SLEEPS), may_block=False)
+            limit = protocol.CALL_TIMEOUT if self.call_timeout is None else self.call_timeout / 1000
+            extra_sleeps = _EXTRA_SLEEPS if is_exempt else 0
+            self._begin(limit, luck.choice(_SPARE_SLEEPS), may_block=False, extra_sleeps=extra_sleeps)
         try:
             yield
         finally:
@@ -67,6 +73,10 @@ class Deadline:
             yield lambda: self._slept - saved["_slept"]
         finally:
             vars(self).update(saved)
+
+    @property
+    def has_overslept(self) -> bool:
+        return self._extra_sleeps < 0
 
     def enter_loop(self) -> None:
         self._blocked = None if self._may_block else 0.0
@@ -87,6 +97,8 @@ class Deadline:
                     "expected `await`, `asyncio.to_thread` or a plain `def`"
                 )
         if self._slept >= self._limit:
+            self._extra_sleeps -= 1
+        if self.has_overslept:
             self.lapse = self.lapse or self._timeout()
         if self.lapse:
             self._spare_sleeps -= 1
@@ -104,12 +116,8 @@ class Deadline:
         if self.is_killed:
             raise Killed
 
-    def _call_seconds(self) -> float:
-        return protocol.CALL_TIMEOUT if self.call_timeout is None else self.call_timeout / 1000
-
     def _timeout(self) -> str:
-        limit = self._call_seconds() if math.isinf(self._limit) else self._limit
-        return f"no result within the call timeout of {limit:g} s"
+        return f"no result within the call timeout of {self._limit:g} s"
 
 
 DEADLINE = Deadline()

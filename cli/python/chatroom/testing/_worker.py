@@ -291,7 +291,7 @@ class _Run(Host):
         is_exempt = (task.type, task.handler) in self._slow_handlers
         with TRAFFIC.handling(luck), DEADLINE.watching(task, luck, is_exempt=is_exempt):
             answer = self._finish(host, task)
-            if DEADLINE.lapse and task.origin != protocol.JOB:
+            if DEADLINE.has_overslept and task.origin != protocol.JOB:
                 self._note_lapse(task)
         if self._version is self._old and answer.startswith("again\t"):
             # Old code may leave to the new code what it does not understand. If that never comes, the call is stuck.
@@ -300,6 +300,8 @@ class _Run(Host):
 
     def _note_lapse(self, task: protocol.Task) -> None:
         """Exempts a handler that is always late from a call timeout that is only a guess. A rehearsal stays strict."""
+        # If it was exempt and is late all the same, it has no end, and further attempts need not take as long.
+        self._slow_handlers.discard((task.type, task.handler))
         self._lapses[task.id] += 1
         if self._lapses[task.id] == _MAX_LAPSES and DEADLINE.call_timeout is None and self._old is None:
             self._slow_handlers.add((task.type, task.handler))

@@ -80,16 +80,19 @@ impl Process {
 
     /// Sends a message whose answer is `ready`.
     pub(super) fn prepare(&mut self, message: &str, activity: &str) -> io::Result<()> {
-        let answer = self.exchange(&format!("{message}\n"), SETUP_TIMEOUT, activity);
-        match &*answer.map_err(setup_error)? {
-            "ready" => Ok(()),
-            other => Err(io::Error::other(unexpected(other, "`ready`"))),
-        }
+        expect_ready(self.exchange(&format!("{message}\n"), SETUP_TIMEOUT, activity))
     }
 
     pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
         self.selected = Code::New;
-        self.prepare(&format!("reset\t{seed}"), "resetting its mocks")
+        let request = format!("reset\t{seed}\n");
+        match self.exchange(&request, SETUP_TIMEOUT, "resetting its mocks") {
+            // This is also how a worker refuses an application, once it has printed why.
+            Err(violation) if violation.property == CRASH => Err(io::Error::other(
+                "the worker has ended the test: see its output above",
+            )),
+            answer => expect_ready(answer),
+        }
     }
 
     /// Directs the following messages to one of the worker's two versions.
@@ -189,6 +192,13 @@ impl Drop for Process {
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+fn expect_ready(answer: Checked<String>) -> io::Result<()> {
+    match &*answer.map_err(setup_error)? {
+        "ready" => Ok(()),
+        other => Err(io::Error::other(unexpected(other, "`ready`"))),
     }
 }
 
