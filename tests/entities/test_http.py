@@ -350,10 +350,12 @@ class Faults(Case):
                 Keys come from "keys.json". <code>open("keys.json")</code> <a href="//other.test/../../keys.json">""",
             "js/app.js": """import { draw } from "./draw.js"; fetch( 'data/first%20day.json' ); fetch("today.json")""",
             "js/draw.js": """import "./app.js"; d3.json("/map.json#top")""",
-            "help/index.html": """<a href="../terms.txt">Terms</a>""",
+            "help/index.html": """<a href="../terms.txt">Terms</a><script src=/small.js></script>""",
+            "small.js": """fetch(`a.json?t=${now}`);axios.get("b.json");x.open("GET","c.json");new URL("d.json",base)
+                // The keys come from `./keys.json`.""",
             "deploy.js": """import token from "./token.json";""",
         }
-        public = ["data/first day.json", "map.json", "terms.txt"]
+        public = ["data/first day.json", "map.json", "terms.txt", *(f"help/{name}.json" for name in "abcd")]
         private = ["keys.json", "token.json", "data/map.json"]
         for name in *code, *public, *private:
             (self.app.folder / name).parent.mkdir(exist_ok=True)

@@ -4,24 +4,38 @@ use percent_encoding::percent_decode_str;
 use std::path::{Path, PathBuf};
 
 /// What stands before an address in quotes. A page that merely mentions a file must not publish it.
-const REQUESTS: [&str; 5] = ["fetch(", "href=", "src=", ".json(", "getJSON("];
+const REQUESTS: [&str; 8] = [
+    "fetch(", "URL(", ".get(", ".json(", "getJSON(", "import(", "\"GET\",", "'GET',",
+];
+/// After these, minified HTML leaves out the quotes.
+const ATTRIBUTES: [&str; 2] = ["href=", "src="];
 /// These occur in prose too, but a module's address begins with a dot or a slash.
-const IMPORTS: [&str; 3] = ["from", "import", "import("];
+const IMPORTS: [&str; 2] = ["from", "import"];
 
 /// Returns the addresses in HTML or JavaScript that are on the same site, without their queries.
 pub(crate) fn addresses(text: &str) -> impl Iterator<Item = &str> {
-    text.match_indices(['"', '\'']).filter_map(|(at, quote)| {
+    (quoted(text).chain(unquoted(text)))
+        .filter_map(|literal| literal.split(['?', '#']).next())
+        .filter(|address| !address.contains(':') && !address.starts_with("//"))
+}
+
+fn quoted(text: &str) -> impl Iterator<Item = &str> {
+    let quotes = text.match_indices(['"', '\'', '`']);
+    quotes.filter_map(|(at, quote)| {
         let before = text[..at].trim_end();
         let after = &text[at + 1..];
         let follows = |words: &[&str]| words.iter().any(|word| before.ends_with(word));
-        let is_import = follows(&IMPORTS) && after.starts_with(['.', '/']);
-        if !is_import && !follows(&REQUESTS) {
+        let is_import = follows(&IMPORTS) && quote != "`" && after.starts_with(['.', '/']);
+        if !is_import && !follows(&REQUESTS) && !follows(&ATTRIBUTES) {
             return None;
         }
-        let (literal, _) = after.split_once(quote)?;
-        let address = literal.split(['?', '#']).next()?;
-        (!address.contains(':') && !address.starts_with("//")).then_some(address)
+        Some(after.split_once(quote)?.0)
     })
+}
+
+fn unquoted(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|it: char| it.is_ascii_whitespace() || it == '>');
+    words.filter_map(|word| ATTRIBUTES.iter().find_map(|name| word.strip_prefix(name)))
 }
 
 /// Returns the path below the root that an `address` in the file `base` stands for.
