@@ -69,7 +69,7 @@ class Validation(unittest.TestCase):
             self.assertEqual(client.get(till, "a").pay(7), 7)
             self.assertEqual(client.start(till, "a").pay(7).result(), 7)
             self.assertEqual(client.get(till, "a").forward(by_name=False), 7)
-            self.assertEqual(client.get(till, "a").forward(by_name=True), 700)
+            self.assertEqual(client.get(till, "a").forward(by_name=True), 7)
             self.assertEqual(client.get("Till", "a").pay(amount=7), 700)
 
         # This is how a typed client spells its arguments.

@@ -99,6 +99,7 @@ def application(hint: Any, seen: dict[str, Any]) -> type[Any]:
             seen["call"] = value
             ctx.send(Relay, "b").note("send", value)
             ctx.send(Relay, "b", delay=1).note("delayed send", value)
+            ctx.send("Relay", "b").note(way="send by name", value=value)
             ctx.send(Relay, "b").collect(more=value)
             ctx.after(1).note("timer", value)
             ctx.at(DATE).note("date", value)
@@ -125,9 +126,6 @@ def application(hint: Any, seen: dict[str, Any]) -> type[Any]:
         def resume(self, ctx: Any, result: Any, value: Any) -> Any:
             seen.update(result=result.value, context=value)
             return value
-
-        def forward(self, ctx: Any, data: Any) -> None:
-            ctx.send("Relay", "b").note(way="send by name", value=data)
 
     return Relay
 
@@ -164,7 +162,6 @@ class Validation(unittest.TestCase):
                 relay = application(hint, seen)
                 harness = chatroom.Harness(relay, date=DATE - timedelta(seconds=1))
                 harness.get("Relay", "a").enter(value=data)
-                harness.get("Relay", "a").forward(data=data)
                 harness.advance(61)
                 self.assertEqual(seen, dict.fromkeys(ways, value))
                 unconverted = type_of(relay).handlers["look"].load_passed(json.dumps({"value": data}))["value"]

@@ -124,15 +124,10 @@ class Context:
                 self._scope.host.warn(self._scope.task, warning, fails_test=served.is_unrelated_to(meant))
 
         def send(call: Invocation) -> None:
-            arguments = call.arguments
-            if call.signature is None:
-                receiver = types[call.type].callable_handler(call.handler) if call.type in types else None
-                if receiver is not None:
-                    # A call that the receiver does not understand would block its mailbox.
-                    receiver.check_arguments(arguments)
-                if arguments != "{}" and (receiver is None or receiver.has_checks):
-                    arguments = wire.bounded(protocol.BY_NAME + arguments[1:], protocol.MAX_PAYLOAD, call.handler)
-            plain = protocol.Send(call.type, call.key, call.handler, arguments, *callback)
+            if call.signature is None and call.type in types:
+                # A call that the receiver does not understand would block its mailbox.
+                types[call.type].callable_handler(call.handler).check_passed(call.arguments)
+            plain = protocol.Send(call.type, call.key, call.handler, call.arguments, *callback)
             self._add(plain if options == ("", "0", "") else protocol.Post(*options, *plain))
 
         return Sender(entity, key, send)

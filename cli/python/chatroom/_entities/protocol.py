@@ -59,10 +59,9 @@ QUERY = "query"
 JOB = "task"
 AUTHORIZE = "authorize"
 
-# How `ARGUMENTS` begin if a typed client has written them, and if a send by name has. Other readers of JSON skip
-# the spaces. The gateway and the shell remove a leading one, so their callers can't pass for a typed client.
+# How `ARGUMENTS` begin if a typed client has written them. Other readers of JSON skip the space. The gateway and the
+# shell remove it, so their callers can't pass for a typed client.
 TYPED = " {"
-BY_NAME = "{ "
 
 # The handler that only stores a state in the worker's version.
 UPGRADE = "$upgrade"

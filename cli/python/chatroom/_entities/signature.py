@@ -90,13 +90,13 @@ class Signature:
         """Checks what `dump_arguments` has returned as a worker checks a client's call, and marks it as passed."""
         if not self.has_checks:
             return text
-        self.check_arguments(text)
+        self._check(self.parameters, text)
         return wire.bounded(protocol.TYPED + text[1:], protocol.MAX_PAYLOAD, self.place)
 
     def receive(self, text: str, origin: str) -> dict[str, Any]:
         """Returns the arguments of a call by their names, with the defaults."""
         if origin not in (protocol.CLIENT, protocol.QUERY):
-            return self.load_arguments(text) if text.startswith(protocol.BY_NAME) else self.load_passed(text)
+            return self.load_passed(text)
         # Whatever a client says of itself, its call must pass the checks of this code.
         arguments = self.load_arguments(text)
         return self.load_passed(text) if text.startswith(protocol.TYPED) else arguments
@@ -132,10 +132,13 @@ class Signature:
             raise error.within(f".{name}") from None
         return {name: value for name, value in arguments.items() if name not in self._taken}
 
-    def check_arguments(self, text: str) -> None:
-        """Raises `Mismatch` unless the function accepts this JSON as its arguments."""
+    def check_passed(self, text: str) -> None:
+        """Raises `Mismatch` unless a handler may pass this JSON as the function's arguments."""
+        self._check(self._constrained, text)
+
+    def _check(self, parameters: _Parameters, text: str) -> None:
         try:
-            self.load_arguments(text)
+            self._load(parameters, text)
         except Mismatch as error:
             raise error.within(self.place) from None
 
