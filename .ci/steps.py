@@ -43,6 +43,7 @@ GATE, RELEASE = Tier
 MAIN, SIDE, BUILDS, SWEEPS, ALONE = Lane
 
 PYTHON = "target/python/bin/python"
+PROGRAM = "CHATROOM_TEST_BINARY=$PWD/target/release/chatroom"
 PIP = "-m pip install --quiet --no-compile"
 TEST_TOOLS = "openssl xz-utils iproute2 curl wrk"
 BROWSER = "chromium chromium-driver"
@@ -63,8 +64,7 @@ STEPS = [
 
     # The program that all further steps share.
     Step("build", GATE, MAIN, "./build"),
-    Step("servers", GATE, MAIN, "CHATROOM_TEST_BINARY=$PWD/target/release/chatroom python3 tests/run.py --servers",
-         needs="build", packages=TEST_TOOLS),
+    Step("servers", GATE, MAIN, f"{PROGRAM} python3 tests/run.py --servers", needs="build", packages=TEST_TOOLS),
     Step("lab", GATE, SIDE, f"{PYTHON} -m unittest discover -s tests/lab", needs="build python", packages="iproute2"),
     Step("lab-cases", GATE, SIDE, ".ci/lab-cases", needs="build"),
     Step("released-build", GATE, BUILDS, ".ci/released build"),
@@ -86,13 +86,14 @@ STEPS = [
          needs="python"),
     Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
     Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
-    Step("pythons", RELEASE, MAIN, ".ci/pythons", needs="build"),
-    Step("pytest", RELEASE, MAIN, f"{PYTHON} -m unittest discover -s tests/entities -p test_simulation.py -k pytest",
-         needs="build python"),
+    Step("pythons", RELEASE, MAIN, f"{PROGRAM} .ci/pythons", needs="build"),
+    Step("pytest", RELEASE, MAIN,
+         f"{PROGRAM} {PYTHON} -m unittest discover -s tests/entities -p test_simulation.py -k pytest", needs="build python"),
     # An environment of its own, since schemathesis would also be a plugin of pytest.
     Step("openapi", RELEASE, MAIN,
          f"python3 -m venv target/schemathesis; target/schemathesis/bin/python {PIP} schemathesis==4.32.5; "
-         "target/schemathesis/bin/python -m unittest discover -s tests/entities -p test_openapi.py", needs="build"),
+         f"{PROGRAM} target/schemathesis/bin/python -m unittest discover -s tests/entities -p test_openapi.py",
+         needs="build"),
     Step("people", RELEASE, MAIN, "tests/people/crowd.py 30",
          needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
     Step("marking", RELEASE, MAIN,
@@ -115,11 +116,12 @@ STEPS = [
          f"{BESIDE} cargo clippy --no-default-features --features=_server-only --locked -- -D warnings"),
     Step("packages", RELEASE, BUILDS, f"{BESIDE} .ci/packages"),
     Step("deny", RELEASE, BUILDS, ".ci/tool cargo-deny; cargo deny --locked check bans licenses sources"),
-    Step("platforms-build", RELEASE, BUILDS, f"{BESIDE} .ci/platforms build"),
     Step("cargo-deb", RELEASE, BUILDS, ".ci/tool cargo-deb@3.8.0 --no-default-features"),
     Step("fuzz-build", RELEASE, BUILDS, f".ci/tool cargo-fuzz; {FUZZ} 0"),
     Step("fuzz", RELEASE, BUILDS, f"{FUZZ} 5", needs="fuzz-build"),
     Step("instructions", RELEASE, BUILDS, f"{BESIDE} python3 tools/bench/instructions.py", packages="valgrind"),
+    Step("platforms-build", RELEASE, BUILDS, f"{BESIDE} .ci/platforms build"),
+    # It cleans target/outside, which the steps before cargo-deb use.
     Step("install", RELEASE, MAIN, "python3 tests/packages/install.py",
          needs="build cargo-deb", packages="dpkg-dev iproute2 xz-utils"),
     Step("platforms", RELEASE, MAIN, f"{BESIDE} .ci/platforms", needs="platforms-build"),

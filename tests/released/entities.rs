@@ -28,6 +28,11 @@ fn fits(reply: &[String], wanted: &Value) -> bool {
     })
 }
 
+/// The samples have Python's expressions, in which a brace needs no backslash.
+fn pattern(text: &str) -> Regex {
+    Regex::new(&text.replace(r"\{", "{").replace('{', r"\{")).unwrap()
+}
+
 /// Returns whether there are as many lines as patterns, and each pattern matches one.
 fn lists(printed: &str, patterns: &[Regex]) -> bool {
     let has_line = |pattern: &Regex| printed.lines().any(|line| pattern.is_match(line));
@@ -97,7 +102,7 @@ impl Sample {
             let is_right = output.status.success() && text(&output.stdout).lines().eq(wanted);
             assert!(is_right, "{context}: {output:?}");
         } else {
-            let patterns: Vec<_> = wanted.map(|text| Regex::new(&text).unwrap()).collect();
+            let patterns: Vec<_> = wanted.map(|text| pattern(&text)).collect();
             wait_for(
                 || (context, command.output().unwrap()),
                 |(_, output)| output.status.success() && lists(text(&output.stdout), &patterns),
