@@ -6,7 +6,6 @@ import argparse
 import contextlib
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -17,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tests"))
 
-from runner.execution import Job, Outcome, Running, stop_signals
+from runner.execution import Job, Outcome, Running, interruptible
 from steps import STEPS, Lane, Step, Tier
 
 # A step that takes this many seconds hangs. Those in the background may get little of a processor.
@@ -172,9 +171,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    for number in stop_signals():
-        signal.signal(number, signal.default_int_handler)
-    try:
-        sys.exit(main())
-    except KeyboardInterrupt:
-        sys.exit(130)
+    sys.exit(interruptible(main))

@@ -15,13 +15,12 @@ from __future__ import annotations
 import argparse
 import os
 import resource
-import signal
 import sys
 import time
 
 from runner import report
 from runner.cargo import Build, test_targets
-from runner.execution import execute, stop_signals
+from runner.execution import execute, interruptible
 from runner.suites import Tier, choose, find_suites
 
 # A suite that takes this many seconds hangs. The slowest needs a few minutes on a busy machine.
@@ -89,10 +88,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    # These end the suites as Ctrl-C does.
-    for number in stop_signals():
-        signal.signal(number, signal.default_int_handler)
-    try:
-        sys.exit(main())
-    except KeyboardInterrupt:
-        sys.exit(130)
+    sys.exit(interruptible(main))

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -85,6 +85,16 @@ def stop_signals() -> list[signal.Signals]:
     """Returns the signals that end a run. Under `nohup`, a hangup does not."""
     is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, *([] if is_nohup else [signal.SIGHUP])]
+
+
+def interruptible(main: Callable[[], int]) -> int:
+    """Returns the exit status of `main`, which each of `stop_signals` interrupts as Ctrl-C does."""
+    for number in stop_signals():
+        signal.signal(number, signal.default_int_handler)
+    try:
+        return main()
+    except KeyboardInterrupt:
+        return 130
 
 
 def execute(jobs: list[Job], at_once: int, time_limit: float) -> Iterator[Outcome]:
