@@ -39,6 +39,18 @@ def possible(*options):
         return False
 
 
+def is_running(pid):
+    """A process that has died stays a zombie until it is reaped, which process 1 may do late for an orphan."""
+    try:
+        os.kill(pid, 0)
+        if not os.path.isdir("/proc/self"):
+            return True
+        with open("/proc/%d/stat" % pid, "rb") as stat:
+            return stat.read().rpartition(b") ")[2][:1] not in (b"Z", b"X")
+    except EnvironmentError:
+        return False
+
+
 class Bench(unittest.TestCase):
     """A test case with a private folder and loopback address."""
 
@@ -61,11 +73,8 @@ class Bench(unittest.TestCase):
                 continue  # Not renamed yet.
             with open(os.path.join(self.grid, name)) as source:
                 pid = int(source.read())
-            try:
-                os.kill(pid, 0)
+            if is_running(pid):
                 found.append(pid)
-            except OSError:
-                pass
         return found
 
     def path(self, *names):
