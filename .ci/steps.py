@@ -68,7 +68,7 @@ STEPS = [
     Step("lab", GATE, SIDE, f"{PYTHON} -m unittest discover -s tests/lab", needs="build python", packages="iproute2"),
     Step("lab-cases", GATE, SIDE, ".ci/lab-cases", needs="build"),
     Step("released-build", GATE, BUILDS, ".ci/released build"),
-    Step("clippy", GATE, BUILDS, "cargo clippy --workspace --all-targets --locked -- -D warnings"),
+    Step("clippy", GATE, BUILDS, f"{BESIDE} cargo clippy --workspace --all-targets --locked -- -D warnings"),
     Step("released", GATE, MAIN, ".ci/released", needs="build released-build", packages="iproute2 curl"),
     Step("docs", GATE, MAIN, "python3 tests/manual/docs.py", needs="servers", packages="curl"),
     Step("seeds", GATE, SWEEPS, ".ci/sweeps fresh", needs="build"),
