@@ -190,7 +190,11 @@ class Validation(unittest.TestCase):
         def reject(number: int) -> int:
             raise ValueError("no int will do")
 
+        def reject_type(number: int) -> int:
+            raise TypeError("no int will do")
+
         for hint, value in [
+            (Annotated[int, BeforeValidator(reject_type)], 1),
             (Annotated[int, BeforeValidator(reject)], 1),
             (Annotated[int, Field(gt=0), BeforeValidator(lambda text: text.strip())], -1),
             (Annotated[int, AfterValidator(lambda text: text.strip())], 1),
@@ -203,6 +207,7 @@ class Validation(unittest.TestCase):
             with self.subTest(hint):
                 relay = application(hint, {})
                 self.assertRaises(chatroom.InvalidError, chatroom.Harness(relay).get(relay, "a").look, value)
+                self.assertRaises(chatroom.InvalidError, chatroom.Harness(relay).get("Relay", "a").look, value=value)
 
     def test_the_parts_that_a_parser_returns_get_their_types(self) -> None:
         def split(value: Any) -> Any:

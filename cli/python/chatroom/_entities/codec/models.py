@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import dataclasses
+import dis
 import importlib
 import json
 import math
@@ -95,6 +96,12 @@ def _is_parsed_already(value: object, error: Exception) -> bool:
     """Returns whether a parser of text has failed only for a value's type: "'int' object has no attribute 'split'"."""
     # Otherwise a check may have tripped over a text, or over a part.
     if isinstance(value, (str, dict)) or (isinstance(value, list) and any(isinstance(p, (list, dict)) for p in value)):
+        return False
+    last = error.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    # What the application raises itself is a rejection, whatever it says.
+    if last is None or dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS":
         return False
     return type(value).__name__ in re.findall(r"\w+", str(error))
 
