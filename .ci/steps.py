@@ -110,6 +110,8 @@ STEPS = [
     Step("rustdoc", RELEASE, BUILDS, f"{BESIDE} RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked -q"),
     Step("semver", RELEASE, BUILDS, f".ci/tool cargo-semver-checks@0.51.0; {BESIDE} .ci/semver"),
     Step("outside", RELEASE, BUILDS, ".ci/outside"),
+    # The gate's transcripts and programs use other builds in place of these.
+    Step("as-written", RELEASE, BUILDS, f"{BESIDE} cargo build -q --example shop; .ci/released scripts"),
     Step("least-rust", RELEASE, BUILDS, f"{BESIDE} .ci/least-rust"),
     # The program as the server image has it.
     Step("server-only", RELEASE, BUILDS,
