@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
-import datetime
 import functools
-import gc
 import importlib
 import os
 import random
@@ -15,11 +12,11 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
 from .._entities import no_io
+from .._entities.clocks import StandIns, is_sleep
 from ._deadline import DEADLINE
 
 # The date at which a run begins, 2030-01-01, in seconds since 1970.
@@ -67,6 +64,12 @@ class Clock:
     def time(self) -> float:
         return self.epoch + self.monotonic()
 
+    def time_ns(self) -> int:
+        return int(self.time() * 1e9)
+
+    def steady(self, real: float) -> float:
+        return self.monotonic()
+
     def sleep(self, seconds: float) -> None:
         if seconds < 0:
             raise ValueError(f"sleep({seconds}): expected at least 0 seconds")
@@ -109,9 +112,8 @@ class _Selector(selectors.DefaultSelector):
                 vars(loop)["time"] = lambda: CLOCK.elapsed + self._waited
             return ready
         # Any timer but that of a sleep may be the timeout of a thread's work.
-        wake = vars(sys.modules["asyncio"].futures).get("_set_result_unless_cancelled")
-        is_sleep = any(timer._callback is wake for timer in vars(loop).get("_scheduled", ())[:1])
-        patience = 0 if is_alone(self) else min(timeout, _THREAD_PATIENCE) if is_sleep else timeout
+        sleeps = any(is_sleep(timer._callback) for timer in vars(loop).get("_scheduled", ())[:1])
+        patience = 0 if is_alone(self) else min(timeout, _THREAD_PATIENCE) if sleeps else timeout
         if not (ready := super().select(max(patience, CLOCK.patience(timeout)))):
             CLOCK.skip(timeout)
         return ready
@@ -136,8 +138,8 @@ def isolate() -> None:
     vars(os)["urandom"] = vars(random)["_urandom"] = _ENTROPY.randbytes
     _seed_new_generators()
     _watch_programs()
-    _replace_time()
-    _replace_datetime()
+    for place in StandIns(lambda: CLOCK).places():
+        place.patch()
     vars(selectors)["DefaultSelector"] = _Selector
     sys.addaudithook(_block_network)
 
@@ -170,49 +172,6 @@ def _watch_programs() -> None:
         CLOCK.programs.append(self)
 
     type.__setattr__(subprocess.Popen, "__init__", start_watched)
-
-
-def _replace_time() -> None:
-    def in_nanoseconds(read: Callable[[], float]) -> Callable[[], int]:
-        return lambda: int(read() * 1e9)
-
-    class FromNow:
-        # A function would become a method where it is stored in a class, as `logging` does with `localtime`.
-        def __init__(self, convert: Callable[[float], object]) -> None:
-            self._convert = convert
-
-        def __call__(self, seconds: float | None = None) -> object:
-            return self._convert(CLOCK.time() if seconds is None else seconds)
-
-    module, strftime, asctime, gettime = vars(time), time.strftime, time.asctime, time.clock_gettime
-    clocks = {
-        number: CLOCK.time if "REALTIME" in name or "TAI" in name else CLOCK.monotonic
-        for name, number in module.items()
-        if name.startswith("CLOCK_") and "CPUTIME" not in name
-    }
-    module["clock_gettime"] = lambda clock: clocks[clock]() if clock in clocks else gettime(clock)
-    module["clock_gettime_ns"] = lambda clock: int(time.clock_gettime(clock) * 1e9)
-    module["asctime"] = lambda moment=None: asctime(moment or time.localtime())
-    for name, read in (("time", CLOCK.time), ("monotonic", CLOCK.monotonic), ("perf_counter", CLOCK.monotonic)):
-        module[name], module[f"{name}_ns"] = read, in_nanoseconds(read)
-    for name in ("gmtime", "localtime", "ctime"):
-        module[name] = FromNow(module[name])
-    module["strftime"] = lambda layout, moment=None: strftime(layout, moment or time.localtime())
-    module["sleep"] = CLOCK.sleep
-
-
-def _replace_datetime() -> None:
-    def now(cls: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
-        return cls.fromtimestamp(CLOCK.time(), tz)
-
-    def utcnow(cls: type[datetime.datetime]) -> datetime.datetime:
-        return now(cls, datetime.timezone.utc).replace(tzinfo=None)
-
-    # The class reads the clock in C, and rejects assignments. A subclass in its place would break type checks
-    # and extension modules, so this writes to the dictionary behind the class's read-only view.
-    (members,) = gc.get_referents(vars(datetime.datetime))
-    members.update(now=classmethod(now), utcnow=classmethod(utcnow))
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime.datetime))
 
 
 def _block_network(event: str, arguments: tuple[Any, ...]) -> None:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 from .. import no_io
+from ..clocks import REAL
 from ..protocol import BLOCKED_TIMEOUT, CALL_TIMEOUT
 
 # In seconds: the shortest sleep that a task skips, and the real wait after which it skips all.
@@ -20,9 +19,6 @@ _EXACT_READINGS = 1000
 _TICK = 10_000
 _SECOND = 1_000_000_000
 _MILLISECOND = 1_000_000
-
-# A global variable for each of these would be replaced like any other.
-REAL: dict[str, Any] = dict(vars(time))
 
 
 class Overdue(BaseException):
@@ -154,6 +150,9 @@ class Stopwatch:
     def time(self) -> float:
         return self.time_ns() / _SECOND
 
+    def steady(self, real: float) -> float:
+        return real + self.clock.skipped
+
     def _check(self) -> None:
         if self.left <= 0:
             self._give_up(
@@ -166,78 +165,3 @@ class Stopwatch:
         self.overdue = self.overdue or error
         self._given_up.set()
         raise error
-
-
-class _StandIn:
-    """Acts as the real function outside a run. A plain function would become a method where a class stores it."""
-
-    def __init__(self, real: Callable[..., object], simulated: Callable[..., object]) -> None:
-        self._real, self._simulated = real, simulated
-
-    def __call__(self, *args: Any, **kwargs: Any) -> object:
-        run = current()
-        return self._real(*args, **kwargs) if run is None else self._simulated(run, *args, **kwargs)
-
-
-def _now(run: Stopwatch, tz: datetime.tzinfo | None = None, cls: Any = datetime.datetime) -> Any:
-    return cls.fromtimestamp(run.time(), tz)
-
-
-def _utcnow(run: Stopwatch, cls: Any = datetime.datetime) -> Any:
-    return _now(run, datetime.timezone.utc, cls).replace(tzinfo=None)
-
-
-def _today(run: Stopwatch, cls: Any) -> Any:
-    return cls.fromtimestamp(run.time())
-
-
-def _from_now(name: str) -> Callable[..., object]:
-    return lambda run, seconds=None: REAL[name](run.time() if seconds is None else seconds)
-
-
-def _with_sleeps(name: str) -> Callable[[Stopwatch], object]:
-    if name.endswith("_ns"):
-        return lambda run: REAL[name]() + round(run.clock.skipped * _SECOND)
-    return lambda run: REAL[name]() + run.clock.skipped
-
-
-def _by_number(name: str, read: Callable[[Stopwatch], object]) -> Callable[..., object]:
-    return lambda run, number: read(run) if number == REAL["CLOCK_REALTIME"] else REAL[name](number)
-
-
-def _method(owner: type, name: str, simulated: Callable[..., object]) -> tuple[type, str, object, object]:
-    real = vars(owner)[name]
-
-    def method(cls: type, /, *args: Any, **kwargs: Any) -> object:
-        run = current()
-        if run is None:
-            return real.__get__(None, cls)(*args, **kwargs)
-        return simulated(run, *args, **kwargs, cls=cls)
-
-    return owner, name, real, classmethod(method)
-
-
-_SIMULATED: dict[Callable[..., object], Callable[..., object]] = {
-    time.time: Stopwatch.time,
-    time.time_ns: Stopwatch.time_ns,
-    time.sleep: Stopwatch.sleep,
-    time.strftime: lambda run, layout, moment=None: REAL["strftime"](layout, moment or REAL["localtime"](run.time())),
-    time.asctime: lambda run, moment=None: REAL["asctime"](moment or REAL["localtime"](run.time())),
-    datetime.datetime.now: _now,
-    datetime.datetime.utcnow: _utcnow,
-    **{
-        REAL[name]: _by_number(name, read)
-        for name, read in (("clock_gettime", Stopwatch.time), ("clock_gettime_ns", Stopwatch.time_ns))
-        if name in REAL
-    },
-    **{REAL[name]: _from_now(name) for name in ("gmtime", "localtime", "ctime")},
-    **{REAL[name]: _with_sleeps(name) for name in ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")},
-}
-# What takes the place of each function.
-STAND_INS = {real: _StandIn(real, simulated) for real, simulated in _SIMULATED.items()}
-# The same for class methods: the class, the name, the real method, and its stand-in.
-METHODS = [
-    _method(datetime.datetime, "now", _now),
-    _method(datetime.datetime, "utcnow", _utcnow),
-    _method(datetime.date, "today", _today),
-]

@@ -10,8 +10,9 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from ..clocks import REAL, is_sleep
 from ..loops import unbind_from_loop
-from .clock import REAL, Stopwatch, current
+from .clock import Stopwatch, current
 
 
 class _Selector(selectors.DefaultSelector):
@@ -62,8 +63,7 @@ class _Loop(asyncio.SelectorEventLoop):
         return float(REAL["monotonic"]()) + (run.clock.skipped if run else 0)
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: object, context: Any = None) -> Any:
-        # Nothing else tells a sleep from a timeout.
-        if callback is vars(asyncio.futures).get("_set_result_unless_cancelled"):
+        if is_sleep(callback):
             sleep: Any = args[0]
             self._waits.sleeps[sleep] = delay
             sleep.add_done_callback(self._waits.sleeps.pop)

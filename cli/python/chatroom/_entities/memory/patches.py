@@ -7,51 +7,24 @@ library or a mock has replaced is left alone.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import functools
-import gc
 import inspect
-import operator
 import sys
 import threading
-import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from types import BuiltinFunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
+from ..clocks import Place, StandIns
 from ..definition import EntityType
-from .clock import METHODS, REAL, STAND_INS
+from .clock import current
 
-
-class _Place(NamedTuple):
-    """A variable that has held a function of the clock."""
-
-    get: Callable[[], object]
-    set: Callable[[object], object]
-    real: object
-    stand_in: object
+_STAND_INS = StandIns(current)
 
 
 def _is_clock(value: object) -> bool:
-    return type(value) is BuiltinFunctionType and value in STAND_INS
-
-
-def _entry(namespace: dict[str, Any], name: str, real: Any) -> _Place:
-    get, put = functools.partial(namespace.get, name), functools.partial(operator.setitem, namespace, name)
-    return _Place(get, put, real, STAND_INS[real])
-
-
-def _member(owner: type, name: str, real: object, stand_in: object) -> _Place:
-    # The class rejects assignments, and a subclass in its place would break type checks. So this writes to the
-    # dictionary behind its read-only view.
-    (members,) = gc.get_referents(vars(owner))
-
-    def put(value: object) -> None:
-        members[name] = value
-        ctypes.pythonapi.PyType_Modified(ctypes.py_object(owner))
-
-    return _Place(lambda: members[name], put, real, stand_in)
+    return type(value) is BuiltinFunctionType and value in _STAND_INS.functions
 
 
 class Patches:
@@ -61,14 +34,9 @@ class Patches:
         self._lock = threading.RLock()
         self._runs = 0
         self._modules = 0
+        self._standard = _STAND_INS.places()
         # By the identity of what holds the variable, which its place keeps alive.
-        self._places: dict[tuple[int, str], _Place] = {}
-        if sys.implementation.name == "cpython":
-            for owner, name, real, stand_in in METHODS:
-                self._places[id(owner), name] = _member(owner, name, real, stand_in)
-        for name, real in REAL.items():
-            if _is_clock(real):
-                self._places[id(vars(time)), name] = _entry(vars(time), name, real)
+        self._places: dict[tuple[int, str], Place] = {}
 
     def search(self, kinds: Iterable[EntityType]) -> None:
         """Finds the variables of these types, whose file need not be among the imported modules."""
@@ -86,9 +54,8 @@ class Patches:
         with self._lock:
             if not self._runs:
                 self._search_modules()
-                for place in self._places.values():
-                    if place.get() is place.real:
-                        place.set(place.stand_in)
+                for place in (*self._standard, *self._places.values()):
+                    place.patch()
             self._runs += 1
         try:
             yield
@@ -96,9 +63,8 @@ class Patches:
             with self._lock:
                 self._runs -= 1
                 if not self._runs:
-                    for place in self._places.values():
-                        if place.get() is place.stand_in:
-                            place.set(place.real)
+                    for place in (*self._standard, *self._places.values()):
+                        place.restore()
 
     def _search_modules(self) -> None:
         if self._modules == len(sys.modules):
@@ -112,7 +78,7 @@ class Patches:
     def _search(self, namespace: dict[str, Any]) -> None:
         for name, value in namespace.copy().items():
             if _is_clock(value):
-                self._places[id(namespace), name] = _entry(namespace, name, value)
+                self._places[id(namespace), name] = _STAND_INS.variable(namespace, name, value)
             elif type(value) is type and "__dataclass_fields__" in vars(value):
                 self._search_class(value)
 
@@ -124,7 +90,7 @@ class Patches:
             with contextlib.suppress(ValueError):
                 if _is_clock(real := get()):
                     put = functools.partial(setattr, cell, "cell_contents")
-                    self._places[id(cell), ""] = _Place(get, put, real, STAND_INS[real])
+                    self._places[id(cell), ""] = Place(get, put, real, _STAND_INS.functions[real])
 
 
 PATCHES = Patches()
