@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 from .._entities import protocol
+from ._threads import takes_turns
 
 # A worker is killed only when its other calls have ended, so a late handler may go on. The seed chooses for how many
 # sleeps, including the one that has made it late. A job is meant to notice its timeout, and gets more.
@@ -27,12 +28,11 @@ class Killed(BaseException):
 
 
 class Deadline:
-    """Adds up the sleeps of one run at a time. Those of other threads overlap with them, and do not count."""
+    """Adds up the sleeps of one run at a time. Those of threads that it starts overlap, and do not count."""
 
     def __init__(self) -> None:
         # In milliseconds, if the test names that of its servers.
         self.call_timeout: int | None = None
-        self._thread = threading.get_ident()
         self._begin(math.inf, 0)
 
     def _begin(self, limit: float, spare_sleeps: int, *, may_block: bool = True, extra_sleeps: int = 0) -> None:
@@ -86,7 +86,7 @@ class Deadline:
 
     def spend(self, seconds: float) -> None:
         """Notes a sleep. Raises `Killed` if the run does not wake from it."""
-        if threading.get_ident() != self._thread:
+        if not takes_turns(threading.current_thread()):
             return
         self._slept += seconds
         if self._blocked is not None and not IS_REMOTE.get():

@@ -18,6 +18,7 @@ from typing import Any
 from .._entities import no_io
 from .._entities.clocks import StandIns, is_sleep
 from ._deadline import DEADLINE
+from ._threads import takes_turns
 
 # The date at which a run begins, 2030-01-01, in seconds since 1970.
 _EPOCH = 1_893_456_000
@@ -105,7 +106,7 @@ class _Selector(selectors.DefaultSelector):
         loop = sys.modules["asyncio"]._get_running_loop() if "asyncio" in sys.modules else None
         if not timeout or getattr(loop, "_selector", None) is not self:
             return super().select(timeout)
-        if threading.current_thread() is not threading.main_thread():
+        if not takes_turns(threading.current_thread()):
             # It may run in the background, where it must not move the handlers' clock.
             if not (ready := super().select(timeout)):
                 self._waited += timeout
@@ -122,7 +123,7 @@ class _Selector(selectors.DefaultSelector):
 def is_alone(selector: selectors.BaseSelector) -> bool:
     """Whether nothing but a timer can wake the event loop that has this selector."""
     # A loop always watches a socket of its own.
-    return len(selector.get_map()) == 1 and threading.active_count() == 1
+    return len(selector.get_map()) == 1 and all(map(takes_turns, threading.enumerate()))
 
 
 def seed(text: str) -> None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from .._entities.executor import run_until
-from ._deadline import DEADLINE, Killed
+from ._deadline import DEADLINE, IS_REMOTE, Killed
 from ._isolation import CLOCK, is_alone
+from ._threads import EXECUTOR
 
 T = TypeVar("T")
 
@@ -37,17 +39,19 @@ class _Loop(asyncio.SelectorEventLoop):
         super().__init__(_Selector())
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: object) -> asyncio.Future[Any]:
-        """Runs the function at once, since a thread would race with the simulated clock.
+        """Runs the function at once and waits for it, since it would otherwise race with the simulated clock.
 
         Its sleeps hold up only its result, as they would in a thread.
         """
         future = self.create_future()
         settle: Callable[[Any], None] = future.set_result
         began = CLOCK.elapsed
+        # As on servers, it has no context variables. But what a mock hands off must still count as that mock.
+        variables = contextvars.copy_context() if IS_REMOTE.get() else contextvars.Context()
         try:
             with DEADLINE.aside() as slept:
                 try:
-                    outcome = func(*args)
+                    outcome = EXECUTOR.run(lambda: variables.run(func, *args))
                 except Exception as error:  # noqa: BLE001 (whoever awaits the future gets it)
                     outcome = error
                     settle = future.set_exception

@@ -31,6 +31,8 @@ from ._modules import OneModulePerFile, import_file
 from ._outside import Outside
 from ._services import TRAFFIC
 from ._session import SESSIONS
+from ._suite import SUITE
+from ._threads import HANDLERS, SHARING
 from ._versions import Version
 from ._workload import add_generated, as_sent, make_calls
 
@@ -47,6 +49,7 @@ def prepare() -> None:
         sys.exit("PYTHONOPTIMIZE is set, so Python would skip each `assert`: expected it to be unset")
     sys.dont_write_bytecode = True
     isolate()
+    SHARING.before_application()
     restore_path()
     Version.prepare()
 
@@ -56,6 +59,7 @@ def serve(connection: socket.socket, code: Code, greeting: str, file: str) -> No
     simulator = _Simulator(connection)
     try:
         sys.meta_path.insert(sys.meta_path.index(PathFinder), OneModulePerFile())
+        SHARING.before_tests(SUITE)
         new = Version.loaded(Path(file), code)
         simulator.send(greeting)
         _answer_all(new, simulator)
@@ -128,6 +132,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
         if old is None or not old.has_loaded(file)
     ]
     current = _Run(new, old, simulator, "0", outside, warnings)
+    SHARING.before_runs([new.suite] if old is None else [new.suite, old.suite])
     for message in itertools.chain([line], simulator.lines):
         if message.startswith("check\t"):
             simulator.send(current.check(*message.split("\t")[1:]))
@@ -245,8 +250,8 @@ class _Run(Host):
         if kind == protocol.TASK:
             task = protocol.parse_task(line)
             if batch.is_batch(self, task):
-                return self._version.run(batch.run, self, task, self._run_task)
-            return self._version.run(self._run_task, self, task)
+                return HANDLERS.run(lambda: self._version.run(batch.run, self, task, self._run_task))
+            return HANDLERS.run(lambda: self._version.run(self._run_task, self, task))
         if kind == "rest":
             return self._take_violation() or self._version.run(self._invariants.check_world, *fields)
         author = self._workloads_author()
