@@ -5,15 +5,17 @@ use crate::feed::FEED;
 use chatroom_agents::flaws::{Defect, Flawed, Options};
 use chatroom_agents::{AgentSpec, AgentType, Agents, Composition};
 use chatroom_core::{Config, Node};
+use chatroom_replica::units::parse_size;
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::plan::{Plan, PlanError, fault};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// A numeric setting in a plan's notes.
 pub(crate) struct Note {
     pub(crate) name: &'static str,
     range: RangeInclusive<u32>,
-    default: u32,
+    pub(crate) default: u32,
 }
 
 /// The number of shards with which each entity type begins.
@@ -166,6 +168,15 @@ impl Grid {
             .extend(is_present.then(|| feed.clone()));
         self.kinds.push(FEED.into());
         self.feed = Some(feed);
+    }
+
+    /// Returns the bytes of events that an entity retains, for each type whose agent says so.
+    pub(crate) fn retained_bytes(&self) -> BTreeMap<String, usize> {
+        let sizes = self.composition.agents.iter().filter_map(|agent| {
+            let bytes = parse_size(agent.attributes.get(HISTORY.name)?)?;
+            Some((agent.name.clone(), bytes))
+        });
+        sizes.collect()
     }
 
     pub(crate) fn has_route(&self, kind: &str, route: &str) -> bool {

@@ -11,6 +11,7 @@
 mod ahead;
 mod effects;
 mod errands;
+mod retention;
 mod timers;
 mod versions;
 
@@ -32,6 +33,7 @@ use crate::rollout::{Code, Rollout};
 use crate::search::Search;
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
+use retention::Retention;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use versions::Versions;
@@ -82,6 +84,8 @@ pub(crate) struct History {
     /// Whether the plan sets a quota, and whether the operator has begun to lift it.
     pub(crate) has_quota: bool,
     pub(crate) is_quota_lifted: bool,
+    /// The bytes of events that an entity retains, for each type whose agent says so.
+    pub(crate) retained_bytes: BTreeMap<String, usize>,
 }
 
 /// What a run does to the [feed](crate::feed).
@@ -155,6 +159,7 @@ pub(crate) struct Entity {
     /// sent. Nobody waits for it.
     pub(crate) unheard: BTreeMap<usize, Option<Reply>>,
     pub(crate) events: Vec<String>,
+    retention: Retention,
     /// The events that the entity's subscriber received, by number.
     pub(crate) received: BTreeMap<usize, String>,
     /// The events for which the subscriber got `expired`.

@@ -58,6 +58,11 @@ impl Read {
 
     /// Returns the fields after `ok` for an entity that retains all its events.
     pub(crate) fn data(&self, maps: &Maps, events: &[String]) -> String {
+        self.retained_data(maps, events, 0)
+    }
+
+    /// Returns the same for one whose first `dropped` events are gone.
+    pub(crate) fn retained_data(&self, maps: &Maps, events: &[String], dropped: usize) -> String {
         match self {
             Self::Items {
                 map,
@@ -79,8 +84,9 @@ impl Read {
                 data
             }
             Self::Events { after, limit } => {
-                let mut data = format!("{}\t{}", events.len(), events.len().min(*after) + 1);
-                let page = events.iter().skip(*after).take(*limit);
+                let after = dropped.max(*after).min(events.len());
+                let mut data = format!("{}\t{}", events.len(), after + 1);
+                let page = events.iter().skip(after).take(*limit);
                 data.extend(page.flat_map(|event| ["\t", event]));
                 data
             }

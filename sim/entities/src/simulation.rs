@@ -65,6 +65,7 @@ pub(crate) fn simulate(
     let mut history = History::default();
     history.feed = feed;
     history.has_quota = plan.notes.contains_key(QUOTA.name);
+    history.retained_bytes = grid.retained_bytes();
     history.rollout = Rollout::new(plan);
     history.rounds = Rounds::new(plan)?;
     let horizon = u64::from(HORIZON.get(plan)?) * SECOND;

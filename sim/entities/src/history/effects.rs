@@ -1,6 +1,6 @@
 //! Applies the effects of a committed run to the model.
 
-use super::versions::maps_after;
+use super::versions::{count_events, maps_after};
 use super::{History, Timer, Version};
 use crate::effect::{Due, Effect};
 use crate::message::{Address, Call, Origin, Reply};
@@ -9,6 +9,7 @@ impl History {
     pub(super) fn apply(&mut self, address: &Address, index: usize, ran_at: u64) {
         let effects = self.deliveries[index].effects();
         let maps = maps_after(&self.entities[address].versions.latest().maps, effects);
+        let published = count_events(effects);
         let mut effects = Vec::from_iter(effects.iter().cloned().enumerate());
         // A handler may reply to the call that it defers, and a deletion comes last.
         effects.sort_by_key(|(_, effect)| (*effect != Effect::Defer, *effect == Effect::Delete));
@@ -17,6 +18,7 @@ impl History {
         }
         let settled_at = self.clock();
         let entity = self.entity(address);
+        entity.note_published(published);
         entity.versions.0.push(Version {
             state: entity.state.clone(),
             maps,
@@ -91,6 +93,7 @@ impl History {
                 }
             }
             Effect::Delete => {
+                entity.note_deleted(ran_at);
                 entity.timers.clear();
                 for late in entity.unheard.values_mut() {
                     late.get_or_insert(Reply::new("failed", "deleted"));

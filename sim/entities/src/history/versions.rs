@@ -55,6 +55,11 @@ pub(crate) fn maps_after(before: &Rc<Maps>, effects: &[Effect]) -> Rc<Maps> {
     maps
 }
 
+pub(super) fn count_events(effects: &[Effect]) -> usize {
+    let is_event = |effect: &&Effect| matches!(effect, Effect::Event(_));
+    effects.iter().filter(is_event).count()
+}
+
 impl History {
     /// Answers a read from the model, with what belongs to the task's state. This requires that the
     /// first result of each call is the one that commits.
@@ -62,12 +67,19 @@ impl History {
         let Some(entity) = self.entities.get(task.entity()) else {
             return read.data(&Maps::new(), &[]);
         };
+        let data = |maps: &Maps, events: &[String], unsettled: Option<usize>| {
+            let dropped = match read {
+                Read::Items { .. } => 0,
+                Read::Events { .. } => self.dropped_events(task.entity(), events, unsettled),
+            };
+            read.retained_data(maps, events, dropped)
+        };
         if task.place == Place::Early {
-            return read.data(&entity.versions.latest().maps, &entity.events);
+            return data(&entity.versions.latest().maps, &entity.events, None);
         }
         if task.origin != Origin::Query {
             let version = &self.deliveries[self.ids[&task.id]].version;
-            return read.data(&version.maps, &entity.events[..version.events]);
+            return data(&version.maps, &entity.events[..version.events], None);
         }
         // A query may see calls that the model has not settled yet.
         let ahead = self.runs_behind(task.entity(), &task.state, None);
@@ -79,7 +91,7 @@ impl History {
         if runs.is_empty() && entity.state != task.state {
             let mut versions = entity.versions.0.iter();
             if let Some(version) = versions.rfind(|version| version.state == task.state) {
-                return read.data(&version.maps, &entity.events[..version.events]);
+                return data(&version.maps, &entity.events[..version.events], None);
             }
         }
         let mut events = entity.events.clone();
@@ -92,6 +104,7 @@ impl History {
                 }
             }
         }
-        read.data(&maps, &events)
+        let mut published = runs.iter().map(|run| count_events(run.answer.effects()));
+        data(&maps, &events, published.rfind(|count| *count > 0))
     }
 }
