@@ -122,6 +122,13 @@ impl fmt::Display for Failure {
         for line in &self.lines {
             writeln!(f, "  {line}")?;
         }
+        if self.plan.corrupts_links() {
+            writeln!(
+                f,
+                "note: this plan corrupts bytes on a link. Servers must survive that, but a checker \
+                 should waive what corruption can break: see `Plan::corrupts_links`"
+            )?;
+        }
         let (size, hosts) = (self.plan.events.len(), self.plan.hosts);
         match self.runs {
             0 => write!(f, "a plan of {size} lines on {hosts} servers")?,

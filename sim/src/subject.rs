@@ -9,10 +9,11 @@ mod erased;
 
 pub use erased::erased;
 
+use crate::engine::flood::FLOOD;
 use crate::engine::{Engine, Outcome, World};
 use crate::generate::Profile;
 use crate::observer::{Observer, Violation};
-use crate::plan::{Plan, PlanError};
+use crate::plan::{FLOOD_LIMIT_NOTE, Plan, PlanError};
 use crate::shrink::{Budget, Shrunk, shrink};
 use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
@@ -160,7 +161,12 @@ fn run_observed<S: Subject>(
 ) -> Result<ObservedOutcome<S::Judge>, PlanError> {
     plan.check()?;
     let (world, judge) = subject.prepare(plan)?;
-    let engine = Engine::new(&world, plan, (recorder, judge));
+    let is_recorded = recorder.is_some();
+    let mut engine = Engine::new(&world, plan, (recorder, judge));
+    // Of the many runs that find and shrink a failure, only the one that is shown is recorded.
+    if !is_recorded {
+        engine = engine.without_backtrace();
+    }
     Ok(if has_hash {
         engine.run()
     } else {
@@ -229,11 +235,48 @@ pub fn shrink_plan(
     property: &str,
     budget: Budget,
 ) -> Shrunk {
-    shrink(plan, budget, &mut |plan| {
+    let mut fails = |plan: &Plan| {
         let violation = subject
             .verdict(plan)
             .ok()
             .and_then(|verdict| verdict.violation);
         violation.is_some_and(|violation| violation.property == property)
-    })
+    };
+    if property == FLOOD {
+        shrink_flood(plan, budget, &mut fails)
+    } else {
+        shrink(plan, budget, &mut fails)
+    }
+}
+
+/// Shrinks a flood. Each run of one takes seconds, so candidates are tried with a fraction of the
+/// limit, and only the result is confirmed with all of it.
+fn shrink_flood(plan: &Plan, budget: Budget, floods: &mut dyn FnMut(&Plan) -> bool) -> Shrunk {
+    let low_limit = (plan.flood_limit() / 50).to_string();
+    let mut candidates = Vec::new();
+    let mut shrunk = shrink(plan, budget, &mut |candidate| {
+        // A run that is just long enough for the low limit would not reach the real one.
+        if candidate.phases.end < plan.phases.end {
+            return false;
+        }
+        let mut quick = candidate.clone();
+        let key = FLOOD_LIMIT_NOTE.to_owned();
+        quick.notes.insert(key, low_limit.clone());
+        let is_kept = floods(&quick);
+        if is_kept {
+            candidates.push(candidate.clone());
+        }
+        is_kept
+    });
+    // The candidates get ever smaller, and the last ones may flood too little.
+    while let Some(candidate) = candidates.last() {
+        shrunk.runs += 1;
+        if floods(candidate) {
+            break;
+        }
+        shrunk.minimal = false;
+        candidates.truncate(candidates.len() / 2);
+    }
+    shrunk.plan = candidates.pop().unwrap_or_else(|| plan.clone());
+    shrunk
 }

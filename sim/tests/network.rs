@@ -726,7 +726,8 @@ fn breaches_of_the_contract_are_reported() {
         ),
     ] {
         let broken = found(bug).unwrap_or_else(|| panic!("{bug:?} lives"));
-        assert_eq!((broken.property, &*broken.text), (property, text));
+        let without_place = broken.text.split(", at sim").next();
+        assert_eq!((broken.property, without_place), (property, Some(text)));
     }
     let mut plan = calm(1, 1, secs(1));
     plan.push(Instant::ZERO, Change::Open(client(0), ECHO));

@@ -11,6 +11,9 @@ impl Run<'_> {
     pub(super) fn change(&mut self, change: &Change) -> Flow {
         self.reporter
             .report(self.now, &self.machines, &Event::Change { change })?;
+        if let Some(flood) = &mut self.flood {
+            flood.change(change);
+        }
         match change {
             Change::Start(host) => self.start(host.index()),
             Change::Kill(host, mode) => self.end(host.index(), Ending::Killed(*mode)),

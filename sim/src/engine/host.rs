@@ -443,6 +443,9 @@ impl Run<'_> {
         if timeout.suspects_at.is_some_and(|at| at <= local) {
             self.read_all(host)?;
         }
+        if let Some(flood) = &mut self.flood {
+            flood.timeout(host);
+        }
         if let Some((machine, now)) = self.call(host, "handle_timeout") {
             machine.handle_timeout(now);
         }

@@ -11,7 +11,9 @@ mod contract;
 mod dial;
 mod disk;
 pub(crate) mod erased;
+pub(crate) mod flood;
 mod host;
+mod panics;
 mod queue;
 mod recall;
 mod reporter;
@@ -30,14 +32,14 @@ use chatroom_machine::Instant;
 use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId};
 use chatroom_storage::Disk;
 use erased::{AnyMachine, AnyObserver, AnyWorld, Shared};
+use flood::{FLOOD, FloodDetector};
 use host::HostState;
 use queue::{At, Kind, Queue};
 use recall::Recall;
 use reporter::EventReporter;
 use spread::Spread;
-use std::any::Any;
+use std::backtrace::BacktraceStatus;
 use std::cell::{RefCell, RefMut};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 pub use contract::violation;
@@ -141,7 +143,10 @@ pub struct Outcome<O> {
 /// or an accepted connection names an impossible handle, volume or record), `refused` (a machine
 /// refuses its own files, and no fault explains it), and otherwise the name of the
 /// [`Rule`](chatroom_machine::Rule), such as `timeout-not-ahead`, `livelock` or
-/// `accept-not-paused`.
+/// `accept-not-paused`. [`run`](Self::run) also reports `flood`.
+///
+/// A panic in a run is not printed: the violation has its message and place. For that, the first
+/// run installs a panic hook, which passes the panics outside of runs on to the previous hook.
 pub struct Engine<'a, O> {
     run: Run<'a>,
     observer: Rc<RefCell<O>>,
@@ -172,9 +177,20 @@ impl<'a, O: 'a> Engine<'a, O> {
         self
     }
 
+    /// Prints no backtrace of a panic, even if `RUST_BACKTRACE` asks for it.
+    pub(crate) fn without_backtrace(mut self) -> Self {
+        self.run.prints_backtrace = false;
+        self
+    }
+
     /// Runs to the end of the plan or to the first violation. Where panics unwind, a panic of a
     /// machine or an observer is caught and reported as a violation of `panic`.
+    ///
+    /// Machines that do far more work than the plan's changes explain violate `flood`. The plan's
+    /// note `flood-limit` allows more. A caller of [`step`](Self::step) or
+    /// [`run_until`](Self::run_until) has no such limit, and decides itself when to give up.
     pub fn run(mut self) -> Outcome<O> {
+        self.run.flood = Some(FloodDetector::new(self.run.plan));
         self.run_until(Instant::from_micros(u64::MAX));
         self.finish()
     }
@@ -273,6 +289,8 @@ struct Run<'a> {
     events: u64,
     /// The host whose machine was called last, and the call, to which a panic is attributed.
     last_call: (u16, &'static str),
+    prints_backtrace: bool,
+    flood: Option<FloodDetector>,
     violation: Option<Violation>,
     /// How far damaged bytes have spread.
     damage: Spread,
@@ -312,6 +330,8 @@ impl<'a> Run<'a> {
             recall: Recall::new(plan),
             events: 0,
             last_call: (0, "handle_start"),
+            prints_backtrace: true,
+            flood: None,
             violation: None,
             damage: Spread::default(),
             rollback: Spread::default(),
@@ -354,20 +374,22 @@ impl<'a> Run<'a> {
     /// Executes a part of the run. A violation or a panic ends the run.
     fn catch_panics(&mut self, part: impl FnOnce(&mut Self) -> Flow) {
         // A panic may leave state half updated, but it is never used again: the run is over.
-        let result = catch_unwind(AssertUnwindSafe(|| part(self)));
-        match result {
+        match panics::catch(|| part(self)) {
             Ok(Ok(())) => {}
             Ok(Err(violation)) => {
                 self.violation = Some(*violation);
                 self.over = true;
             }
             Err(panic) => {
+                if self.prints_backtrace && panic.backtrace.status() == BacktraceStatus::Captured {
+                    eprintln!("stack backtrace:\n{}", panic.backtrace);
+                }
                 let (host, call) = self.last_call;
                 self.violation = Some(Violation {
                     property: "panic",
                     text: format!(
-                        "{} (in or after {call} of host {host})",
-                        panic_message(&*panic)
+                        "{} (in or after {call} of host {host}){}",
+                        panic.message, panic.place
                     ),
                     events: self.reporter.steps.checked_sub(1).into_iter().collect(),
                 });
@@ -396,6 +418,9 @@ impl<'a> Run<'a> {
             return self.next_change();
         }
         self.now = at;
+        if let Some(text) = self.flood.as_mut().and_then(|flood| flood.event(at)) {
+            return self.fail(FLOOD, text);
+        }
         match self.queue.pop() {
             Some(kind) => self.dispatch(kind),
             None => Ok(()),
@@ -524,17 +549,6 @@ impl<'a> Run<'a> {
             text,
             events: self.reporter.steps.checked_sub(1).into_iter().collect(),
         }))
-    }
-}
-
-/// Returns the message of a panic.
-fn panic_message(panic: &(dyn Any + Send)) -> String {
-    if let Some(text) = panic.downcast_ref::<&str>() {
-        (*text).to_owned()
-    } else if let Some(text) = panic.downcast_ref::<String>() {
-        text.clone()
-    } else {
-        "a panic without a message".to_owned()
     }
 }
 

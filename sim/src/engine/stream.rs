@@ -68,6 +68,9 @@ impl Run<'_> {
                     fault.mark(link_serial, side, offset);
                 }
             }
+            if let Some(flood) = &mut self.flood {
+                flood.sent(host, (link_serial, side), bytes);
+            }
             let event = Event::Sent {
                 who,
                 conn,

@@ -19,6 +19,11 @@ pub const MAX_NOTE: usize = 1 << 16;
 /// The latest moment and the longest duration, in microseconds: some 115 days.
 pub const MAX_MOMENT: u64 = 10_000_000_000_000;
 
+/// The key of the note that sets [`Plan::flood_limit`].
+pub(crate) const FLOOD_LIMIT_NOTE: &str = "flood-limit";
+/// Simulating this much work takes a few seconds in a debug build.
+const DEFAULT_FLOOD_LIMIT: u64 = 250_000;
+
 const MAX_BUFFER: u32 = 16 << 20;
 const MAX_BACKLOG: u32 = 65_536;
 /// The largest drift of a clock, in parts per million.
@@ -76,6 +81,13 @@ impl Plan {
             .try_for_each(|event| self.check_event(event))
     }
 
+    /// Returns the units of work that servers may do in a burst, beyond what the changes explain.
+    pub(crate) fn flood_limit(&self) -> u64 {
+        let note = self.notes.get(FLOOD_LIMIT_NOTE);
+        note.and_then(|limit| limit.parse().ok())
+            .unwrap_or(DEFAULT_FLOOD_LIMIT)
+    }
+
     /// Checks everything but the single events. `line_of` gives the line of a setting, for errors.
     pub(super) fn check_settings(&self, line_of: impl Fn(&str) -> usize) -> Result<(), PlanError> {
         let within = |name: &str, value, low, high| {
@@ -115,6 +127,12 @@ impl Plan {
             0,
             MAX_NOTES as u64,
         )?;
+        if let Some(limit) = self.notes.get(FLOOD_LIMIT_NOTE)
+            && limit.parse::<u64>().is_err()
+        {
+            let text = format!("the note {FLOOD_LIMIT_NOTE} is {limit:?}, expected a number");
+            return fault(0, text);
+        }
         for (key, value) in &self.notes {
             let size = key.len() + value.len();
             within("the size of a note", size as u64, 0, MAX_NOTE as u64)?;

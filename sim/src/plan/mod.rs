@@ -10,6 +10,7 @@ mod line;
 mod text;
 
 pub use disk::{DiskFamilies, DiskFault, add_disk_faults, add_old_disk};
+pub(crate) use limits::FLOOD_LIMIT_NOTE;
 pub use limits::{
     MAX_DRIFT, MAX_EVENTS, MAX_HOSTS, MAX_MOMENT, MAX_NOTE, MAX_NOTES, MAX_SAY, MAX_TEXT,
     PlanError, fault,
@@ -38,8 +39,8 @@ pub struct Plan {
     /// The behaviour of the network without faults.
     pub net: Net,
     /// Settings of the protocol's part of the simulator, such as a profile or a variant, which the
-    /// engine ignores, except for `recall` (replies whose ids clients send back). Keys are words,
-    /// values are the rest of a line.
+    /// engine ignores, except for `recall` (replies whose ids clients send back) and `flood-limit`
+    /// (how much work servers may do unasked). Keys are words, values are the rest of a line.
     pub notes: BTreeMap<String, String>,
     /// The changes. Those of one moment happen in the order of the list.
     pub events: Vec<ScheduledChange>,
@@ -246,6 +247,14 @@ impl Plan {
     /// changes of the same moment.
     pub fn push(&mut self, at: Instant, change: Change) {
         self.events.push(ScheduledChange { at, change });
+    }
+
+    /// Returns whether the plan flips bits on a link, as in the profile `bytes`. Servers without
+    /// checksums may then believe what nobody sent, so a checker should waive their guarantees.
+    #[must_use]
+    pub fn corrupts_links(&self) -> bool {
+        let corrupts = |event: &ScheduledChange| matches!(event.change, Change::Damage(_, 1..));
+        self.events.iter().any(corrupts)
     }
 }
 

@@ -7,7 +7,10 @@ use chatroom_machine::{
 };
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::{Spawn, World};
+use chatroom_sim::generate::Profile;
 use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, Plan, PlanError};
+use chatroom_sim::subject::Subject;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -389,5 +392,23 @@ impl World for Toys {
             actions: VecDeque::new(),
             halted: false,
         }
+    }
+}
+
+impl Subject for Toys {
+    type World = Self;
+    type Judge = ();
+
+    /// Three hosts run for ten seconds without a fault.
+    fn plan(&self, seed: u64, _: Profile) -> Plan {
+        let mut plan = Plan::new(seed, 3, Instant::from_micros(10_000_000));
+        for host in 0..plan.hosts {
+            plan.push(Instant::ZERO, Change::Start(Host(host)));
+        }
+        plan
+    }
+
+    fn prepare(&self, _: &Plan) -> Result<(Self, ()), PlanError> {
+        Ok((*self, ()))
     }
 }

@@ -87,9 +87,14 @@ fn kill(mutant: &Mutant) -> Result<Kill, Vec<&'static str>> {
     for seed in 0..SEEDS {
         match violation(mutant, seed) {
             Some(violation) if violation.property == mutant.checker => {
+                // The place of a panic moves with every edit of its file.
+                let place = violation
+                    .text
+                    .rfind(", at ")
+                    .filter(|_| violation.property == list::PANIC);
                 return Ok(Kill {
                     seeds: seed + 1,
-                    text: violation.text,
+                    text: violation.text[..place.unwrap_or(violation.text.len())].to_owned(),
                     events: violation.events,
                     before,
                 });

@@ -1,0 +1,170 @@
+//! Detects a *flood*: servers that do far more work than the plan's requests and faults explain.
+//!
+//! Work is counted in the simulation, so every computer gives the same verdict. An event of the
+//! engine is one unit, and so is a line, or every 256 bytes, that a server sends. The work fills a
+//! leaky bucket. The leak lets timers and heartbeats go on for any length of time. The capacity
+//! grows with the input so far, since every server may tell every other about each request, and may
+//! repeat all of that after a fault. A run is a flood when the bucket overflows.
+
+use crate::plan::{Change, FLOOD_LIMIT_NOTE, Plan};
+use chatroom_machine::Instant;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+/// The name of the property.
+pub(crate) const FLOOD: &str = "flood";
+
+/// One unit of work. The bucket counts in fractions of it, of which a byte is one.
+const UNIT: u64 = 256;
+/// The units that leak for each host in a simulated second.
+const LEAK: u64 = 5_000;
+/// The capacity that a unit of input adds for each ordered pair of hosts.
+const AMPLIFICATION: u64 = 10;
+/// How many bytes of a line are shown.
+const SHOWN: usize = 48;
+
+/// The leaky bucket of a run.
+pub(super) struct FloodDetector {
+    hosts: u64,
+    /// The plan's [`flood_limit`](Plan::flood_limit).
+    limit: u64,
+    capacity: u64,
+    level: u64,
+    /// When the bucket last leaked, in microseconds.
+    leaked_at: u64,
+    /// Kept only while the bucket is more than half full, so that ordinary runs do not pay for it.
+    tally: Option<Tally>,
+}
+
+/// What the servers have done since some moment.
+#[derive(Default)]
+struct Tally {
+    since: u64,
+    hosts: BTreeMap<usize, Activity>,
+    /// The start of the current line, by link and sending side, from the first newline on.
+    unfinished: BTreeMap<(u64, usize), Vec<u8>>,
+    /// An example and the number of the lines that start alike, apart from digits.
+    lines: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
+}
+
+#[derive(Default)]
+struct Activity {
+    lines: u64,
+    bytes: u64,
+    timeouts: u64,
+}
+
+impl FloodDetector {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let limit = plan.flood_limit();
+        Self {
+            hosts: plan.hosts.into(),
+            limit,
+            capacity: limit.saturating_mul(UNIT),
+            level: 0,
+            leaked_at: 0,
+            tally: None,
+        }
+    }
+
+    /// Makes room for the work that a change of the plan may cause.
+    pub(super) fn change(&mut self, change: &Change) {
+        let mut input = UNIT;
+        if let Change::Say(_, bytes) = change {
+            input += count_lines(bytes) * UNIT + bytes.len() as u64;
+        }
+        let room = input * AMPLIFICATION * self.hosts * self.hosts;
+        self.capacity = self.capacity.saturating_add(room);
+    }
+
+    /// Counts what a host sends on a stream, which is a link's number and the sending side.
+    pub(super) fn sent(&mut self, host: usize, stream: (u64, usize), bytes: &[u8]) {
+        let lines = count_lines(bytes);
+        self.level += lines * UNIT + bytes.len() as u64;
+        if let Some(tally) = self.tally() {
+            let activity = tally.hosts.entry(host).or_default();
+            activity.lines += lines;
+            activity.bytes += bytes.len() as u64;
+            tally.add_lines(stream, bytes);
+        }
+    }
+
+    /// Notes for the report that a host handles a timeout.
+    pub(super) fn timeout(&mut self, host: usize) {
+        if let Some(tally) = self.tally() {
+            tally.hosts.entry(host).or_default().timeouts += 1;
+        }
+    }
+
+    /// Counts the event that the engine is about to handle. Returns the text of a violation if the
+    /// bucket overflows.
+    pub(super) fn event(&mut self, now: u64) -> Option<String> {
+        let elapsed = now - self.leaked_at;
+        let leaked = elapsed.saturating_mul(LEAK * UNIT * self.hosts) / 1_000_000;
+        self.leaked_at = now;
+        self.level = self.level.saturating_sub(leaked) + UNIT;
+        if self.level <= self.capacity / 2 {
+            self.tally = None;
+        }
+        (self.level > self.capacity).then(|| self.describe())
+    }
+
+    fn tally(&mut self) -> Option<&mut Tally> {
+        if self.level > self.capacity / 2 {
+            self.tally.get_or_insert_with(|| Tally {
+                since: self.leaked_at,
+                ..Tally::default()
+            });
+        }
+        self.tally.as_mut()
+    }
+
+    #[cold]
+    fn describe(&self) -> String {
+        let mut text = "the servers do far more work than the plan's requests explain".to_owned();
+        if let Some(tally) = &self.tally {
+            let since = Instant::from_micros(tally.since);
+            let now = Instant::from_micros(self.leaked_at);
+            let _ = write!(text, ". From {since} to {now}:");
+            for (host, activity) in &tally.hosts {
+                let _ = write!(
+                    text,
+                    "\n    server {host} sent {} lines, {} bytes, and had {} timeouts",
+                    activity.lines, activity.bytes, activity.timeouts
+                );
+            }
+            if let Some((example, count)) = tally.lines.values().max_by_key(|(_, count)| count) {
+                let cut = if example.len() == SHOWN { "…" } else { "" };
+                let example = example.escape_ascii();
+                let _ = write!(text, "\n    {count} lines were like \"{example}{cut}\"");
+            }
+        }
+        format!(
+            "{text}\n  Look for messages or timers that cause each other without end. If the work \
+             is intended, raise the plan's note `{FLOOD_LIMIT_NOTE}` from {}.",
+            self.limit
+        )
+    }
+}
+
+impl Tally {
+    fn add_lines(&mut self, stream: (u64, usize), bytes: &[u8]) {
+        for (index, part) in bytes.split(|byte| *byte == b'\n').enumerate() {
+            if index > 0
+                && let Some(line) = self.unfinished.insert(stream, Vec::new())
+                && !line.is_empty()
+            {
+                let mut shape = line.clone();
+                shape.retain(|byte| !byte.is_ascii_digit());
+                self.lines.entry(shape).or_insert((line, 0)).1 += 1;
+            }
+            if let Some(line) = self.unfinished.get_mut(&stream) {
+                line.extend(part.iter().take(SHOWN - line.len()));
+            }
+        }
+    }
+}
+
+fn count_lines(bytes: &[u8]) -> u64 {
+    bytes.iter().filter(|byte| **byte == b'\n').count() as u64
+}
