@@ -20,8 +20,8 @@ type Server = Node<Counter>;
 const SETTLING: Duration = Duration::from_millis(3_000);
 
 /// The grids to simulate.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Counters {
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct Counters {
     /// Run counters that treat a total as an increment.
     #[arg(long)]
     broken: bool,
@@ -77,7 +77,7 @@ impl Commands for Counters {
 
 /// Checks that no server counts more than was added, and that all counts agree in the end.
 #[derive(Debug)]
-pub(crate) struct Judge {
+pub(super) struct Judge {
     added: u64,
     /// Each running server's count, and the simulation step in which it last changed.
     sums: BTreeMap<Host, (u64, u64)>,
@@ -139,13 +139,18 @@ impl LineObserver<Server> for Judge {
 
 impl Subject for Counters {
     type World = Self;
-    type Judge = ByLine<Judge>;
+    type Judge = Option<ByLine<Judge>>;
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
         generate(seed, profile, |_, _, _| self.clone())
     }
 
-    fn prepare(&self, plan: &Plan) -> Result<(Self, ByLine<Judge>), PlanError> {
+    fn prepare(&self, plan: &Plan) -> Result<(Self, Self::Judge), PlanError> {
+        // A flipped bit can turn one total into another. Even without a checker, the simulator
+        // reports servers that panic or flood.
+        if plan.corrupts_links() {
+            return Ok((self.clone(), None));
+        }
         // Derive the deadline from the plan, because shrinking a failing plan removes events and
         // moves its end.
         let last = (plan.events.iter())
@@ -156,7 +161,7 @@ impl Subject for Counters {
             sums: BTreeMap::new(),
             deadline: last + SETTLING,
         };
-        Ok((self.clone(), ByLine::new(judge)))
+        Ok((self.clone(), Some(ByLine::new(judge))))
     }
 
     fn options(&self) -> String {
@@ -164,6 +169,21 @@ impl Subject for Counters {
             Some(Bug::Increments) => " --broken".to_owned(),
             Some(Bug::NoTimer) => " --no-timer".to_owned(),
             None => String::new(),
+        }
+    }
+}
+
+#[test]
+fn the_counter_passes_in_every_profile() {
+    use chatroom_sim::{failure::Failure, shrink::Budget};
+
+    let counters = Counters::default();
+    for profile in Profile::ALL {
+        for seed in 0..30 {
+            let failure = Failure::of_seed(&counters, seed, profile, Budget::default(), "");
+            if let Some(failure) = failure {
+                panic!("in {profile}, {failure}:\n{}", failure.plan);
+            }
         }
     }
 }

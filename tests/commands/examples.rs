@@ -5,6 +5,10 @@
 #[path = "../../examples/shop/main.rs"]
 mod shop;
 
+#[allow(dead_code, reason = "its `main` is not called")]
+#[path = "../../examples/counter/main.rs"]
+mod counter;
+
 use crate::server::{
     BINARY, GridFile, Master, SLOW_SUSPICION, Server, Signal, TIMEOUT, folder, host, http,
     master_port, on, program, serve, text, wait_for,
