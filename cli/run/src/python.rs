@@ -11,10 +11,14 @@ use std::{env, fs, io, process};
 static ARCHIVE: &str = include_str!(concat!(env!("OUT_DIR"), "/python"));
 
 /// Exits with 0 if the package is installed and has a worker, and with 3 if not. Importing the
-/// package would take several times as long.
+/// package would take several times as long. No file of the working directory may run in place of
+/// the standard library's, since the probe is not confined.
 const PROBE: &str = "\
-import importlib.util, os, sys
+import sys
 if sys.version_info < (3, 9): sys.exit(4)
+whole, sys.path = sys.path, list(filter(None, sys.path))
+import importlib.util, os
+sys.path = whole
 folders = getattr(importlib.util.find_spec('chatroom'), 'submodule_search_locations', None) or []
 sys.exit(0 if any(os.path.exists(folder + '/_worker.py') for folder in folders) else 3)";
 
