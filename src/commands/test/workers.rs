@@ -1,7 +1,9 @@
 //! Starts the workers of a test, holds back what they print, and stops them all at once.
 
+use super::confinement::Confinement;
 use super::export::Export;
-use super::scratch;
+use super::scratch::{self, Folder};
+use super::written;
 use chatroom_run::{Mode, Program};
 use chatroom_serve::output::{print, print_error};
 use std::fs::File;
@@ -10,6 +12,7 @@ use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 
@@ -20,14 +23,47 @@ pub(super) struct Workers {
     /// The socket of each spawner's latest worker, or `None` once the test is stopped.
     sockets: Mutex<Option<Vec<Option<UnixStream>>>>,
     export: Option<Arc<Export>>,
+    scratch: Folder,
+    /// Present if the test has real data.
+    confinement: Option<Confinement>,
 }
 
 impl Workers {
-    pub(super) fn new(export: Option<Arc<Export>>) -> Arc<Self> {
-        Arc::new(Self {
+    /// Prepares for workers, and says so if those with real data can't be fully confined.
+    pub(super) fn new(export: Option<Arc<Export>>, has_real_data: bool) -> io::Result<Arc<Self>> {
+        let scratch = Folder::new()?;
+        let confinement = has_real_data.then(|| Confinement::probe(scratch.path()));
+        let confinement = confinement.transpose()?;
+        if let Some(notice) = confinement.as_ref().and_then(Confinement::notice) {
+            print_error(notice.as_bytes());
+        }
+        Ok(Arc::new(Self {
             sockets: Mutex::new(Some(Vec::new())),
             export,
-        })
+            scratch,
+            confinement,
+        }))
+    }
+
+    pub(super) const fn has_real_data(&self) -> bool {
+        self.confinement.is_some()
+    }
+
+    /// Returns a line that names the real files which the workers have changed, if there are any.
+    pub(super) fn written_files(&self) -> Option<String> {
+        written::note(&self.journal()).filter(|_| !self.has_real_data())
+    }
+
+    fn journal(&self) -> PathBuf {
+        self.scratch.path().join("journal")
+    }
+
+    /// Removes the temporary folders, for a process that ends without dropping them.
+    pub(super) fn clean_up(&self) {
+        self.scratch.remove();
+        if let Some(export) = &self.export {
+            export.remove();
+        }
     }
 
     /// Returns a function that starts a worker in place of its previous one.
@@ -44,6 +80,12 @@ impl Workers {
             let stdout = capture.stdout.try_clone()?;
             let stderr = capture.stderr.as_ref().unwrap_or(&stdout).try_clone()?;
             let (child, socket) = program.spawn_with(Mode::Test, |command| {
+                match &workers.confinement {
+                    Some(confinement) => confinement.confine(command, workers.scratch.path()),
+                    None => {
+                        command.env(written::JOURNAL, workers.journal());
+                    }
+                }
                 command.stdout(stdout).stderr(stderr);
                 command.envs(workers.export.as_deref().map(Export::variable));
             })?;

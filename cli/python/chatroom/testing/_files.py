@@ -1,0 +1,151 @@
+"""Follows the application's writes to files, by Python's audit events.
+
+Without real data, they go into a journal from which the summary names the changed files. With real data, and no
+private copy of the files, they are refused. The kernel may do that too, but it names no way out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import functools
+import json
+import os
+import stat
+import sys
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import parse_qs, quote, unquote, urlsplit
+
+_JOURNAL = "_ENTITY_TEST_JOURNAL"
+_WRITABLE = "_ENTITY_TEST_WRITABLE"
+_WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+# The events that change an entry of a folder. Each path's position comes with that of its folder's descriptor.
+_OF_ENTRIES = {
+    "os.remove": [(0, 1)],
+    "os.rmdir": [(0, 1)],
+    "os.mkdir": [(0, 2)],
+    "os.rename": [(0, 2), (1, 3)],
+    "os.link": [(0, 2), (1, 3)],
+    "os.symlink": [(1, 2)],
+}
+# Those that change the file to which a path or descriptor leads, with the position of the folder's descriptor.
+_OF_FILES = {
+    "os.chmod": 2,
+    "os.chown": 3,
+    "os.utime": 3,
+    **dict.fromkeys(["os.truncate", "os.chflags", "os.setxattr", "os.removexattr"]),
+}
+_EVENTS = {"open", "sqlite3.connect", *_OF_ENTRIES, *_OF_FILES}
+_STREAMS = ("/dev/stdout", "/dev/stderr", "/dev/fd/1", "/dev/fd/2")
+
+
+def watch_files() -> None:
+    """Records or refuses writes for the rest of the process's life, if the program has asked for either."""
+    if journal := os.environ.pop(_JOURNAL, None):
+        _record_in(journal)
+    if folder := os.environ.pop(_WRITABLE, None):
+        _refuse_outside(folder)
+
+
+def _record_in(journal: str) -> None:
+    descriptor = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+    seen: set[str] = set()
+
+    def record(event: str, arguments: tuple[Any, ...]) -> None:
+        if event not in _EVENTS or event == "os.mkdir":
+            return
+        # The application's own call reports a wrong path.
+        with contextlib.suppress(OSError, ValueError):
+            for path in _changed(event, arguments):
+                if path not in seen and "/__pycache__/" not in path:
+                    seen.add(path)
+                    found = _find(path)
+                    if found is None or not stat.S_ISDIR(found.st_mode):
+                        stamp = found and [found.st_ino, found.st_size, found.st_ctime_ns]
+                        os.write(descriptor, f"{json.dumps([path, stamp])}\n".encode())
+
+    sys.addaudithook(record)
+
+
+def _refuse_outside(folder: str) -> None:
+    def is_real(path: str) -> bool:
+        return not f"{path}/".startswith(f"{folder}/")
+
+    def refuse(event: str, arguments: tuple[Any, ...]) -> None:
+        if event not in _EVENTS:
+            return
+        for path in filter(is_real, _changed(event, arguments)):
+            # These fail by themselves, with errors that callers expect.
+            if event == ("os.mkdir" if _find(path) else "os.remove"):
+                continue
+            reason = (
+                "a test on real data can't change real files: use tempfile's folder, or replace the function "
+                'that writes, with @chatroom.testing.mock("MODULE.FUNCTION")'
+            )
+            raise PermissionError(errno.EACCES, reason, path)
+
+    sys.addaudithook(refuse)
+    try:
+        import sqlite3
+    except ImportError:
+        return
+    connect = sqlite3.connect
+
+    # An audit event does not tell whether a database will be written, and reading one is harmless.
+    @functools.wraps(connect)
+    def connect_read_only(database: Any, *args: Any, **kwargs: Any) -> Any:
+        path = _database(database)
+        if path is not None and is_real(path) and _find(path):
+            database, kwargs["uri"] = f"file:{quote(os.fsencode(path))}?mode=ro", True
+        return connect(database, *args, **kwargs)
+
+    vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = connect_read_only
+
+
+def _changed(event: str, arguments: tuple[Any, ...]) -> Iterator[str]:
+    """Yields the real paths that the call with this event may change."""
+    if event == "open":
+        file, _, flags = arguments
+        # To wrap a descriptor opens nothing.
+        if flags & _WRITING and not isinstance(file, int) and os.fsdecode(file) not in _STREAMS:
+            path = os.path.realpath(os.fsdecode(file))
+            if not ((found := _find(path)) and stat.S_ISCHR(found.st_mode)):
+                yield path
+    elif event == "sqlite3.connect":
+        if database := _database(arguments[0]):
+            yield from (database, f"{database}-wal")
+    elif event in _OF_FILES:
+        position = _OF_FILES[event]
+        yield os.path.realpath(_path(arguments[0], None if position is None else arguments[position]))
+    else:
+        for entry, folder in _OF_ENTRIES[event]:
+            parent, name = os.path.split(_path(arguments[entry], arguments[folder]).rstrip("/"))
+            yield os.path.normpath(os.path.join(os.path.realpath(parent), name))
+
+
+def _database(name: Any) -> str | None:
+    """Returns the file of an SQLite database, unless it is in memory or opened only for reading."""
+    path = os.fsdecode(name)
+    if path.startswith("file:"):
+        address = urlsplit(path)
+        if parse_qs(address.query).get("mode") in (["ro"], ["memory"]):
+            return None
+        path = unquote(address.path)
+    return None if path in ("", ":memory:") else os.path.realpath(path)
+
+
+def _path(file: Any, folder: int | None) -> str:
+    if not isinstance(file, int):
+        return os.path.join("" if folder is None or folder < 0 else _path(folder, None), os.fsdecode(file))
+    if (command := getattr(fcntl, "F_GETPATH", None)) is not None:
+        return os.fsdecode(fcntl.fcntl(file, command, bytes(1024)).partition(b"\0")[0])
+    return f"/proc/self/fd/{file}"
+
+
+def _find(path: str) -> os.stat_result | None:
+    try:
+        return os.lstat(path)
+    except OSError:
+        return None
