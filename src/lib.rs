@@ -105,6 +105,10 @@ pub fn main() -> ExitCode {
         }
         #[cfg(all(unix, feature = "tools"))]
         Some(word) if word == chatroom_run::IN_SESSION => Err(chatroom_run::exec_in_session()),
+        #[cfg(all(unix, feature = "tools"))]
+        Some(word) if word == commands::test::confinement::CONFINED => {
+            commands::test::confinement::exec_confined()
+        }
         #[cfg(not(unix))]
         Some(word) if word == "serve" => Err(Failure::denied(
             format!(

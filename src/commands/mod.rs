@@ -52,7 +52,7 @@ mod run;
 #[cfg(all(unix, feature = "tools"))]
 mod talk;
 #[cfg(all(unix, feature = "tools"))]
-mod test;
+pub(crate) mod test;
 #[cfg(all(unix, feature = "tools"))]
 mod top;
 #[cfg(all(unix, feature = "tools"))]

@@ -1,5 +1,6 @@
 //! `chatroom test`: runs an application's entities in the simulator.
 
+pub(crate) mod confinement;
 mod export;
 mod git;
 mod hint;
@@ -10,6 +11,7 @@ mod scratch;
 mod search;
 mod turns;
 mod workers;
+mod written;
 
 use super::backup::open_entities;
 use chatroom_agents::Composition;
@@ -174,7 +176,11 @@ impl Test {
             .map(|old| Old::find(old, &self.application));
         let old = old.transpose()?;
         let export = old.as_ref().and_then(Old::export);
-        let workers = Workers::new(export.cloned());
+        // Only a plan that begins with entities of a backup has a date.
+        let is_from_backup = |plan: &Plan| plan.notes.contains_key("date");
+        let has_real_data = self.from.is_some() || plan.as_ref().is_some_and(is_from_backup);
+        let workers =
+            Workers::new(export.cloned(), has_real_data).map_err(|error| self.unusable(error))?;
         let progress = Progress::new();
         let work = || {
             progress.set("reading the backup", None);
@@ -207,7 +213,7 @@ impl Test {
                 }
             },
             || progress.make_way(|| workers.stop()),
-            || export.iter().for_each(|export| export.remove()),
+            || workers.clean_up(),
         );
         progress.make_way(|| {});
         let hide = |text: String| export.map_or(text.clone(), |export| export.hide(&text));
@@ -238,6 +244,9 @@ impl Test {
                     is_python(&self.application),
                     columns,
                 )))?;
+                if let Some(note) = workers.written_files() {
+                    print_line(hide(note))?;
+                }
                 pass_on_warnings(&hide(summary.warnings().join("\n")))?;
                 Ok(ExitCode::SUCCESS)
             }

@@ -166,11 +166,7 @@ impl Search<'_> {
         if let Some(timeout) = options.call_timeout {
             test.set_call_timeout(timeout)?;
         }
-        let has_real_data = self.backup.is_some()
-            || self
-                .plan
-                .is_some_and(|plan| plan.notes.contains_key("date"));
-        if has_real_data && is_python(&options.application) {
+        if self.workers.has_real_data() && is_python(&options.application) {
             test.block_subprocesses()?;
         }
         Ok(test)

@@ -25,6 +25,7 @@ from .._startup import restore_path
 from ._deadline import DEADLINE, Killed
 from ._discovery import EXPECTED, load_tests, overlooked
 from ._explain import explain
+from ._files import watch_files
 from ._invariants import Invariants, violated
 from ._isolation import CLOCK, NetworkUse, block_programs, isolate, seed
 from ._modules import OneModulePerFile, import_file
@@ -50,6 +51,7 @@ def prepare() -> None:
     sys.dont_write_bytecode = True
     isolate()
     SHARING.before_application()
+    watch_files()
     restore_path()
     Version.prepare()
 
