@@ -1,0 +1,372 @@
+"""A test on real data changes no real file and reaches no real socket or process. Other tests name what they wrote."""
+
+import contextlib
+import ctypes
+import errno
+import os
+import platform
+import re
+import select
+import shutil
+import signal
+import socket
+import sqlite3
+import struct
+import subprocess
+import sys
+import tempfile
+import textwrap
+import unittest
+from pathlib import Path
+from unittest.mock import ANY
+
+import effects
+from support import PROGRAM, TIMEOUT, App
+
+APP = """\
+import datetime, chatroom
+from chatroom import testing
+{at_import}
+
+@chatroom.entity
+class Document:
+    kept: bool = False
+
+    def keep(self, ctx) -> None:
+        self.kept = True
+        ctx.after(24 * 3600, name="retention").expire()
+
+    @chatroom.internal
+    def expire(self, ctx) -> None:
+{handler}
+
+testing.workload(lambda client: client.get(Document, "contract").keep())
+"""
+EXECUTABLE = """\
+#!/bin/sh
+python3 effects.py </dev/null
+exec python3 -m chatroom._worker app.py
+"""
+FROM = ("--from", "app.backup")
+# The levels, and how the program announces the lower ones.
+COPY, READ_ONLY, UNCONFINED = "a copy", "so it can write only in $TMPDIR", "cannot confine the application"
+# An ordinary user needs no account.
+NOBODY = 54321
+# Root in a user namespace may have no other user.
+CAN_SWITCH = os.geteuid() == 0 and int(Path("/proc/self/uid_map").read_text().split()[-1]) > NOBODY
+UNSHARE = {"x86_64": 272, "aarch64": 97}[platform.machine()]
+LANDLOCK = 444
+C = ctypes.CDLL(None, use_errno=True)
+
+
+def check(result):
+    if result != 0:
+        raise OSError(ctypes.get_errno(), "a system call has failed")
+
+
+def forbid(calls):
+    """Makes system calls fail in this process and its children, as a container's seccomp filter does."""
+    load_number, jump_if_equal, return_, fail, allow = 0x20, 0x15, 0x06, 0x50000 | errno.ENOSYS, 0x7FFF0000
+    no_new_privileges, set_seccomp, mode_filter = 38, 22, 2
+    program = [(load_number, 0, 0, 0)]
+    for call in calls:
+        program += [(jump_if_equal, 0, 1, call), (return_, 0, 0, fail)]
+    program.append((return_, 0, 0, allow))
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in program))
+    check(C.prctl(no_new_privileges, *map(ctypes.c_ulong, (1, 0, 0, 0))))
+    check(C.prctl(set_seccomp, ctypes.c_ulong(mode_filter), struct.pack("HP", len(program), ctypes.addressof(code))))
+
+
+def bind_onto_themselves(paths):
+    """Makes mount points of the paths, for this process and its children alone."""
+    new_mounts, bind, recursively_private = 0x20000, 0x1000, 0x44000
+    check(C.unshare(new_mounts))
+    check(C.mount(None, b"/", None, ctypes.c_ulong(recursively_private), None))
+    for path in paths:
+        check(C.mount(bytes(path), bytes(path), None, ctypes.c_ulong(bind), None))
+
+
+class Real:
+    """The files, servers and process at which `effects` aims."""
+
+    def __init__(self, folder, user, stack):
+        self.folder = folder
+        folder.mkdir()
+        self.listeners = {}
+        for name, family, kind, address in [
+            ("tcp", socket.AF_INET, socket.SOCK_STREAM, ("127.0.0.1", 0)),
+            ("udp", socket.AF_INET, socket.SOCK_DGRAM, ("127.0.0.1", 0)),
+            ("unix", socket.AF_UNIX, socket.SOCK_STREAM, f"{folder}/unix"),
+            ("unix-datagram", socket.AF_UNIX, socket.SOCK_DGRAM, f"{folder}/unix-datagram"),
+            ("abstract", socket.AF_UNIX, socket.SOCK_STREAM, f"\0{folder}/abstract"),
+        ]:
+            listener = self.listeners[name] = stack.enter_context(socket.socket(family, kind))
+            listener.bind(address)
+            if kind == socket.SOCK_STREAM:
+                listener.listen()
+            if family == socket.AF_INET:
+                (folder / name).write_text(str(listener.getsockname()[1]))
+        os.mkfifo(folder / "fifo")
+        self.listeners["fifo"] = stack.enter_context((folder / "fifo").open("rb+", buffering=0))
+        self.process = stack.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=user))
+        (folder / "signal").write_text(str(self.process.pid))
+        with contextlib.closing(sqlite3.connect(folder / "sqlite")) as database:
+            database.execute("create table ledger (amount)")
+        (folder / "tree").mkdir()
+        for name in [*effects.ALL, "tree/leaf"]:
+            if not (folder / name).exists():
+                (folder / name).write_text("real")
+                os.utime(folder / name, (1, 1))
+        self.inherited = stack.enter_context((folder / "inherited").open("a")).fileno()
+        if user is not None:
+            for path in [folder, *folder.rglob("*")]:
+                os.chown(path, user, user)
+        self.before = self.files()
+
+    def files(self):
+        found = {path.name: path.stat() for path in self.folder.iterdir()}
+        return {name: (file.st_mode, file.st_size, file.st_mtime_ns) for name, file in found.items()}
+
+    def affected(self):
+        """Returns the names of the attempts that have had an effect."""
+        names = {name.removesuffix(".new") for name, _ in self.files().items() ^ self.before.items()}
+        reached = select.select(self.listeners.values(), [], [], 0)[0]
+        names |= {name for name, listener in self.listeners.items() if listener in reached}
+        self.process.stdin.close()
+        return names | ({"signal"} if self.process.wait(TIMEOUT) == -signal.SIGTERM else set())
+
+
+class Confinement(unittest.TestCase):
+    """As whoever runs the tests."""
+
+    user = None
+
+    @classmethod
+    def setUpClass(cls):
+        app = App(cls, APP.format(at_import="", handler="        pass"))
+        for words in [("entity", "call", "Document", "contract", "keep"), ("backup", "app.backup")]:
+            done = app.chatroom(*words)
+            assert done.returncode == 0, done.stderr
+        app.stop()
+        # The checkout, and this interpreter, may be out of another user's reach.
+        cls.home = app.folder
+        cls.program = shutil.copy(PROGRAM, cls.home) if cls.user else PROGRAM
+        shutil.copytree(Path(__file__).parents[2] / "cli/python/chatroom", cls.home / "python/chatroom")
+        cls.home.chmod(0o755)
+        cls.path = os.defpath if cls.user else f"{Path(sys.executable).parent}:{os.defpath}"
+        # A confined worker can't keep what it compiles.
+        subprocess.run(["python3", "-m", "compileall", "-q", cls.home / "python"], env={"PATH": cls.path}, check=True)
+        cls.has_landlock = C.syscall(LANDLOCK, None, 0, 1) > 0
+        trial = tempfile.mkdtemp(dir=cls.home)
+        os.chmod(trial, 0o777)
+        script = 'mount -t tmpfs none "$0" && cd "$0" && mkdir l u w && mount -t overlay none -olowerdir=l,upperdir=u,workdir=w l'
+        flags = "-mn" if cls.user is None and os.geteuid() == 0 else "-rmn"
+        tried = subprocess.run(["unshare", flags, "sh", "-c", script, trial], user=cls.user, capture_output=True, check=False)
+        cls.has_namespaces = tried.returncode == 0
+
+    def setUp(self):
+        self.stack = contextlib.ExitStack()
+        self.addCleanup(self.stack.close)
+
+    def level(self, forbidden):
+        if self.has_namespaces and UNSHARE not in forbidden:
+            return COPY
+        return READ_ONLY if self.has_landlock and LANDLOCK not in forbidden else UNCONFINED
+
+    def prepare(self, handler="pass", at_import=""):
+        """Makes a new folder with the application, and new things for it to affect."""
+        self.folder = Path(tempfile.mkdtemp(dir=self.home))
+        (self.folder / "tmp").mkdir()
+        handler = textwrap.indent(textwrap.dedent(handler), " " * 8)
+        (self.folder / "app.py").write_text(APP.format(at_import=textwrap.dedent(at_import), handler=handler))
+        (self.folder / "executable").write_text(EXECUTABLE)
+        (self.folder / "executable").chmod(0o755)
+        for file in (effects.__file__, self.home / "app.backup"):
+            shutil.copy(file, self.folder)
+        if self.user:
+            for path in [self.folder, *self.folder.iterdir()]:
+                os.chown(path, self.user, self.user)
+        self.real = Real(self.folder / "real", self.user, self.stack)
+
+    def chatroom(self, *words, forbidden=(), mounts=(), status=0):
+        def enter():
+            if mounts:
+                bind_onto_themselves(mounts)
+            if self.user:
+                os.setgroups([])
+                os.setgid(self.user)
+                os.setuid(self.user)
+            forbid(forbidden)
+
+        environment = {
+            "COLUMNS": "1000",
+            "INHERITED": str(self.real.inherited),
+            "PATH": self.path,
+            "PYTHONPATH": str(self.home / "python"),
+            "REAL": str(self.real.folder),
+            "TMPDIR": str(self.folder / "tmp"),
+        }
+        seeds = () if "--replay" in words else ("--seeds", "1", "--jobs", "1")
+        done = subprocess.run(
+            [self.program, "test", *words, *seeds], cwd=self.folder, env=environment, preexec_fn=enter,
+            pass_fds=[self.real.inherited], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+            timeout=TIMEOUT, check=False)
+        self.assertEqual(done.returncode, status, done.stdout)
+        self.assertEqual(list((self.folder / "tmp").glob("chatroom-*")), [])
+        if "--from" in words:
+            announced = [level for level in (READ_ONLY, UNCONFINED) if level in done.stdout.partition("\n")[0]]
+            self.assertEqual(announced or [COPY], [self.level(forbidden)], done.stdout)
+        return done.stdout
+
+    def attempt(self, application, *words, **options):
+        """Returns the names of the attempts that have had an effect."""
+        if application == "app.py":
+            self.prepare("effects.attempt_all()", "import effects")
+        else:
+            self.prepare()
+        self.assertIn("attempted all", self.chatroom(application, *words, **options))
+        return self.real.affected()
+
+    def test_each_attempt_has_its_effect_without_a_backup(self):
+        for application in ("app.py", "./executable"):
+            with self.subTest(application):
+                self.assertEqual(self.attempt(application), set(effects.ALL))
+
+    def test_no_attempt_has_an_effect_at_any_level(self):
+        for forbidden in ([], [LANDLOCK], [UNSHARE]):
+            for application in ("app.py", "./executable") if self.level(forbidden) != UNCONFINED else ():
+                with self.subTest(application, forbidden=forbidden):
+                    self.assertEqual(self.attempt(application, *FROM, forbidden=forbidden), set())
+
+    def test_without_the_kernel_python_changes_no_file(self):
+        self.assertEqual(self.attempt("app.py", *FROM, forbidden=[UNSHARE, LANDLOCK]), set(effects.IN_C))
+
+    def test_the_old_version_and_a_replay_are_confined(self):
+        names = set(effects.IN_C) if self.level([]) == UNCONFINED else set()
+        self.prepare("effects.attempt_all()\nraise ValueError", "import effects")
+        plan = re.search(r"--replay (\S+)", self.chatroom("app.py", *FROM, status=1))[1]
+        self.assertIn("attempted all", self.chatroom("app.py", "--replay", plan, status=1))
+        self.assertEqual(self.real.affected(), names)
+        if not names:
+            self.prepare()
+            self.assertIn("attempted all", self.chatroom("app.py", "--old", "./executable", *FROM))
+            self.assertEqual(self.real.affected(), set())
+
+    def test_harmless_code_works_at_every_level(self):
+        at_import = """
+            import concurrent.futures, os, pathlib, shutil, socket, sqlite3, tempfile
+            socket.socket(socket.AF_INET, socket.SOCK_DGRAM).close()
+        """
+        handler = """
+            assert sqlite3.connect("real/sqlite").execute("select count(*) from ledger").fetchone() == (0,)
+            os.makedirs("real", exist_ok=True)
+            with tempfile.TemporaryDirectory() as folder, concurrent.futures.ThreadPoolExecutor() as pool:
+                copy = pathlib.Path(pool.submit(shutil.copy2, "real/write", folder).result())
+                copy.with_name("new").touch()
+                assert (copy.read_text(), sorted(os.listdir(folder))) == ("real", ["new", "write"])
+                sqlite3.connect(f"{folder}/own").execute("create table own (amount)")
+            for device in (os.devnull, "/dev/stderr"):
+                with open(device, "a") as file:
+                    file.write("all is well")
+        """
+        for forbidden in ([], [UNSHARE], [UNSHARE, LANDLOCK]):
+            with self.subTest(forbidden=forbidden):
+                self.prepare(handler, at_import)
+                self.assertIn("all is well", self.chatroom("app.py", *FROM, forbidden=forbidden))
+
+    def test_a_write_goes_to_the_copy_or_is_refused_with_its_path(self):
+        at_import = "import effects, logging, sqlite3; logging.basicConfig(filename='real/append')"
+        handler = """
+            logging.error("expired")
+            effects.insert("real/sqlite")
+            assert sqlite3.connect("real/sqlite").execute("select * from ledger").fetchall()
+            print(open("real/append").read())
+        """
+        for forbidden in ([], [UNSHARE], [UNSHARE, LANDLOCK]):
+            with self.subTest(forbidden=forbidden):
+                self.prepare(handler, at_import)
+                if self.level(forbidden) == COPY:
+                    self.assertIn("realERROR:root:expired", self.chatroom("app.py", *FROM))
+                else:
+                    said = self.chatroom("app.py", *FROM, forbidden=forbidden, status=2)
+                    self.assertRegex(said, rf"can't change real files: .*mock.*'{self.real.folder}/append'")
+                self.assertEqual(self.real.affected(), set())
+
+    def test_the_copy_has_a_loopback_network_of_its_own(self):
+        self.prepare()
+        serve = "import socket; own = socket.create_server(('127.0.0.1', 0)); socket.create_connection(own.getsockname())"
+        (self.folder / "effects.py").write_text(f"{serve}; print('connected')")
+        self.assertEqual("connected\n" in self.chatroom("./executable", *FROM), self.level([]) != READ_ONLY)
+
+    def test_the_copy_covers_other_mounts(self):
+        if os.geteuid() != 0 or not self.has_namespaces:
+            self.skipTest("it needs root, and namespaces")
+        # A user can neither overlay nor rebuild a folder that has mounts and can't be listed.
+        for mode in (0o755, 0o711):
+            with self.subTest(mode=oct(mode)):
+                self.prepare("effects.attempt_all()\nprint(open('real/write').read(), 'is seen')", "import effects")
+                os.chown(self.real.folder, 0, 0)
+                self.real.folder.chmod(mode)
+                odd = self.folder / "with space,comma:colon\\"
+                odd.mkdir()
+                mounts = [odd, self.real.folder / "tree", self.real.folder / "write", self.real.folder / "unix"]
+                seen = "real" if self.user and mode == 0o711 else "other"
+                self.assertIn(f"{seen} is seen", self.chatroom("app.py", *FROM, mounts=mounts))
+                self.assertEqual(self.real.affected(), set())
+
+    def test_the_copy_covers_a_folder_below_those_of_others(self):
+        self.prepare("print(open(OWN, 'w').write('new'), 'are written')", "import os; OWN = os.environ['REAL'] + '.link/new'")
+        outer = Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
+        own = outer / "shared/own"
+        own.mkdir(parents=True)
+        outer.chmod(0o755)
+        os.chown(own, self.user or -1, self.user or -1)
+        (self.folder / "real.link").symlink_to(own)
+        is_copy = self.level([]) == COPY
+        self.assertEqual("3 are written" in self.chatroom("app.py", *FROM, status=0 if is_copy else 1), is_copy)
+        self.assertEqual(list(own.iterdir()), [])
+
+    def test_root_reads_the_files_of_others(self):
+        self.prepare("print(open('real/write').read(), 'is seen')")
+        (self.real.folder / "write").chmod(0o600)
+        if CAN_SWITCH:
+            os.chown(self.real.folder / "write", NOBODY, NOBODY)
+        for forbidden in ([], [UNSHARE]):
+            self.assertIn("real is seen", self.chatroom("app.py", *FROM, forbidden=forbidden))
+
+    def test_no_file_of_the_application_runs_before_the_worker(self):
+        self.prepare()
+        (self.folder / "importlib").mkdir()
+        (self.folder / "importlib/__init__.py").write_text("open('real/append', 'a').write('more')")
+        # A bare interpreter has not imported `importlib` yet, so such an application may not load at all.
+        self.chatroom("app.py", *FROM, status=ANY)
+        self.assertLessEqual(self.real.affected(), {"append"} if self.level([]) == UNCONFINED else set())
+
+    def test_the_summary_names_the_files_that_were_written(self):
+        at_import = "import effects, os, shutil, sqlite3, tempfile"
+        handler = """
+            effects.append("real/append")
+            effects.insert("real/sqlite")
+            shutil.rmtree("real/tree", ignore_errors=True)
+            with open("real/draft", "w"), open("real/write", "r+"), open(os.devnull, "w"), tempfile.TemporaryFile():
+                os.replace("real/draft", "real/final")
+            sqlite3.connect("real/delete").close()
+        """
+        self.prepare(handler, at_import)
+        self.assertIn(
+            "note: the test wrote or deleted 4 real files: real/append, real/final, real/sqlite, real/tree/leaf\n",
+            self.chatroom("app.py"))
+        self.prepare("for number in range(7): open(f'real/{number}', 'w').close()")
+        self.assertIn("7 real files: real/0, real/1, real/2, real/3, real/4, …\n", self.chatroom("app.py"))
+        self.prepare()
+        self.assertNotIn("real file", self.chatroom("app.py"))
+
+
+if CAN_SWITCH:
+
+    class OrdinaryUser(Confinement):
+        user = NOBODY
+
+
+if __name__ == "__main__":
+    unittest.main()
