@@ -54,11 +54,12 @@ EXAMPLE
 
     Rehearse the deploy of your changes over the last commit, on the data of a backup:
 
-        chatroom test bank.py --old HEAD --from bank.backup
+        chatroom test bank.py --old HEAD --from bank.backup --deny-warnings
 
 EXIT STATUS
-    0  no violation
-    1  an invariant was violated, a handler failed, or a call was never answered
+    0  no violation and, with --deny-warnings, no warning
+    1  an invariant was violated, a handler failed, the new code breaks a task, a call was never
+       answered, or --deny-warnings met a warning
     2  the command line is wrong, or the application, the plan or the backup could not be loaded")]
 pub(crate) struct Test {
     /// The application: a Python file, or an executable built with chatroom-entity.
@@ -87,6 +88,9 @@ pub(crate) struct Test {
     /// How far a run from a backup looks ahead. The default is 30d.
     #[arg(long, value_parser = horizon, value_name = "TIME", requires = "from")]
     horizon: Option<Duration>,
+    /// Exit with status 1 after a warning, such as that of a renamed field. Notes do not count.
+    #[arg(long)]
+    deny_warnings: bool,
     /// A further Python file with invariants, workloads or mocks. May be repeated.
     #[arg(long, value_name = "FILE")]
     tests: Vec<PathBuf>,
@@ -247,7 +251,12 @@ impl Test {
                 if let Some(note) = workers.written_files() {
                     print_line(hide(note))?;
                 }
-                pass_on_warnings(&hide(summary.warnings().join("\n")))?;
+                let warnings = summary.warnings();
+                if self.deny_warnings && !warnings.is_empty() {
+                    print_line("failed: --deny-warnings allows no warning")?;
+                    return Ok(ExitCode::FAILURE);
+                }
+                pass_on_warnings(&hide([summary.notes(), warnings].concat().join("\n")))?;
                 Ok(ExitCode::SUCCESS)
             }
         }
@@ -331,8 +340,8 @@ fn columns(stream: &impl IsTerminal) -> usize {
         .into()
 }
 
-/// Python's `simulate` names a file in which it gets the warnings, one on each line, so that it need
-/// not search the report.
+/// Python's `simulate` names a file in which it gets the notes and warnings, one on each line, so
+/// that it need not search the report.
 fn pass_on_warnings(warnings: &str) -> Result<(), Failure> {
     let Some(path) = env::var_os(WARNINGS_FILE) else {
         return Ok(());

@@ -1,7 +1,8 @@
 //! An application that uses each feature of the Rust SDK, for test_rust.py. Given the address of
 //! a server, it is its own client instead, and checks what comes of each. Under the name of
-//! a version in purse.rs it is that application, which saves building another program.
+//! a version in purse.rs or billing.rs it is that application, which saves building another program.
 
+mod billing;
 mod purse;
 
 use chatroom_entity::client::{self, Code, Comparison, Config, Entities, Ref};
@@ -153,7 +154,9 @@ async fn director(client: &Session, random: &mut Random) -> Result<()> {
 
 fn main() -> Result<(), client::Error> {
     let program = std::env::args().next().unwrap_or_default();
-    purse::serve(program.rsplit('/').next().unwrap_or_default());
+    let name = program.rsplit('/').next().unwrap_or_default();
+    purse::serve(name);
+    billing::serve(name);
     let Some(address) = std::env::args().nth(1) else {
         App::new()
             .entity::<Film>()

@@ -77,7 +77,7 @@ class Command(Project):
     def test_other_files_are_reported_and_can_be_named(self):
         files = {"counter.py": COUNTER, "tests/rules.py": FALSE, "tests/test_counter.py": "import missing"}
         said = self.simulate(files, status=0)
-        self.assertIn("  0 invariants evaluated (0 times)\nwarning: found no invariant", said)
+        self.assertIn("  0 invariants evaluated (0 times)\nnote: found no invariant", said)
         self.assertIn("warning: tests/rules.py has declarations, and was not loaded", said)
         said = self.simulate(files, "--tests", "tests/rules.py", status=1)
         self.assertIn("replay: chatroom test counter.py --tests tests/rules.py --replay", said)

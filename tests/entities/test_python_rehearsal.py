@@ -323,7 +323,7 @@ class SharedMocks(unittest.TestCase):
                 worker = Worker(self, {**new, **old}, old="old/app.py")
                 self.assertEqual(worker.alternate(), ["new" if is_shared else "old", "new"] * 2)
                 if not is_shared:
-                    self.assertRegex(worker.summary()["warnings"][0], "never .* set aside.* own mock of app.post")
+                    self.assertRegex(worker.summary()["set_aside"][0], "never .* set aside.* own mock of app.post")
                     worker.ask("reset", 1)
                     worker.act()
                 self.assertEqual(worker.rest()[:2], ["violated", "never"])
@@ -422,7 +422,7 @@ class Checks(unittest.TestCase):
                 if is_set_aside:
                     summary = worker.summary(**world)
                     self.assertEqual(summary["invariants"], [["false", 0]])
-                    self.assertIn("false failed and was set aside", summary["warnings"][0])
+                    self.assertIn("false failed and was set aside", summary["set_aside"][0])
                 else:
                     self.assertEqual(worker.rest(**world)[:2], ["violated", "false"])
 

@@ -112,7 +112,7 @@ class Old(Command):
         self.write(REMINDER)
         self.commit()
         for old in ("HEAD", "app.py"):
-            self.assertIn("warning: --old names the same code", self.shell(f"chatroom test app.py --old {old} --seeds 1"))
+            self.assertIn("note: --old names the same code", self.shell(f"chatroom test app.py --old {old} --seeds 1"))
         self.assertNotIn("old code", self.shell("chatroom test app.py --old HEAD --seeds 2"))
         self.write(REMINDER + "def extra(self, ctx): ...")
         self.assertNotIn("the same code", self.shell("chatroom test app.py --old HEAD --seeds 1"))
@@ -232,7 +232,9 @@ class Report(Command):
             testing.workload(lambda client: (client.get(Thing, "ann").act(), client.get(Thing, "bob").deny()))
             testing.at_rest(lambda world: True)
             """)
-        first, *facts = self.shell("chatroom test app.py --seeds 2 --jobs 1").splitlines()
+        said, _, warning = self.shell("chatroom test app.py --seeds 2 --jobs 1").partition("warning: ")
+        self.assertRegex(warning, "^the task work failed although no mock did: TimeoutError")
+        first, *facts = said.splitlines()
         calls, refused = re.match(r"no violation in 2 seeds: (\d+) calls \((\d+) refused\)", first).groups()
         self.assertEqual(int(calls), 2 * int(refused))
         self.assertEqual(facts, [

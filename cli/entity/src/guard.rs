@@ -54,6 +54,15 @@ impl Guard<'_> {
     }
 }
 
+/// Returns a sentence for each warning so far, which does not depend on the call that caused it.
+pub(crate) fn warnings() -> Vec<String> {
+    let warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let sentence = |(handler, topic): &(String, &str)| {
+        format!("{handler} has logged a warning above, on the topic {topic:?}")
+    };
+    warned.iter().map(sentence).collect()
+}
+
 /// Logs a warning, unless `handler` has had one on this topic.
 pub(crate) fn warn_once(handler: &str, topic: &'static str, message: impl Display) {
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);

@@ -5,6 +5,7 @@ pub(crate) mod items;
 mod range;
 
 use crate::json::Json;
+use crate::testing::renames;
 use crate::{Error, Result, effect};
 use items::Items;
 use range::Range;
@@ -30,6 +31,7 @@ pub struct LazyMap<V> {
 impl<V: Serialize + DeserializeOwned> LazyMap<V> {
     /// Returns a copy of an item's value. To change the item, insert the changed copy.
     pub fn get(&self, key: &str) -> Result<Option<V>> {
+        self.note_use();
         let text = self.items.get(key)?;
         text.map(|text| decode(key, &text)).transpose()
     }
@@ -39,6 +41,7 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
     /// # Errors
     /// The key is invalid, or the value has no JSON form of at most 256 KiB.
     pub fn insert(&mut self, key: &str, value: V) -> Result<()> {
+        self.note_use();
         let key = effect::name("the item's key", key)?;
         let what = format!("the item {key:?}");
         let json = Json::of(&what, &value)?;
@@ -79,6 +82,7 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
         &self,
         keys: R,
     ) -> impl DoubleEndedIterator<Item = Result<(String, V)>> + use<'_, V, R> {
+        self.note_use();
         let from = keys.start_bound().map(|key| (*key).to_owned());
         let to = keys.end_bound().map(|key| (*key).to_owned());
         Range::new(&self.items, from, to).map(|item| {
@@ -86,6 +90,12 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
             let value = decode(&key, &text)?;
             Ok((key, value))
         })
+    }
+
+    fn note_use(&self) {
+        if let Some(field) = self.items.field() {
+            renames::note_map::<V>(field);
+        }
     }
 }
 

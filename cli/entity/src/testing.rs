@@ -8,6 +8,7 @@ mod generator;
 mod harness;
 pub(crate) mod mocks;
 mod random;
+pub(crate) mod renames;
 mod session;
 pub(crate) mod simulation;
 mod workload;
@@ -76,6 +77,11 @@ impl Rehearsal {
     pub fn horizon(self, time: Duration) -> Self {
         self.with("--horizon")
             .with(format!("{}ms", time.as_millis()))
+    }
+
+    /// Makes a warning fail the test, as `--deny-warnings` does.
+    pub fn deny_warnings(self) -> Self {
+        self.with("--deny-warnings")
     }
 
     /// Runs this number of seeds, and prints the summary with its warnings.

@@ -49,6 +49,11 @@ pub(crate) trait Application {
     /// Runs the function of a job. Returns its events, and the code and text for `end`.
     fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)>;
 
+    /// Learns that the function of a job has answered at that date.
+    fn attempted(&mut self, _attempt: &Attempt, _date: u64) -> Checked {
+        Ok(())
+    }
+
     /// Returns whether the job that has just answered `again` with this reason will always do so,
     /// since the code lacks its function or can't read its arguments.
     fn is_unservable(&mut self, _reason: &str) -> Checked<bool> {

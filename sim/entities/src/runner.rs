@@ -311,7 +311,7 @@ impl Live {
         attempt.events = events;
         let answer = attempt.answer.insert(answer);
         if answer.code != "again" {
-            return Ok(());
+            return application.attempted(&history.attempts[self.index], history.date());
         }
         let reason = &answer.value;
         let tries = if retries + 1 >= MAX_RETRIES {

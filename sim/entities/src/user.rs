@@ -15,6 +15,7 @@ mod shrink;
 mod story;
 mod summary;
 mod survey;
+mod tasks;
 mod worker;
 mod workload;
 mod world;
@@ -288,11 +289,18 @@ impl ApplicationTest {
 
     /// Runs a plan, and returns its violation unless that is the old version's own.
     fn examine(&mut self, first: Plan) -> io::Result<Option<Finding>> {
-        let (plan, outcome) = self.run_patiently(first.clone())?;
+        self.worker.broken_tasks.clear();
+        let (mut plan, mut outcome) = self.run_patiently(first.clone())?;
         self.count(&outcome);
+        // A sample's violation at rest may be set aside below, and must not hide a broken task.
+        while (outcome.verdict.violation.is_none() || outcome.history.past.has_rested)
+            && self.judge_tasks(&plan, &outcome.history)?
+        {
+            (plan, outcome) = self.run_patiently(first.clone())?;
+        }
         self.summary.growth.note(plan.seed, &outcome.history);
         let Some(found) = Counterexample::of(&plan, &outcome) else {
-            self.warn_of_gaps(&outcome);
+            self.note_gaps(&outcome);
             // The rest of a sample can come to rest without an entity that has too much work.
             let rest = crate::past::without(&first, &outcome.history.past.oversized());
             return if rest == first {
@@ -346,8 +354,8 @@ impl ApplicationTest {
         self.summary.coverage.as_ref()
     }
 
-    fn warn(&mut self, warning: String) {
-        self.worker.warnings.insert(warning);
+    fn note(&mut self, note: String) {
+        self.worker.notes.insert(note);
     }
 
     fn run(&mut self, plan: &Plan) -> io::Result<Outcome> {

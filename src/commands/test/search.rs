@@ -75,14 +75,10 @@ impl Search<'_> {
         }
         let mut summary = test.summary();
         if (self.old).is_some_and(|old| old.is_same_as(&self.options.application)) {
-            summary.warn("--old names the same code, so no change was rehearsed: name the version that runs now".into());
+            summary.note("--old names the same code, so no change was rehearsed: name the version that runs now".into());
         }
-        for warning in self
-            .backup
-            .iter()
-            .flat_map(|backup| backup.warnings(seeds.clone()))
-        {
-            summary.warn(warning);
+        if let Some(backup) = &self.backup {
+            backup.add_findings(seeds.clone(), &mut summary);
         }
         for verdict in helped {
             match verdict? {

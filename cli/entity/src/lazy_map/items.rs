@@ -135,7 +135,7 @@ impl Items {
         Ok(effects)
     }
 
-    fn field(&self) -> Option<&str> {
+    pub(super) fn field(&self) -> Option<&str> {
         self.stored.as_ref().map(|stored| stored.field.as_str())
     }
 }

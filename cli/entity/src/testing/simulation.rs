@@ -1,17 +1,18 @@
 //! Answers the messages of `chatroom test`, one at a time and deterministically.
 
 use super::mocks::Mocks;
+use super::renames::Renames;
 use super::session::Sessions;
 use super::{Random, Workload, World, generator};
 use crate::call::Call;
 use crate::effect::plain;
-use crate::guard::Guard;
+use crate::guard::{self, Guard};
 use crate::json::Json;
 use crate::task::{self, Registry};
 use crate::worker::link::Link;
 use crate::{Entity, Error, Result, batch, json, names, panics, state, worker};
-use chatroom_entity_protocol::Assignment;
 use chatroom_entity_protocol::testing::{Answer, Question};
+use chatroom_entity_protocol::{Assignment, Batch};
 use std::any::Any;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,9 @@ const NO_EXCEPTION: &str = "no-exception";
 const NO_IO: &str = "no-io";
 /// The built-in invariant that this code can read each stored state.
 const SERVABLE: &str = "servable";
+
+/// The type in a `check` that asks only how the last task has gone.
+const NO_TYPE: &str = "-";
 
 /// Takes an entity's key and state.
 type EntityCheck = Box<dyn Fn(&str, &dyn Any)>;
@@ -101,6 +105,7 @@ pub(crate) struct Simulation {
     pub(crate) sessions: Sessions,
     warning: Option<&'static str>,
     pub(crate) mocks: Mocks,
+    renames: Renames,
     /// The verdict on the first failure of a handler in this run. No client sees that of a timer or
     /// callback.
     failure: Option<String>,
@@ -144,7 +149,10 @@ impl Simulation {
         registry: &Registry,
         link: &Arc<Link>,
     ) -> Result<String> {
-        let (answer, failures) = batch::answer(assignment, registry, link, Some(&mut self.mocks))?;
+        self.mocks.has_failed = None;
+        let entity_type = Batch::parse(assignment.task).map_or("", |batch| batch.first.entity_type);
+        let run = || batch::answer(assignment, registry, link, Some(&mut self.mocks));
+        let (answer, failures) = self.renames.watch(entity_type, run)?;
         let io = self.mocks.undeclared_io.take().map(|it| (NO_IO, it));
         let exceptions = failures.into_iter().map(|it| (NO_EXCEPTION, it.summary));
         if let Some((name, reason)) = io.into_iter().chain(exceptions).next() {
@@ -184,6 +192,7 @@ impl Simulation {
     fn reset(&mut self, seed: &str) {
         self.sessions.reset();
         self.mocks.reset(seed);
+        self.renames = Renames::default();
         self.failure = None;
         for (_, invariant) in &mut self.invariants {
             invariant.evaluations = 0;
@@ -225,7 +234,22 @@ impl Simulation {
     }
 
     fn check_entity(&mut self, entity_type: &str, key: &str, state: &str) -> String {
-        let holds = || Answer::Holds(None).to_string();
+        if entity_type == NO_TYPE {
+            let mocks = match self.mocks.has_failed {
+                None => "unused",
+                Some(false) => "used",
+                Some(true) => "failed",
+            };
+            return Answer::Holds(Some(&json!({ "mocks": mocks }).to_string())).to_string();
+        }
+        let mut warnings = BTreeSet::new();
+        if self.renames.knows(entity_type)
+            && let Ok(state) = serde_json::from_str(state)
+        {
+            warnings = self.renames.warnings(entity_type, &state);
+        }
+        let report = (!warnings.is_empty()).then(|| json!(warnings).to_string());
+        let holds = || Answer::Holds(report.as_deref()).to_string();
         let Some(known) = self.types.get(entity_type).filter(|_| !state.is_empty()) else {
             return holds();
         };
@@ -241,8 +265,15 @@ impl Simulation {
     }
 
     fn check_world(&mut self, json: Json, registry: &Registry) -> String {
+        let mut warnings = guard::warnings();
+        warnings.extend(self.warning.map(str::to_owned));
+        for entity_type in self.types.keys() {
+            for state in json.field("entities").field(entity_type).children() {
+                warnings.extend(self.renames.warnings(entity_type, state));
+            }
+        }
         let world = World::new(json, &self.mocks);
-        let mut warnings = Vec::from_iter(self.warning.map(str::to_owned));
+        let mut set_aside = Vec::new();
         for invariant in &mut self.at_rest {
             let verdict = invariant.evaluate(|check| check(&world));
             match (verdict, world.take_excuse()) {
@@ -251,7 +282,7 @@ impl Simulation {
                 (Some(_), Some(excuse)) => {
                     invariant.evaluations -= 1;
                     let name = &invariant.name;
-                    warnings.push(format!(
+                    set_aside.push(format!(
                         "the invariant {name:?} is set aside, since {excuse}"
                     ));
                 }
@@ -270,6 +301,7 @@ impl Simulation {
         let report = json!({
             "invariants": Vec::from_iter(of_entities.chain(of_world)),
             "warnings": warnings,
+            "set_aside": set_aside,
             "handlers": handlers,
             "mocks": Vec::from_iter(self.mocks.usages()),
         });

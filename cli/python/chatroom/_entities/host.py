@@ -42,6 +42,11 @@ class Host(ABC):
         That may happen after the task's answer, and during a garbage collection.
         """
 
+    def report_attempt(self, task: Task, error: BaseException, *, is_mistake: bool) -> None:
+        """Is told of each exception that ends an attempt of a job."""
+        if is_mistake or not self.is_test:
+            self.report(task, error)
+
     def warn(self, task: Task, warning: str, *, fails_test: bool) -> None:
         """Logs once what may be a mistake or be meant. With `fails_test`, `chatroom test` refuses the application."""
         if warning not in self._warned:

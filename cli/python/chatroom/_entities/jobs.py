@@ -23,7 +23,7 @@ from .wire import Mismatch
 _MAX_NAME = protocol.MAX_TYPE_NAME - len(protocol.JOB_TYPE_PREFIX)
 # The attribute that the decorator sets on a function.
 _TASK = "__chatroom_task__"
-# A test expects an outside service to fail, but not in these ways.
+# These fail a test even where no other version shows that the task can succeed, as in a `Harness`.
 _MISTAKES = (AssertionError, AttributeError, ImportError, NameError, TypeError, Mismatch)
 
 _DEFINED: list[TaskFunction] = []
@@ -294,5 +294,5 @@ class _Attempt(run.Run):
 
     def _report(self, error: BaseException) -> None:
         cause = run.gravest(error)
-        if not self._host.is_test or isinstance(cause, _MISTAKES) or not isinstance(cause, Exception):
-            super()._report(error)
+        is_mistake = isinstance(cause, _MISTAKES) or not isinstance(cause, Exception)
+        self._host.report_attempt(self._task, error, is_mistake=is_mistake)

@@ -93,7 +93,7 @@ def _start(host: Host, task: Task) -> Answer:
         try:
             arguments = handler.receive(task.arguments, task.origin)
             if handler.result is not None:
-                results = (_result(handler.result, task),)
+                results = (_result(host, handler.result, task),)
         except Mismatch as error:
             return _reject(host, task, protocol.INVALID, error if error.path else error.within("arguments"))
     try:
@@ -123,13 +123,22 @@ def _is_reachable(handler: Handler, origin: str) -> bool:
     return (origin == protocol.CALLBACK) == (handler.result is not None)
 
 
-def _result(codec: Codec, task: Task) -> Result[Any]:
+def _result(host: Host, codec: Codec, task: Task) -> Result[Any]:
     if task.code != protocol.OK:
         return Result(None, code=task.code, error=task.result)
+    unknown: Unknown = {}
     try:
-        return Result(codec.decode(wire.loads(task.result, ""), {}))
+        value = codec.decode(wire.loads(task.result, ""), unknown)
     except Mismatch as error:
         raise error.within("result") from None
+    for _, extra in unknown.values() if unknown and host.is_test else ():
+        if extra.missing and (dropped := [name for name, data in extra.items() if data]):
+            warning = (
+                f"the result for {task.type}.{task.handler} has data in {dropped[0]}, which the code does not know, "
+                f"and lacks {' and '.join(extra.missing)}: if the field was renamed, keep both names for one deploy"
+            )
+            host.warn(task, warning, fails_test=False)
+    return Result(value)
 
 
 def _reject(host: Host, task: Task, code: str, error: Mismatch) -> str:

@@ -42,12 +42,13 @@ def simulate(
     jobs: int | None = None,
     call_timeout: float | timedelta | str | None = None,
     limit: Mapping[str, int | str] | None = None,
+    deny_warnings: bool = False,
 ) -> str:
     """Runs `chatroom test` on an application's file, with a number or a range of `seeds`, or on the failure `replay`.
 
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
     simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as "30d".
-    `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`.
+    `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a warning is a `Violation`.
 
     The test also uses the declarations for this application in the calling file, and in the other modules that this
     process has imported.
@@ -82,6 +83,8 @@ def simulate(
     command += [f"--limit={what}={size}" for what, size in (limit or {}).items()]
     if rollback:
         command.append("--rollback")
+    if deny_warnings:
+        command.append("--deny-warnings")
     environment = {
         **_environment(),
         EXPECTED: json.dumps(expected),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import re
 import sys
@@ -55,7 +56,7 @@ def overlooked(application: Path, type_names: Iterable[str]) -> list[Path]:
         # The test runner gets to such a file by itself.
         has_own_run = EXPECTED in os.environ and _SIMULATE.search(text)
         is_related = re.search(rf"\b(?:{names})\b", text) or not (SUITE.invariants or SUITE.at_rest)
-        if _declares(text) and is_related and not has_own_run and not loaded_from(file):
+        if _declares(text) and is_related and not has_own_run and not loaded_from(file) and _declares_itself(text):
             files.append(file)
     return files
 
@@ -152,6 +153,18 @@ def _in_test_folders(folder: Path) -> list[Path]:
 
 def _declares(text: str) -> bool:
     return "chatroom" in text and "testing" in text and bool(_DECLARATION.search(text))
+
+
+def _declares_itself(text: str) -> bool:
+    """Whether a declaration is in a file's code, and not only in a comment or a string."""
+    try:
+        tree = ast.parse(text)
+    except (SyntaxError, ValueError):
+        return True
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant):
+            node.value = ""
+    return bool(_DECLARATION.search(ast.unparse(tree)))
 
 
 def _text(file: Path) -> str:

@@ -21,13 +21,21 @@ def explain(error: BaseException) -> str:
     """Returns the message and place of an exception. An `assert` without a message is shown with its variables."""
     speaks_for_itself = isinstance(error, (AssertionError, Mismatch, NetworkUse)) and error.args
     text = message(error) if speaks_for_itself else describe(error)
-    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
-        path = frame.f_code.co_filename
-        if not path.startswith(LIBRARIES):
-            if isinstance(error, AssertionError) and not error.args:
-                text = _with_values(linecache.getline(path, line).strip(), frame)
-            return f"{text} ({os.path.basename(path)}:{line})"
+    for frame, line in _users_frames(error):
+        if isinstance(error, AssertionError) and not error.args:
+            text = _with_values(linecache.getline(frame.f_code.co_filename, line).strip(), frame)
+        return f"{text} ({place_of(error)})"
     return text
+
+
+def place_of(error: BaseException) -> str:
+    """Returns the last file and line of the user's code that an exception has passed, if there is one."""
+    return next((f"{os.path.basename(frame.f_code.co_filename)}:{line}" for frame, line in _users_frames(error)), "")
+
+
+def _users_frames(error: BaseException) -> list[tuple[FrameType, int]]:
+    frames = reversed(list(traceback.walk_tb(error.__traceback__)))
+    return [(frame, line) for frame, line in frames if not frame.f_code.co_filename.startswith(LIBRARIES)]
 
 
 def _with_values(source: str, frame: FrameType) -> str:

@@ -20,6 +20,9 @@ from ._suite import Function
 from ._versions import Version
 from ._world import Reads, World, read_state
 
+# The type in a `check` that asks only how the last task has gone.
+_NO_TYPE = "-"
+
 
 class Invariants:
     """Evaluates the invariants of one run, and counts how often."""
@@ -35,7 +38,7 @@ class Invariants:
         version = Version.active
         kind = version.code.types.get(type_name)
         if kind is None:
-            return "holds"
+            return TRAFFIC.attempt.report() if type_name == _NO_TYPE else "holds"
         unknown: Unknown = {}
         try:
             instance = read_state(kind, state, unknown)
@@ -59,7 +62,7 @@ class Invariants:
         version = Version.active
         rest = json.loads(text)
         has_two_versions = TRAFFIC.has_two_versions or bool(rest.get("own_mocks"))
-        warnings = self._warnings + SESSIONS.warnings()
+        set_aside = []
         for function in version.suite.at_rest:
             reads = Reads()
             TRAFFIC.inspected.clear()
@@ -67,14 +70,15 @@ class Invariants:
             if problem is None:
                 self._evaluations[function] += 1
             elif excuse := self._excuse(rest, reads):
-                warnings.append(f"the invariant {function.__name__} failed and was set aside, since {excuse}")
+                set_aside.append(f"the invariant {function.__name__} failed and was set aside, since {excuse}")
             else:
                 return violated(function.__name__, problem)
         declared = dict.fromkeys([*(function for _, function, _ in version.suite.invariants), *version.suite.at_rest])
         handlers = [f"{name}.{handler}" for name, kind in version.code.types.items() for handler in kind.handlers]
         summary = {
             "invariants": [(function.__name__, self._evaluations[function]) for function in declared],
-            "warnings": warnings,
+            "warnings": self._warnings + SESSIONS.warnings(),
+            "set_aside": set_aside,
             "handlers": [*handlers, *(f"task {name}" for name in version.code.tasks)],
             "mocks": self._outside.usage(),
             "fallible": [target for target, mock in version.suite.mocks.items() if version.suite.failures.get(mock)],

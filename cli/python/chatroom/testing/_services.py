@@ -11,6 +11,7 @@ import copy
 import enum
 import functools
 import inspect
+import json
 import random
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from typing import Any
@@ -19,6 +20,7 @@ from .._entities import no_io
 from .._entities.definition import is_entity
 from ._crossing import Crossing
 from ._deadline import DEADLINE, IS_REMOTE
+from ._explain import place_of
 from ._modules import is_library
 from ._suite import Function, make_failure
 from ._versions import Version
@@ -42,6 +44,26 @@ class Activity(enum.Enum):
     READING = enum.auto()
 
 
+class Attempt:
+    """The part that mocks have had in one run of a handler or task, by which the simulator judges a task's failure."""
+
+    def __init__(self, *, may_use_mocks: bool = False) -> None:
+        self.has_used_mocks = may_use_mocks
+        self.has_mock_failed = False
+        self.injected: list[BaseException] = []
+        self._place = ""
+
+    def end_with(self, error: BaseException) -> bool:
+        """Notes the exception that ends it, and returns whether that is an injected one, or was raised from one."""
+        self._place = place_of(error)
+        return any(each is error or each is error.__cause__ for each in self.injected)
+
+    def report(self) -> str:
+        """Returns the answer to a `check` of no type."""
+        mocks = "failed" if self.has_mock_failed else "used" if self.has_used_mocks else "unused"
+        return "holds\t" + json.dumps({"mocks": mocks, "place": self._place})
+
+
 class Traffic:
     """What the mocks' calls in a run have in common."""
 
@@ -52,6 +74,9 @@ class Traffic:
         self.inspected: set[Service] = set()
         # Each watched object by its id, with its service, and whether its methods are requests.
         self.objects: dict[int, tuple[object, Service, bool]] = {}
+        # Whether there is a mock whose calls can't be seen.
+        self.has_unwatched = False
+        self.attempt = Attempt()
         self._share = 0.0
         self._luck: random.Random | None = None
 
@@ -63,6 +88,7 @@ class Traffic:
     def handling(self, luck: random.Random) -> Iterator[None]:
         """A handler runs within this block."""
         self._luck = luck if luck.random() < self._share else None
+        self.attempt = Attempt(may_use_mocks=self.has_unwatched)
         self.activity = Activity.HANDLER
         try:
             yield
@@ -114,6 +140,7 @@ class Service:
             self.stand_in = self.mock()
             TRAFFIC.objects[id(self.mock)] = self.mock, self, True
             self.watch(self.stand_in, has_requests=True)
+        TRAFFIC.has_unwatched |= not self.is_watched
         if self.fails and not self.is_watched:
             raise TypeError(f"@mock({self.name!r}) has `fails`: expected a function, or a class with methods")
 
@@ -223,12 +250,14 @@ class _Request:
 
     @contextlib.contextmanager
     def _inside(self, *, is_remote: bool = False) -> Iterator[None]:
+        TRAFFIC.attempt.has_used_mocks = True
         _IS_INSIDE.set(True)
         IS_REMOTE.set(is_remote)
         try:
             yield
         except Exception as error:
             self._service.failures += self._is_counted
+            TRAFFIC.attempt.has_mock_failed = True
             if (converted := self._convert(error)) is error:
                 raise
             raise converted from None
@@ -239,7 +268,9 @@ class _Request:
     def _fail(self, *, has_had_effect: bool) -> None:
         if self._failure is not None and self._failure[1] == has_had_effect:
             moment = "after" if has_had_effect else "before"
-            raise make_failure(self._failure[0], f"the mock of {self._service.name} failed {moment} its effect")
+            failure = make_failure(self._failure[0], f"the mock of {self._service.name} failed {moment} its effect")
+            TRAFFIC.attempt.injected.append(failure)
+            raise failure
 
     def _result(self, value: object) -> Any:
         if self._is_constructor:

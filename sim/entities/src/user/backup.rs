@@ -1,9 +1,10 @@
 //! A backup as the start of a test, and the sharing of its [survey](super::survey) among threads.
 
-use super::ApplicationTest;
 use super::samples::Samples;
 use super::shapes::Outline;
+use super::summary::DryRuns;
 use super::survey::{Findings, Surveyor, Suspect};
+use super::{ApplicationTest, Summary};
 use crate::message::Address;
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::backup::saved::{SavedEntities, SavedEntity};
@@ -119,13 +120,24 @@ impl Backup {
     /// Returns sentences about what the survey has noticed, and what these seeds leave out.
     #[must_use]
     pub fn warnings(&self, seeds: Range<u64>) -> Vec<String> {
-        let notes = self.notes.iter();
-        let mut warnings = Vec::from_iter(notes.map(|note| format!("the backup says: {note}")));
-        if let Some(survey) = self.surveyed() {
-            warnings.extend(survey.findings.warnings(self.count));
-            warnings.extend(survey.samples.shortfall(seeds));
+        let mut summary = Summary::default();
+        self.add_findings(seeds, &mut summary);
+        [summary.notes(), summary.warnings()].concat()
+    }
+
+    /// Adds [those sentences](Self::warnings) to a summary, each as a warning or as a note.
+    pub fn add_findings(&self, seeds: Range<u64>, summary: &mut Summary) {
+        for note in &self.notes {
+            summary.note(format!("the backup says: {note}"));
         }
-        warnings
+        if let Some(survey) = self.surveyed() {
+            survey.findings.add_to(summary, self.count);
+            summary.notes.extend(survey.samples.shortfall(seeds));
+        }
+    }
+
+    pub(super) fn dry_runs(&self) -> Option<&DryRuns> {
+        Some(&self.surveyed()?.findings.runs)
     }
 
     pub(crate) const fn entities(&self) -> &SavedEntities {

@@ -1,7 +1,7 @@
 //! Which declarations a test has used, so that a pass without any does not look like a proof.
 
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a worker reports of the application's declarations.
 #[derive(Clone, Debug, Default)]
@@ -11,6 +11,8 @@ pub struct Coverage {
     pub invariants: Vec<(String, u64)>,
     /// Sentences about declarations that the test does not use.
     pub warnings: Vec<String>,
+    /// Sentences about invariants that have failed, and could not know better.
+    pub(super) set_aside: BTreeSet<String>,
     /// All handlers and tasks, if the worker names them.
     pub(super) handlers: Option<Vec<String>>,
     /// How often each mock that may fail was called, and how often it failed.
@@ -35,6 +37,7 @@ impl Coverage {
         let mut coverage = Self {
             invariants: serde_json::from_value(field("invariants")).ok()?,
             warnings: serde_json::from_value(field("warnings")).ok()?,
+            set_aside: serde_json::from_value(field("set_aside")).unwrap_or_default(),
             handlers: serde_json::from_value(field("handlers")).ok(),
             mocks: BTreeMap::new(),
             fallible: serde_json::from_value(field("fallible")).unwrap_or_default(),
@@ -57,6 +60,7 @@ impl Coverage {
         for (name, counts) in other.mocks {
             self.count_mock(name, counts);
         }
+        self.set_aside.extend(other.set_aside);
         self.warnings.extend(other.warnings);
         self.warnings.sort_unstable();
         self.warnings.dedup();

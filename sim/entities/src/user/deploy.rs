@@ -88,7 +88,7 @@ pub(super) fn without_overlaps(plan: &Plan, earliest: u64) -> Plan {
 }
 
 impl ApplicationTest {
-    /// Returns whether the old version fails in that way without the deploy, and then warns of it.
+    /// Returns whether the old version fails in that way without the deploy, and then notes that.
     pub(super) fn is_old_fault(&mut self, found: &Counterexample) -> io::Result<bool> {
         let Counterexample { plan, property, .. } = found;
         if !Rollout::new(plan).has_old || [SERVABLE, NO_NETWORK].contains(&&**property) {
@@ -116,7 +116,7 @@ impl ApplicationTest {
             }
         };
         if let Some(own) = &own {
-            self.warn(format!(
+            self.note(format!(
                 "the old code violates {own} by itself, so the runs in which it does could not judge the deploy"
             ));
         }

@@ -272,8 +272,8 @@ impl ApplicationTest {
         few.flatten().cloned().collect()
     }
 
-    /// Warns if a run has passed without its entities being checked at rest.
-    pub(super) fn warn_of_gaps(&mut self, Outcome { history, .. }: &Outcome) {
+    /// Notes if a run has passed without its entities being checked at rest.
+    pub(super) fn note_gaps(&mut self, Outcome { history, .. }: &Outcome) {
         let past = &history.past;
         let reason = if past.entities.values().any(|saved| saved.is_incomplete) {
             "an entity waits for an agent, or has more work or data than they have taken"
@@ -287,7 +287,7 @@ impl ApplicationTest {
         } else {
             "they reach entities that are stuck, too large or too many"
         };
-        self.warn(format!(
+        self.note(format!(
             "some runs were not checked at rest, since {reason}"
         ));
     }

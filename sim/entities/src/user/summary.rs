@@ -1,4 +1,7 @@
 //! What the runs of a test have covered and what not, so that a pass can be judged.
+//!
+//! A *warning* says that something may be wrong, and the user can end it. What a correct program
+//! can't avoid, or a deploy does not change, is a *note*.
 
 use super::columns::wrap;
 use super::overflow::Growth;
@@ -33,7 +36,38 @@ pub struct Summary {
     backup: Option<(Arc<Backup>, Duration)>,
     sampled: BTreeSet<Address>,
     pub(super) warnings: BTreeSet<String>,
+    /// One warning for each function and place at which tasks have failed.
+    task_warnings: BTreeMap<(String, String), String>,
+    pub(super) notes: BTreeSet<String>,
     pub(super) growth: Growth,
+}
+
+/// The runs of handlers and tasks in the survey of a backup.
+#[derive(Default)]
+pub(super) struct DryRuns {
+    old: usize,
+    new: usize,
+    endings: BTreeMap<String, BTreeSet<Ending>>,
+}
+
+impl DryRuns {
+    pub(super) fn count(&mut self, code: Code, task: &Task, answer: &Answer) {
+        if code == Code::Old {
+            self.old += 1;
+        } else {
+            self.new += 1;
+            let endings = self.endings.entry(name(task)).or_default();
+            endings.insert(Ending::of_answer(Some(answer)));
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.old += other.old;
+        self.new += other.new;
+        for (name, endings) in other.endings {
+            self.endings.entry(name).or_default().extend(endings);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +109,19 @@ impl ApplicationTest {
         summary
             .warnings
             .extend(self.worker.warnings.iter().cloned());
+        summary.notes.extend(self.worker.notes.iter().cloned());
+        for (name, endings) in self
+            .backup
+            .iter()
+            .filter_map(|backup| backup.dry_runs())
+            .flat_map(|runs| &runs.endings)
+        {
+            summary
+                .endings
+                .entry(name.clone())
+                .or_default()
+                .extend(endings);
+        }
         summary.backup = self.backup.clone().map(|backup| (backup, self.horizon));
         if self.worker.has_old() {
             summary.old_runs.get_or_insert(0);
@@ -153,6 +200,10 @@ impl Summary {
         self.backup = other.backup;
         self.sampled.extend(other.sampled);
         self.warnings.extend(other.warnings);
+        for (place, warning) in other.task_warnings {
+            self.warn_of_task(place, warning);
+        }
+        self.notes.extend(other.notes);
         self.growth.merge(other.growth);
         self.cover(other.coverage);
     }
@@ -162,17 +213,47 @@ impl Summary {
         self.warnings.insert(warning);
     }
 
-    /// Returns sentences about what the runs have not judged, although the user may think so.
+    /// Keeps the first warning in the alphabet, which does not depend on the order of the seeds.
+    pub(super) fn warn_of_task(&mut self, place: (String, String), warning: String) {
+        if self
+            .task_warnings
+            .get(&place)
+            .is_none_or(|known| warning < *known)
+        {
+            self.task_warnings.insert(place, warning);
+        }
+    }
+
+    /// Adds a sentence to the [notes](Self::notes).
+    pub fn note(&mut self, note: String) {
+        self.notes.insert(note);
+    }
+
+    /// Returns sentences about what the runs have not judged, through no fault of the new code.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if let Some(coverage) = &self.coverage {
+            if coverage.invariants.is_empty() {
+                notes.push(
+                    "found no invariant, so only the built-in properties were checked".into(),
+                );
+            }
+            // In a deploy, some seeds begin empty or have only the new code, and judge them.
+            if self.old_runs.is_some() {
+                notes.extend(coverage.set_aside.iter().cloned());
+            }
+        }
+        notes.extend(self.notes.iter().cloned());
+        notes
+    }
+
+    /// Returns sentences about what may be wrong, and is up to the user.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(coverage) = &self.coverage {
-            if coverage.invariants.is_empty() {
-                warnings.push(
-                    "found no invariant, so only the built-in properties were checked".into(),
-                );
-            }
-            // In a rehearsal it may also have been set aside, which has a warning of its own.
+            // In a rehearsal it may also have been set aside, which has a sentence of its own.
             let is_rehearsal = self.old_runs.is_some() || !self.sampled.is_empty();
             let why = if is_rehearsal {
                 ""
@@ -183,6 +264,9 @@ impl Summary {
                 warnings.push(format!("the invariant {name} was never evaluated{why}"));
             }
             warnings.extend_from_slice(&coverage.warnings);
+            if self.old_runs.is_none() {
+                warnings.extend(coverage.set_aside.iter().cloned());
+            }
         }
         if self.has_rested == Some(false) {
             warnings.push(format!(
@@ -191,7 +275,22 @@ impl Summary {
             ));
         }
         warnings.extend(self.warnings.iter().cloned());
+        warnings.extend(self.task_warnings.values().cloned());
         warnings
+    }
+
+    /// Returns how many runs the old and the new version have had, with those of the survey.
+    fn runs(&self) -> (usize, usize) {
+        let old = self.old_runs.unwrap_or_default();
+        let new = self.totals.runs - old;
+        match self
+            .backup
+            .as_ref()
+            .and_then(|(backup, _)| backup.dry_runs())
+        {
+            Some(surveyed) => (old + surveyed.old, new + surveyed.new),
+            None => (old, new),
+        }
     }
 
     const fn place(&self) -> &'static str {
@@ -209,9 +308,10 @@ impl Summary {
         let Totals {
             calls,
             errors,
-            runs,
             repeats,
+            ..
         } = self.totals;
+        let (old, new) = self.runs();
         let others = match errors - self.refusals {
             0 => String::new(),
             others => format!(", {}", counted(others as u64, "other error")),
@@ -220,7 +320,7 @@ impl Summary {
             "{} ({} refused{others}), {} ({repeats} repeated)",
             counted(calls as u64, "call"),
             self.refusals,
-            counted(runs as u64, "handler run"),
+            counted((old + new) as u64, "handler run"),
         );
         let mut lines = vec![wrap(
             "no violation in ",
@@ -233,6 +333,11 @@ impl Summary {
                 .map(|fact| wrap("  ", fact, columns)),
         );
         lines.extend(
+            self.notes()
+                .iter()
+                .map(|text| wrap("note: ", text, columns)),
+        );
+        lines.extend(
             self.warnings()
                 .iter()
                 .map(|text| wrap("warning: ", text, columns)),
@@ -242,8 +347,8 @@ impl Summary {
 
     fn facts(&self, is_python: bool) -> Vec<String> {
         let mut facts = Vec::new();
-        if let Some(old) = self.old_runs {
-            let new = self.totals.runs - old;
+        if self.old_runs.is_some() {
+            let (old, new) = self.runs();
             facts.push(format!(
                 "the old code had {old} of these runs, and the new code {new}"
             ));

@@ -3,7 +3,7 @@
 //! The new code reads each state and checks its invariants, and each piece of pending work gets a
 //! [dry run](dry_run). That yields the [shapes](super::shapes) from which seeds are sampled, and a
 //! few *suspects*. A dry run is only a guess at what will happen, so a simulation confirms them.
-//! What the old code can't do either is no fault of the deploy, and gets a warning.
+//! What the old code can't do either is no fault of the deploy, and gets a note.
 
 mod dry_run;
 mod findings;
@@ -148,8 +148,9 @@ impl<'a> Surveyor<'a> {
     /// Judges an entity whose type the new code lacks. One at rest may be given up on purpose.
     fn examine_homeless(&mut self, entity: SavedEntity<'_>, work: &Work<'_>) {
         let SavedEntity { kind, .. } = entity;
+        let is_old = self.worker.has_old() && !self.has_type(Code::Old, kind);
         let harm = match &self.added_type {
-            _ if self.worker.has_old() && !self.has_type(Code::Old, kind) => None,
+            _ if is_old => None,
             Some(added) => Some(format!(
                 "the data of {entity:?} is out of reach: it does not move to {added}"
             )),
@@ -162,7 +163,9 @@ impl<'a> Surveyor<'a> {
                 self.findings
                     .convict(entity, Failure::new(SERVABLE, &reason));
             }
-            None => self.findings.excuse(entity, Concern::UnknownType, ""),
+            None => self
+                .findings
+                .excuse(entity, Concern::UnknownType { is_old }, ""),
         }
     }
 
@@ -171,11 +174,20 @@ impl<'a> Surveyor<'a> {
             let size = format!("{} KiB", entity.state.len() >> 10);
             self.findings.note(entity, Concern::Large, &size);
         }
-        let declared = self.worker.maps(Code::New, entity.kind);
         for (name, _) in entity.maps() {
-            if !declared.iter().any(|own| own == name) {
-                self.findings
-                    .note(entity, Concern::UnknownMap(name.into()), "");
+            let lacks = |code| {
+                !self
+                    .worker
+                    .maps(code, entity.kind)
+                    .iter()
+                    .any(|own| own == name)
+            };
+            if lacks(Code::New) {
+                let concern = Concern::UnknownMap {
+                    name: name.into(),
+                    is_old: self.worker.has_old() && lacks(Code::Old),
+                };
+                self.findings.note(entity, concern, "");
             }
         }
         let mut shape = self.backup.outline().shape(entity, work);
@@ -184,6 +196,13 @@ impl<'a> Surveyor<'a> {
             self.findings.census.add(entity.kind, entity.key, &shape);
         }
         Ok(())
+    }
+
+    /// Keeps the warnings in a version's answer to `check`.
+    fn keep_warnings(&mut self, code: Code, answer: &str) {
+        if let (Code::New, Some(report)) = (code, answer.strip_prefix("holds\t")) {
+            self.findings.reported.extend(state_warnings(report));
+        }
     }
 
     /// Returns how long a `check` may take. One with a large map takes its time.
@@ -230,8 +249,7 @@ impl<'a> Surveyor<'a> {
                 match is_sent.then(|| answers.next()).flatten() {
                     None => failures.push(None),
                     Some(Ok(answer)) => {
-                        let report = answer.strip_prefix("holds\t").unwrap_or_default();
-                        self.findings.reported.extend(state_warnings(report));
+                        self.keep_warnings(code, &answer);
                         failures.push(verdict(&answer));
                     }
                     Some(Err(violation)) => {

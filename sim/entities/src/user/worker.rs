@@ -4,6 +4,7 @@
 use super::coverage::state_warnings;
 use super::limits::Limits;
 use super::process::{Greeting, Process, Spawn, unexpected};
+use super::tasks::{FailedAttempt, TaskCall};
 use super::workload::{Begun, MAX_STEPS, generate};
 use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
@@ -55,12 +56,14 @@ pub(super) struct Run {
     /// Whether the new version has checked it at rest.
     pub(super) has_rested: bool,
     /// The version of the last handler or task, and all that have had one.
-    running: Code,
+    pub(super) running: Code,
     have_run: BTreeSet<Code>,
     /// The entities with very many items that each version has checked.
     huge: BTreeSet<(Code, Address)>,
     /// The handlers and tasks that have failed, in order.
     pub(super) failures: Vec<(Code, String)>,
+    /// An attempt of each task that has failed in the new version.
+    pub(super) failed_attempts: BTreeMap<TaskCall, FailedAttempt>,
     pub(super) sessions: Vec<Begun>,
     /// What the worker has answered for the further calls of the last task.
     further: Further,
@@ -77,8 +80,11 @@ pub(super) struct Worker {
     setup: Vec<(String, String)>,
     /// What the worker has said of this run's invariants.
     pub(super) coverage: Option<Coverage>,
-    /// Sentences about what the runs could not judge.
+    /// The sentences for the [summary](super::Summary).
     pub(super) warnings: BTreeSet<String>,
+    pub(super) notes: BTreeSet<String>,
+    /// The tasks whose failure is a violation in the runs of the current plan.
+    pub(super) broken_tasks: BTreeSet<TaskCall>,
     /// The version that clients and servers know, and what it declares to them.
     pub(super) serving: Code,
     declarations: Vec<String>,
@@ -101,6 +107,8 @@ impl Worker {
             setup: Vec::new(),
             coverage: None,
             warnings: BTreeSet::new(),
+            notes: BTreeSet::new(),
+            broken_tasks: BTreeSet::new(),
             serving: Code::New,
             declarations: Vec::new(),
             run: Run::default(),
@@ -275,8 +283,8 @@ impl Worker {
                 if violation.text.starts_with(NO_NETWORK) {
                     return Err(violation);
                 }
-                let warning = format!("the old code raises an exception by itself, in {name}");
-                self.warnings.insert(warning);
+                let note = format!("the old code raises an exception by itself, in {name}");
+                self.notes.insert(note);
             }
             self.run.failures.push((self.run.running, name));
         }
@@ -329,7 +337,9 @@ impl Worker {
         match fields(&answer) {
             ["holds", report, _] => {
                 self.coverage = Coverage::parse(report).filter(|_| code == Code::New);
-                self.warnings.extend(state_warnings(report));
+                if code == Code::New {
+                    self.warnings.extend(state_warnings(report));
+                }
                 Ok(())
             }
             ["violated", name, reason] => violated(INVARIANT, format!("{name}\t{reason}")),
@@ -430,6 +440,10 @@ impl Application for Worker {
                 format!("the worker answered {attempt} with {answer:?}: expected only `return`"),
             ),
         }
+    }
+
+    fn attempted(&mut self, attempt: &Attempt, date: u64) -> Checked {
+        self.note_attempt(attempt, date)
     }
 
     fn is_unservable(&mut self, reason: &str) -> Checked<bool> {

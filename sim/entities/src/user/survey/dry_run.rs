@@ -9,7 +9,8 @@ use crate::message::{Reply, Task, tagged};
 use crate::read::Read;
 use crate::rollout::Code;
 use crate::user::shapes::Shape;
-use crate::user::worker::{CHECK_NOTHING, SERVABLE};
+use crate::user::tasks::Cause;
+use crate::user::worker::{CHECK_NOTHING, NO_EXCEPTION, SERVABLE};
 use chatroom_agents::backup::saved::{Due, SavedEntity, Waiter, Work};
 use chatroom_entity_protocol::job::{Attempt, JOB_TYPE_PREFIX};
 use chatroom_entity_protocol::{
@@ -41,6 +42,8 @@ pub(super) struct Trial<'a> {
 
 pub(super) enum Ending {
     Done(Answer),
+    /// A job's function has raised this exception, although no mock has failed.
+    Raised(Answer, String),
     /// The handler has asked for a retry, or the worker has not told why it must wait.
     Postponed(String),
     /// The code lacks the handler, or can't read its arguments.
@@ -51,7 +54,7 @@ pub(super) enum Ending {
 impl Ending {
     pub(super) fn effects(&self) -> &[Effect] {
         match self {
-            Self::Done(answer) => answer.effects(),
+            Self::Done(answer) | Self::Raised(answer, _) => answer.effects(),
             Self::Postponed(_) | Self::Unservable(_) | Self::Failed(_) => &[],
         }
     }
@@ -77,6 +80,7 @@ impl Ending {
     pub(super) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Failed(own), Self::Failed(other)) => own.property == other.property,
+            (Self::Raised(..), Self::Raised(..)) => self.reply() == other.reply(),
             (Self::Postponed(_), Self::Unservable(_)) => true,
             _ => discriminant(self) == discriminant(other),
         }
@@ -280,6 +284,7 @@ impl Surveyor<'_> {
             Ending::Postponed(reason) | Ending::Unservable(reason) => {
                 Failure::new(SERVABLE, reason)
             }
+            Ending::Raised(_, exception) => Failure::new(NO_EXCEPTION, exception),
             // The callback may never get such a result.
             Ending::Failed(_) if trial.origin == Origin::Callback(UNFORESEEN) => return Ok(new),
             Ending::Failed(failure) => failure.clone(),
@@ -377,6 +382,7 @@ impl Surveyor<'_> {
             Ok((_, answer)) => answer,
             Err(violation) => return Ending::Failed(violation.into()),
         };
+        self.findings.runs.count(code, &task, &answer);
         let request = match (version_after(entity, &answer), answer.effects()) {
             (Some(version), _) => self
                 .worker
@@ -387,10 +393,20 @@ impl Surveyor<'_> {
         };
         let timeout = self.timeout_for(&request);
         let process = self.worker.process(code);
-        let failure = match process.exchange(&request, timeout, "checking invariants") {
-            Ok(checked) => verdict(&checked),
+        let checked = match process.exchange(&request, timeout, "checking invariants") {
+            Ok(checked) => checked,
             Err(violation) => return Ending::Failed(violation.into()),
         };
+        self.keep_warnings(code, &checked);
+        let failure = verdict(&checked);
+        if let (Origin::Job(_), [Effect::Return(reply)], None) =
+            (trial.origin, answer.effects(), &failure)
+        {
+            let cause = Cause::parse(&checked, reply);
+            if cause.is_own() {
+                return Ending::Raised(answer, cause.exception);
+            }
+        }
         match (answer, failure) {
             (Answer::Again(reason), None) => Ending::Postponed(reason),
             (Answer::Again(reason), Some(_)) => Ending::Unservable(reason),

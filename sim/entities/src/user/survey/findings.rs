@@ -4,6 +4,7 @@ use crate::directive::ClientCall;
 use crate::message::{Address, excerpt};
 use crate::user::past::address;
 use crate::user::samples::Census;
+use crate::user::summary::{DryRuns, Summary};
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +95,7 @@ struct Group {
     last: String,
 }
 
-/// A reason to warn of some entities.
+/// A reason to mention some entities.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Concern {
     Stuck,
@@ -104,8 +105,14 @@ pub(super) enum Concern {
     OldPostpones(String),
     /// The new code fails at this handler, which runs only after the horizon.
     FailsLater(String),
-    UnknownType,
-    UnknownMap(String),
+    /// `is_old` says that the old code lacks it too.
+    UnknownType {
+        is_old: bool,
+    },
+    UnknownMap {
+        name: String,
+        is_old: bool,
+    },
     /// A stored field that the new code does not know, and one that it has added.
     Renamed(String, String),
     Large,
@@ -124,6 +131,7 @@ pub(in crate::user) struct Findings {
     /// How many entities were surveyed, and how many pieces of pending work they have.
     pub(super) surveyed: usize,
     pub(in crate::user) work: usize,
+    pub(in crate::user) runs: DryRuns,
     groups: BTreeMap<Likeness, Group>,
     /// By the type, and what is the matter.
     concerns: BTreeMap<(String, Concern), Tally>,
@@ -207,7 +215,7 @@ impl Findings {
         }
     }
 
-    /// Warns of an entity, and keeps it out of the runs.
+    /// Mentions an entity, and keeps it out of the runs.
     pub(super) fn excuse(&mut self, entity: SavedEntity<'_>, concern: Concern, detail: &str) {
         self.note(entity, concern, detail);
         let keys = self.excused.entry(entity.kind.into()).or_default();
@@ -218,6 +226,7 @@ impl Findings {
         self.census.merge(later.census);
         self.surveyed += later.surveyed;
         self.work += later.work;
+        self.runs.merge(later.runs);
         self.reported.extend(later.reported);
         self.convictions += later.convictions;
         self.lost_workers += later.lost_workers;
@@ -252,18 +261,21 @@ impl Findings {
         suspects
     }
 
-    pub(in crate::user) fn warnings(&self, total: usize) -> Vec<String> {
-        let concerns = self.concerns.iter();
-        let mut warnings =
-            Vec::from_iter(concerns.map(|((_, concern), tally)| concern.tell(tally)));
-        warnings.extend(self.reported.iter().cloned());
+    pub(in crate::user) fn add_to(&self, summary: &mut Summary, total: usize) {
+        for ((_, concern), tally) in &self.concerns {
+            if concern.may_come_from_deploy() {
+                summary.warn(concern.tell(tally));
+            } else {
+                summary.note(concern.tell(tally));
+            }
+        }
+        summary.warnings.extend(self.reported.iter().cloned());
         if self.surveyed < total {
             let surveyed = self.surveyed;
-            warnings.push(format!(
+            summary.warn(format!(
                 "only {surveyed} of the backup's {total} entities were looked at, since too many had failed"
             ));
         }
-        warnings
     }
 }
 
@@ -276,6 +288,14 @@ impl Group {
 }
 
 impl Concern {
+    const fn may_come_from_deploy(&self) -> bool {
+        match self {
+            Self::Stuck | Self::OldFails(_) | Self::OldPostpones(_) | Self::Large => false,
+            Self::UnknownType { is_old } | Self::UnknownMap { is_old, .. } => !*is_old,
+            Self::FailsLater(_) | Self::Renamed(..) => true,
+        }
+    }
+
     fn tell(&self, tally: &Tally) -> String {
         let Tally { first, detail, .. } = tally;
         let kind = &first.kind;
@@ -296,8 +316,10 @@ impl Concern {
             Self::FailsLater(handler) => {
                 format!("{handler} of {who} is due after the horizon, and may fail then: {detail}")
             }
-            Self::UnknownType => format!("the code has no type {kind}, so it can't reach {who}"),
-            Self::UnknownMap(map) => {
+            Self::UnknownType { .. } => {
+                format!("the code has no type {kind}, so it can't reach {who}")
+            }
+            Self::UnknownMap { name: map, .. } => {
                 format!("the code has no map {kind}.{map}, so it can't reach those items of {who}")
             }
             Self::Renamed(stored, added) => format!(

@@ -1,0 +1,111 @@
+//! Notices a field of a map's values that may have been renamed: a stored object has a field that
+//! the code ignores, and lacks one that it writes.
+//!
+//! Only a map's methods know the type of its values, so a map is looked at from the first time in a
+//! run that a handler uses it.
+
+use crate::Value;
+use crate::json::Json;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Reads an item as its type, and writes it again.
+type RoundTrip = fn(&Json) -> Option<Json>;
+
+thread_local! {
+    /// The maps that the running handler has used, by field. `None` outside a simulation.
+    static USED: RefCell<Option<BTreeMap<String, RoundTrip>>> = const { RefCell::new(None) };
+}
+
+/// Notes that a handler uses the map in `field`.
+pub(crate) fn note_map<V: Serialize + DeserializeOwned>(field: &str) {
+    USED.with_borrow_mut(|used| {
+        if let Some(used) = used {
+            used.insert(field.to_owned(), |item| {
+                Json::of("the item", item.read::<V>(|_| {}).ok()?).ok()
+            });
+        }
+    });
+}
+
+/// Finds the warnings of one run.
+#[derive(Default)]
+pub(super) struct Renames {
+    /// By entity type and field.
+    maps: BTreeMap<String, BTreeMap<String, RoundTrip>>,
+}
+
+impl Renames {
+    /// Runs a handler of an entity type, and learns the maps that it uses.
+    pub(super) fn watch<T>(&mut self, entity_type: &str, handler: impl FnOnce() -> T) -> T {
+        USED.set(Some(BTreeMap::new()));
+        let result = handler();
+        if let Some(used) = USED.take().filter(|used| !used.is_empty()) {
+            let maps = self.maps.entry(entity_type.to_owned()).or_default();
+            maps.extend(used);
+        }
+        result
+    }
+
+    pub(super) fn knows(&self, entity_type: &str) -> bool {
+        self.maps.contains_key(entity_type)
+    }
+
+    /// Returns the warnings for a state that has each of its maps as an object.
+    pub(super) fn warnings(&self, entity_type: &str, state: &Json) -> BTreeSet<String> {
+        let mut warnings = BTreeSet::new();
+        for (map, round_trip) in self.maps.get(entity_type).into_iter().flatten() {
+            for item in state.field(map).children() {
+                let Some(known) = round_trip(item) else {
+                    warnings.insert(format!(
+                        "the code can't read a stored item of {entity_type}.{map}: a call that needs it would wait"
+                    ));
+                    continue;
+                };
+                compare(
+                    &item.to_value(),
+                    &known.to_value(),
+                    &mut |field, missing| {
+                        warnings.insert(format!(
+                        "an item of {entity_type}.{map} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, give it a serde alias"
+                    ));
+                    },
+                );
+            }
+        }
+        warnings
+    }
+}
+
+/// Reports each field whose data is lost, with the fields that its object lacks.
+fn compare(stored: &Value, known: &Value, report: &mut dyn FnMut(&str, &str)) {
+    match (stored, known) {
+        (Value::Object(stored), Value::Object(known)) => {
+            let names = known.keys().map(String::as_str);
+            let missing: Vec<_> = names.filter(|name| !stored.contains_key(*name)).collect();
+            for (name, value) in stored {
+                if let Some(known) = known.get(name) {
+                    compare(value, known, report);
+                    continue;
+                }
+                // An alias has moved it.
+                let is_moved = missing.iter().any(|name| known[*name] == *value);
+                if has_data(value) && !missing.is_empty() && !is_moved {
+                    report(name, &missing.join(" and "));
+                }
+            }
+        }
+        (Value::Array(stored), Value::Array(known)) => {
+            for (stored, known) in stored.iter().zip(known) {
+                compare(stored, known, report);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn has_data(value: &Value) -> bool {
+    !["null", "false", "0", "0.0", "\"\"", "[]", "{}"].contains(&&*value.to_string())
+}

@@ -1,0 +1,280 @@
+//! Decides whether a task that has failed in the new code is broken.
+//!
+//! Tasks have attempts because outside services fail, and a task may raise any exception on
+//! purpose. So a failure alone says nothing. After a run that passes, each task that has failed is
+//! tried again by itself. It is *broken* if it never gets through, although there is evidence that
+//! it should: the old code gets it through or, without old code, it waits in the backup, has never
+//! failed there, and needs no mock. The plan then runs again, and that task's failure is a
+//! violation. Any other failure that neither a mock nor the old code accounts for gets a warning.
+
+use super::ApplicationTest;
+use super::worker::{CHECK_NOTHING, INVARIANT, NO_EXCEPTION, Worker};
+use crate::effect::Effect;
+use crate::history::{Attempt, History};
+use crate::message::{Reply, Task, fields};
+use crate::read::Read;
+use crate::rollout::Code;
+use crate::{Checked, violated};
+use chatroom_sim::plan::Plan;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io;
+use std::rc::Rc;
+
+/// How often a task is tried by itself, so that one which only has bad luck gets through.
+const TRIES: usize = 30;
+
+/// What identifies a task in another run of its plan, where it may have another id.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TaskCall {
+    function: String,
+    owner: String,
+    arguments: String,
+}
+
+impl TaskCall {
+    fn of(attempt: &Attempt) -> Self {
+        Self {
+            function: attempt.task.call.target.handler.clone(),
+            owner: attempt.offer.owner.clone(),
+            arguments: attempt.task.call.arguments.clone(),
+        }
+    }
+}
+
+/// The part that mocks have had in an attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mocks {
+    Unused,
+    /// They have answered, perhaps with an error's status.
+    Used,
+    /// One has raised an exception or may have been too slow, or the worker does not tell.
+    Failed,
+}
+
+/// A worker's account of an attempt that has failed.
+pub(super) struct Cause {
+    mocks: Mocks,
+    pub(super) exception: String,
+    place: String,
+}
+
+impl Cause {
+    /// Reads the answer to the `check` after an attempt.
+    pub(super) fn parse(answer: &str, reply: &Reply) -> Self {
+        let [_, report] = fields(answer);
+        let report: Value = serde_json::from_str(report).unwrap_or_default();
+        let mocks = match report["mocks"].as_str().filter(|_| reply.code == "failed") {
+            Some("unused") => Mocks::Unused,
+            Some("used") => Mocks::Used,
+            Some(_) | None => Mocks::Failed,
+        };
+        let place = report["place"].as_str().unwrap_or_default();
+        Self {
+            mocks,
+            exception: match place {
+                "" => reply.value.clone(),
+                place => format!("{} ({place})", reply.value),
+            },
+            place: place.into(),
+        }
+    }
+
+    /// Returns whether the task has failed although no mock has.
+    pub(super) fn is_own(&self) -> bool {
+        self.mocks != Mocks::Failed
+    }
+}
+
+pub(super) struct FailedAttempt {
+    task: Task,
+    date: u64,
+    reply: Reply,
+    cause: Cause,
+}
+
+/// How a task has ended when it was tried by itself.
+#[derive(Default)]
+struct Tries {
+    has_passed: bool,
+    /// The reasons of the failures that no mock has caused.
+    failures: BTreeSet<String>,
+}
+
+fn has_passed(reply: &Reply) -> bool {
+    reply.is_ok() || reply.code == "refused"
+}
+
+fn has_failed(reply: &Reply) -> bool {
+    ["failed", "timeout"].contains(&&*reply.code)
+}
+
+impl Worker {
+    /// Notes an attempt that has failed in the new code. Fails if its task is known to be broken.
+    pub(super) fn note_attempt(&mut self, attempt: &Attempt, date: u64) -> Checked {
+        let Some(reply) = attempt.answer.as_ref().filter(|reply| has_failed(reply)) else {
+            return Ok(());
+        };
+        if self.run.running == Code::Old {
+            return Ok(());
+        }
+        let cause = self.ask_for_cause(Code::New, reply)?;
+        let call = TaskCall::of(attempt);
+        if cause.is_own() && self.broken_tasks.contains(&call) {
+            let TaskCall {
+                function, owner, ..
+            } = call;
+            let contrast = if self.has_old() {
+                ", but not in the old code"
+            } else {
+                ""
+            };
+            let exception = cause.exception;
+            return violated(
+                NO_EXCEPTION,
+                format!("the task {function} of {owner:?} always fails{contrast}: {exception}"),
+            );
+        }
+        let failed = &mut self.run.failed_attempts;
+        if cause.is_own() || !failed.contains_key(&call) {
+            let attempt = FailedAttempt {
+                task: attempt.task.clone(),
+                date,
+                reply: reply.clone(),
+                cause,
+            };
+            failed.insert(call, attempt);
+        }
+        Ok(())
+    }
+
+    /// Asks a version why its last attempt has failed.
+    fn ask_for_cause(&mut self, code: Code, reply: &Reply) -> Checked<Cause> {
+        let timeout = self.timeout;
+        let process = self.process(code);
+        let answer = process.exchange(CHECK_NOTHING, timeout, "explaining a task's failure")?;
+        match fields(&answer) {
+            ["violated", name, reason] => violated(INVARIANT, format!("{name}\t{reason}")),
+            _ => Ok(Cause::parse(&answer, reply)),
+        }
+    }
+
+    /// Repeats an attempt with new mocks. Both versions have the same luck in this.
+    fn try_alone(&mut self, code: Code, failed: &FailedAttempt, seed: u64) -> io::Result<Tries> {
+        self.reset(seed)?;
+        let mut tries = Tries::default();
+        let no_data = |read: &Read| read.data(&Rc::default(), &[]);
+        for _ in 0..TRIES {
+            // Of the new code it matters only whether it gets through.
+            if code == Code::New && tries.has_passed {
+                break;
+            }
+            let Ok((_, answer)) = self.converse(code, &failed.task, failed.date, &no_data) else {
+                break;
+            };
+            let [Effect::Return(reply)] = answer.effects() else {
+                continue;
+            };
+            if has_passed(reply) {
+                tries.has_passed = true;
+            } else if self
+                .ask_for_cause(code, reply)
+                .is_ok_and(|cause| cause.is_own())
+            {
+                tries.failures.insert(reply.value.clone());
+            }
+        }
+        Ok(tries)
+    }
+}
+
+impl ApplicationTest {
+    /// Judges the tasks that have failed in the last run, which has come to its end. Returns whether it has
+    /// found a further one broken.
+    pub(super) fn judge_tasks(&mut self, plan: &Plan, history: &History) -> io::Result<bool> {
+        let mut failed = std::mem::take(&mut self.worker.run.failed_attempts);
+        failed.retain(|call, failed| {
+            let attempts = history.attempts_with(&failed.task.id);
+            let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
+            // Only the old code can show that a mock need not fail.
+            let is_doubtful =
+                failed.cause.is_own() || self.worker.has_old() && !answers.any(has_passed);
+            is_doubtful && !self.worker.broken_tasks.contains(call)
+        });
+        let mut control = Vec::new();
+        if self.worker.has_old() && failed.values().any(|failed| failed.cause.is_own()) {
+            control = self.run_as(plan, true)?.history.attempts;
+        }
+        for (call, failed) in failed {
+            let is_broken = if self.worker.has_old() {
+                self.compare_with_old(&call, &failed, &control, plan.seed)?
+            } else {
+                self.warn_of_task(&call, &failed.cause);
+                // A mock knows nothing of the past, so it may rightly reject a real task.
+                failed.cause.mocks == Mocks::Unused
+                    && history.past.has_untried_job(&call.owner, &failed.task)
+                    && !self.gets_through(&failed, history, plan.seed)?
+            };
+            if is_broken {
+                self.worker.broken_tasks.insert(call);
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn gets_through(
+        &mut self,
+        failed: &FailedAttempt,
+        history: &History,
+        seed: u64,
+    ) -> io::Result<bool> {
+        let attempts = history.attempts_with(&failed.task.id);
+        let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
+        Ok(answers.any(has_passed) || self.worker.try_alone(Code::New, failed, seed)?.has_passed)
+    }
+
+    /// Returns whether the new code has broken a task, or else warns if it may have. `control` has
+    /// the attempts of the same plan without the deploy.
+    fn compare_with_old(
+        &mut self,
+        call: &TaskCall,
+        failed: &FailedAttempt,
+        control: &[Attempt],
+        seed: u64,
+    ) -> io::Result<bool> {
+        let is_same_call = |attempt: &Attempt| TaskCall::of(attempt) == *call;
+        let fails_alike = |attempt: &Attempt| {
+            attempt.task.call.target.handler == call.function
+                && attempt.answer.as_ref() == Some(&failed.reply)
+        };
+        if (control.iter()).any(|attempt| is_same_call(attempt) && fails_alike(attempt)) {
+            return Ok(false);
+        }
+        let new = self.worker.try_alone(Code::New, failed, seed)?;
+        if new.has_passed && !failed.cause.is_own() {
+            return Ok(false);
+        }
+        let old = self.worker.try_alone(Code::Old, failed, seed)?;
+        let is_worse = old.has_passed && !new.has_passed;
+        // The old code may fail on the same arguments, and yet never start the task with them.
+        let is_as_before = control.iter().any(fails_alike)
+            || !old.failures.is_empty() && control.iter().any(is_same_call);
+        if is_worse || failed.cause.is_own() && !is_as_before {
+            self.warn_of_task(call, &failed.cause);
+        }
+        Ok(is_worse && failed.cause.is_own() && old.failures.is_disjoint(&new.failures))
+    }
+
+    fn warn_of_task(&mut self, TaskCall { function, .. }: &TaskCall, cause: &Cause) {
+        let exception = &cause.exception;
+        let warning = if cause.is_own() {
+            format!(
+                "the task {function} failed although no mock did: {exception}; if that is meant, let it refuse or ask for a retry"
+            )
+        } else {
+            format!("the task {function} never gets through, unlike in the old code: {exception}")
+        };
+        (self.summary).warn_of_task((function.clone(), cause.place.clone()), warning);
+    }
+}

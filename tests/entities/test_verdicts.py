@@ -1,0 +1,206 @@
+"""Status 0 means safe to deploy: ordinary edits of a billing application, under `chatroom test --deny-warnings`."""
+
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, App, without_progress
+
+BILLING = """\
+import random
+from dataclasses import dataclass
+from datetime import timedelta
+
+import chatroom
+from chatroom import Context, Result, testing
+
+TEMPLATES = {"receipt": "Thank you.", "dunning": "Please pay."}
+
+@dataclass
+class Line:
+    cents: int = 0
+
+@dataclass
+class Bill:
+    total: int = 0
+
+@dataclass
+class Receipt:
+    number: str = ""
+
+def post(text): raise NotImplementedError
+
+@chatroom.task(attempts=3)
+def charge(task, bill: Bill) -> Receipt:
+    answer = post(str(bill.total))
+    return Receipt(answer["id"])
+
+@chatroom.task(attempts=2)
+def mail(task, template: str) -> str:
+    return TEMPLATES[template]
+
+@chatroom.entity(index=["plan"])
+class Account:
+    plan: str = ""
+    paid: str = ""
+    lines: chatroom.Map[Line] = chatroom.Map()
+
+    def subscribe(self, ctx: Context) -> None:
+        self.plan = "gold"
+        self.lines["fee"] = Line(900)
+        ctx.start(charge, then=self.charged, delay=3600)(Bill(900))
+        ctx.start(mail, delay=7200)("dunning")
+        ctx.at(ctx.date + timedelta(days=9)).renew()
+
+    def charged(self, ctx: Context, result: Result[Receipt]) -> None:
+        if result.ok:
+            self.paid = result.value.number
+
+    @chatroom.internal
+    def renew(self, ctx: Context) -> None:
+        self.paid = ""
+
+testing.mock(f"{__name__}.post", fails=TimeoutError)(lambda text: {"id": "r1", "status": random.choice([200, 500])})
+"""
+BOTH = ("--old", "old/app.py", "--from", "app.backup")
+OLD = BOTH[:2]
+FROM = BOTH[2:]
+ANSWER = "    answer = post(str(bill.total))\n"
+WRAPS = """\
+    try:
+        answer = post(str(bill.total))
+    except TimeoutError as error:
+        raise TypeError("no answer") from error
+"""
+CHECKS_STATUS = {ANSWER: ANSWER + '    if answer["status"] == 500: raise OSError("status 500")\n'}
+UNKNOWN_TEMPLATE = {'("dunning")': '("welcome")'}
+
+# What is replaced, the options that must each find it, and what they say.
+HARMFUL = [
+    ({"plan": "tier"}, [OLD, FROM], "warning: .* data in plan"),
+    ({"cents": "amount"}, [OLD, FROM], "warning: .* data in Line.cents"),
+    ({"lines": "items"}, [BOTH], "has no map"),
+    ({"total": "amount"}, [OLD, FROM], "total"),
+    ({"template:": "name:", "[template]": "[name]"}, [BOTH], "violates stuck"),
+    ({"Result[Receipt]": "Result[int]"}, [BOTH], "violates"),
+    ({"renew": "extend"}, [BOTH], "violates stuck"),
+    ({"charged": "settled"}, [BOTH], "violates stuck"),
+    ({"mail": "send_mail"}, [BOTH], "violates stuck"),
+    ({'"dunning":': '"reminder":'}, [OLD, FROM, BOTH], r"violates no-exception: the task mail .*KeyError.*app.py:\d+"),
+    ({'answer["id"]': 'answer["ID"]'}, [OLD, BOTH], "violates no-exception: the task charge .*KeyError"),
+    ({'answer["id"]': 'answer["ID"]'}, [FROM], r"warning: the task charge .*KeyError: 'ID' \(app.py:\d+\)"),
+    (UNKNOWN_TEMPLATE, [OLD], "warning: the task mail .*KeyError: 'welcome'"),
+    ({"lambda text: {": "lambda text: int(text) and {", "str(bill.total)": "'nine'"}, [OLD], "charge"),
+]
+HARMLESS = [
+    {},
+    {"    cents: int = 0\n": "    cents: int = 0\n    tax: int = 0\n", "Please pay": "Pay"},
+    {"    paid: str": "    note: str = ''\n    paid: str", "attempts=3": "attempts=4"},
+    {ANSWER: WRAPS},
+]
+
+
+def edited(edits):
+    source = BILLING
+    for before, after in edits.items():
+        assert before in source, before
+        source = source.replace(before, after)
+    return source
+
+
+class Rehearsals(unittest.TestCase):
+    def run_test(self, *words, status):
+        done = subprocess.run(
+            [PROGRAM, "test", *words, "--jobs", "1"], cwd=self.folder, text=True,
+            env={**ENVIRONMENT, "COLUMNS": "1000"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            timeout=4 * TIMEOUT, check=False)
+        self.assertEqual(done.returncode, status, done.stdout)
+        return without_progress(done.stdout)
+
+    @classmethod
+    def back_up(cls, code):
+        app = App(cls, code)
+        cls.folder = app.folder
+        assert app.chatroom("entity", "call", "Account", "ann", "subscribe").returncode == 0
+        assert app.chatroom("backup", "app.backup").returncode == 0
+        app.stop()
+
+
+class Python(Rehearsals):
+    @classmethod
+    def setUpClass(cls):
+        cls.back_up(BILLING)
+        (cls.folder / "old").mkdir()
+
+    def rehearse(self, edits, *options, status, old=None, seeds="2"):
+        (self.folder / "app.py").write_text(edited(edits))
+        (self.folder / "old/app.py").write_text(edited(old or {}))
+        return self.run_test("app.py", "--seeds", seeds, *options, status=status)
+
+    def test_harmful_edits_fail(self):
+        for edits, ways, said in HARMFUL:
+            for options in ways:
+                with self.subTest(edits=edits, options=options):
+                    self.assertRegex(self.rehearse(edits, *options, "--deny-warnings", status=1), said)
+
+    def test_harmless_edits_pass(self):
+        for edits in HARMLESS:
+            with self.subTest(edits):
+                self.rehearse(edits, *BOTH, "--deny-warnings", status=0)
+
+    def test_a_task_that_raises_on_purpose_is_no_violation(self):
+        for edits, exception in [(CHECKS_STATUS, "OSError: status 500"), (UNKNOWN_TEMPLATE, "KeyError")]:
+            with self.subTest(edits):
+                self.assertNotIn("warning", self.rehearse(edits, *BOTH, "--deny-warnings", old=edits, status=0))
+                self.assertRegex(self.rehearse(edits, *BOTH, status=0), f"warning: the task .*{exception}")
+                self.assertRegex(self.rehearse(edits, status=0), f"warning: the task .*{exception}")
+
+    def test_a_broken_task_fails_its_replay_until_it_is_mended(self):
+        broken = {'"dunning":': '"reminder":'}
+        hint = self.rehearse(broken, *BOTH, status=1).partition("replay: chatroom test ")[2].split()
+        self.assertIn("KeyError", self.run_test(*hint, status=1))
+        (self.folder / "app.py").write_text(BILLING)
+        self.run_test(*hint, status=0)
+
+    def test_a_renamed_field_of_a_result_gets_a_warning(self):
+        at_once = {", delay=3600": ""}
+        said = self.rehearse({**at_once, "number": "code"}, *OLD, old=at_once, status=0, seeds="12")
+        self.assertRegex(said, "warning: the result for Account.charged has data in (number|code)")
+
+    def test_a_run_in_the_survey_counts(self):
+        said = self.rehearse({"def subscribe": "def look(self, ctx): ...\n    @chatroom.internal\n    def subscribe"},
+                             *FROM, "--horizon", "1s", status=0, seeds="1")
+        self.assertIn("never ran: Account.subscribe\n", said)
+
+
+class Rust(Rehearsals):
+    """The name of the executable chooses its version."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.programs = Path(tempfile.mkdtemp(prefix="chatroom-"))
+        cls.addClassCleanup(shutil.rmtree, cls.programs)
+        for name in ("billing", "billing-renamed", "billing-aliased", "billing-broken"):
+            shutil.copy(ROOT / "target/debug/examples/studio", cls.programs / name)
+        cls.back_up(cls.programs / "billing")
+
+    def rehearse(self, name, options, status):
+        options = [self.programs / "billing" if word == "old/app.py" else word for word in options]
+        return self.run_test(self.programs / name, "--seeds", "2", "--deny-warnings", *options, status=status)
+
+    def test_harmful_edits_fail(self):
+        for options in (OLD, FROM):
+            with self.subTest(options):
+                self.assertRegex(self.rehearse("billing-renamed", options, 1), "warning: .*lines has data in cents")
+                self.assertRegex(self.rehearse("billing-broken", options, 1), "violates no-exception: .*template")
+
+    def test_harmless_edits_pass(self):
+        for name in ("billing", "billing-aliased"):
+            with self.subTest(name):
+                self.rehearse(name, BOTH, 0)
+
+
+if __name__ == "__main__":
+    unittest.main()
