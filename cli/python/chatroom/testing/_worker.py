@@ -351,6 +351,10 @@ class _Run(Host):
         elif warning not in self._warnings:
             self._warnings.append(warning)
 
+    def report_attempt(self, task: protocol.Task, error: BaseException, *, is_mistake: bool) -> None:
+        is_injected = TRAFFIC.attempt.end_with(error)
+        super().report_attempt(task, error, is_mistake=is_mistake and not is_injected)
+
     def report(self, task: protocol.Task, error: BaseException) -> None:
         exit_if_forked(error)
         if self._violation is not None or DEADLINE.is_killed:
