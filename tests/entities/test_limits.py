@@ -132,7 +132,7 @@ class Limits(unittest.TestCase):
     def test_only_an_index_that_the_old_code_lacks_counts(self):
         (self.folder / "old").mkdir()
         (self.folder / "old/app.py").write_text(shop())
-        self.assertIn(f"warning: as in the old code, {ADVICE}", self.expect(0, shop(), "--old", "old/app.py"))
+        self.assertIn(f"note: as in the old code, {ADVICE}", self.expect(0, shop(), "--old", "old/app.py"))
         (self.folder / "old/app.py").write_text(shop(add=f"if len(self.rows) < 30:\n    {PUT}"))
         self.assertIn(ADVICE, self.expect(1, shop(), "--old", "old/app.py"))
 

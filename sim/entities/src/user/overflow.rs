@@ -151,7 +151,9 @@ impl ApplicationTest {
         let warnings = &mut summary.warnings;
         for (field, index) in &indexes {
             if old.contains_key(field) || may_be_renamed {
-                warnings.insert(format!("as in the old code, {}", index.advice()));
+                summary
+                    .notes
+                    .insert(format!("as in the old code, {}", index.advice()));
             } else if self.worker.has_old()
                 && let Some(mut found) = self.overfill(index)?
             {
