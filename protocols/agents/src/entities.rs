@@ -18,6 +18,8 @@ mod collation;
 mod dated;
 mod dates;
 mod dead_letters;
+#[cfg(not(feature = "_server-only"))]
+pub mod driver;
 mod effects;
 mod events;
 mod findings;

@@ -92,6 +92,9 @@ mod window;
 pub use agent::{Address, Agent, Key, MAX_MESSAGE, Output, Turn, TurnId};
 pub use agent_type::{AgentType, Guard};
 pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
+#[cfg(not(feature = "_server-only"))]
+#[doc(hidden)]
+pub use entities::driver;
 pub use entities::entity_type;
 pub use event::{AgentsEvent, Observed};
 pub use keys::BUCKETS;
