@@ -118,6 +118,37 @@ class Limits(unittest.TestCase):
             with self.subTest(name):
                 self.assertNotIn("Listing.rows", self.expect(0, code))
 
+    def test_what_removes_an_item_follows_the_rules_of_servers(self):
+        def visit(begin):
+            handlers = """
+                def end(self, ctx): ctx.send(Listing, "all").clear()
+                def quit(self, ctx, result: chatroom.Result[None]): ctx.delete()
+                def abort(self, ctx): ctx.cancel("end")
+                def late(self, ctx, result: chatroom.Result[None]): result.ok or self.end(ctx)
+                def hang(self, ctx): ctx.after(3600).release(ctx.defer())
+                def release(self, ctx, caller: str): ctx.reply(caller, None)
+                def count(self, ctx, left: int): ctx.after(1).count(left - 1) if left else self.end(ctx)
+                def idle(self, ctx): ...
+            """
+            workload = 'import datetime, random\n' \
+                'testing.workload(lambda client: client.get(Order, f"order-{random.randrange(9)}").place("ann"))'
+            send = f"{SEND}; {begin}\n{textwrap.indent(textwrap.dedent(handlers), 4 * ' ')}"
+            return shop(send=send, rest=workload)
+
+        later = 'ctx.after(60, name="end").end(); '
+        for begin, leaks in {
+            later + "ctx.send(Order, ctx.key, then=self.quit).idle()": True,
+            later + "ctx.after(30).abort()": True,
+            "ctx.at(ctx.date + datetime.timedelta(seconds=60)).end()": False,
+            "ctx.at(ctx.date + datetime.timedelta(hours=1)).end()": True,
+            "ctx.every(60).end()": False,
+            "ctx.every(60).idle()": True,
+            "ctx.send(Order, ctx.key, timeout=5, then=self.late).hang()": False,
+            "self.count(ctx, 20)": False,
+        }.items():
+            with self.subTest(begin):
+                self.assertEqual("Listing.rows gains" in self.expect(0, visit(begin)), leaks)
+
     def test_a_callback_hears_of_the_overflow(self):
         self.assertIn(f"warning: {ADVICE}", self.deploy(0, HEARD))
         invariant = """

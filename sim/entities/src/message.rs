@@ -260,6 +260,7 @@ impl Task {
     pub(crate) const TIME: usize = 5;
     const ORIGIN: usize = 7;
     const ARGUMENTS: usize = 9;
+    pub(crate) const STATE: usize = 10;
     pub(crate) const CODE: usize = 11;
     const DATE: usize = 15;
     pub(crate) const ATTEMPT: usize = 18;

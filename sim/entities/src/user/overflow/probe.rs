@@ -10,9 +10,9 @@
 //! copies, and counters advance as in the last round.
 
 use super::collection::{self, extend, extrapolate, filter, gains, len, len_at, mentions, parse};
-use super::sandbox::{Cause, Sandbox, Step};
+use super::sandbox::{MAX_STOPS, Sandbox, Step};
 use crate::directive::ClientCall;
-use crate::message::Address;
+use crate::message::{Address, Origin};
 use crate::rollout::Code;
 use crate::user::worker::Worker;
 use crate::{HOUR, SECOND};
@@ -47,7 +47,7 @@ pub(super) struct Lead {
     pointer: String,
     pub(super) source: Address,
     calls: Vec<ClientCall>,
-    /// The longest delay that a round waits for.
+    /// For how long a round goes on.
     patience: u64,
     /// Whether it looks like the history of its entity, such as an account's ledger.
     pub(super) is_history: bool,
@@ -70,19 +70,20 @@ pub(super) struct Overflow {
 /// Runs `calls` once, and returns the ways in which to repeat what they add to collections.
 pub(super) fn leads(worker: &mut Worker, code: Code, seed: u64, calls: &[ClientCall]) -> Vec<Lead> {
     let sandbox = Sandbox::new(worker, code, seed);
-    let steps = sandbox.and_then(|mut sandbox| sandbox.play(calls, AGES));
+    let steps = sandbox.and_then(|mut sandbox| sandbox.play(calls, AGES, MAX_STOPS));
     let steps = steps.unwrap_or_default();
     let mut leads: Vec<Lead> = Vec::new();
     for step in steps
         .iter()
-        .filter(|step| step.message.cause == Cause::Send)
+        .filter(|step| step.task.origin == Origin::Entity)
     {
-        let (message, before, after) = (&step.message, parse(&step.before), parse(&step.after));
-        let index = &message.call.target.entity;
-        if strings(&parse(&message.call.arguments)).any(|text| text.len() == EDGE_LENGTH) {
+        let before = parse(&step.task.state);
+        let after = parse(&step.after);
+        let index = step.task.entity();
+        if strings(&parse(&step.task.call.arguments)).any(|text| text.len() == EDGE_LENGTH) {
             continue;
         }
-        for source in message.chain.iter().filter(|source| *source != index) {
+        for source in step.chain.iter().filter(|source| *source != index) {
             for pointer in gains(&before, &after, &source.key) {
                 let is_known = |lead: &Lead| {
                     (&lead.index.kind, &lead.pointer, &lead.source.kind)
@@ -95,8 +96,8 @@ pub(super) fn leads(worker: &mut Worker, code: Code, seed: u64, calls: &[ClientC
                     index: index.clone(),
                     pointer,
                     source: source.clone(),
-                    calls: calls[..=message.root].into(),
-                    patience: message.delay.max(MOMENT),
+                    calls: calls[..=step.root].into(),
+                    patience: step.delay + MOMENT,
                     is_history: false,
                 };
                 if !lead.tidies_itself(&steps) {
@@ -115,17 +116,16 @@ impl Lead {
     }
 
     fn steps_of_type<'a>(&self, steps: &'a [Step]) -> impl Iterator<Item = &'a Step> {
-        (steps.iter()).filter(|step| step.message.call.target.entity.kind == self.index.kind)
+        (steps.iter()).filter(|step| step.task.entity().kind == self.index.kind)
     }
 
     /// Returns whether the entity's own timers remove items.
     fn tidies_itself(&self, steps: &[Step]) -> bool {
         self.steps_of_type(steps).any(|step| {
-            let message = &step.message;
-            let is_own = message.chain.last() == Some(&message.call.target.entity);
-            (is_own || message.cause == Cause::Callback)
-                && message.delay > 0
-                && len_at(&step.after, &self.pointer) < len_at(&step.before, &self.pointer)
+            let is_own = step.chain.last() == Some(step.task.entity());
+            (is_own || matches!(step.task.origin, Origin::Callback(_)))
+                && step.delay > 0
+                && len_at(&step.after, &self.pointer) < len_at(&step.task.state, &self.pointer)
         })
     }
 
@@ -137,9 +137,9 @@ impl Lead {
         let is_edited = self.steps_of_type(steps).any(|step| {
             let size = |state| len_at(state, &self.pointer);
             let items = |state| parse(state).pointer(&self.pointer).cloned();
-            size(&step.before) > 0
-                && size(&step.after) <= size(&step.before)
-                && items(&step.after) != items(&step.before)
+            size(&step.task.state) > 0
+                && size(&step.after) <= size(&step.task.state)
+                && items(&step.after) != items(&step.task.state)
         });
         let is_chosen = self.calls.iter().any(|made| {
             let arguments = parse(&made.call.arguments);
@@ -204,14 +204,17 @@ impl Lead {
     fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Option<Overflow> {
         let (mut bytes, mut small_limit) = (0, None);
         let mut handlers = BTreeSet::new();
+        let mut stops = MAX_STOPS;
         loop {
-            let added = self.next_addition(sandbox, len(pile))?;
+            let added = self.next_addition(sandbox, len(pile), stops)?;
+            // The first round has shown that what comes later does not remove the item.
+            stops = added.stops;
             let text = added.item.to_string();
             let largest = added.steps.iter().map(|step| step.after.len()).max()?;
             let small_limit = *small_limit.get_or_insert(largest + text.len() / 2);
             // A sender that has the bound may begin to remove items at any size.
             let known = handlers.len();
-            let calls = added.steps.iter().map(|step| &step.message.call);
+            let calls = added.steps.iter().map(|step| &step.task.call);
             handlers.extend(calls.map(|call| call.target.handler.clone()));
             let count = len(pile);
             let is_full = largest + bytes >= FULL;
@@ -251,11 +254,10 @@ impl Lead {
             }
             sandbox.round += u64::from(skipped);
             for (address, before) in added.changed {
-                let state = &mut sandbox.entities.get_mut(&address)?.state;
-                let mut fields = parse(state);
+                let mut fields = parse(sandbox.state(&address));
                 if fields.is_object() {
                     extrapolate(&parse(&before), &mut fields, skipped);
-                    *state = fields.to_string();
+                    sandbox.set_state(&address, &fields.to_string());
                 }
             }
         }
@@ -263,61 +265,64 @@ impl Lead {
 
     /// Repeats the index's `steps` on a state with the whole pile. Returns `None` unless that grows.
     fn adds_to(&self, sandbox: &mut Sandbox<'_>, pile: &Value, steps: &[Step]) -> Option<()> {
-        let mut state = parse(&steps.first()?.before);
+        let mut state = parse(&steps.first()?.task.state);
         *state.pointer_mut(&self.pointer)? = pile.clone();
         let mut state = state.to_string();
         for step in steps {
-            let answer = sandbox.run(&step.message, &state, 2 * AGES)?;
+            let answer = sandbox.repeat(step, &state, 2 * AGES)?;
             state = answer.state_after(&state).into();
         }
         (len_at(&state, &self.pointer) > len(pile)).then_some(())
     }
 
     /// Plays rounds until one adds an item for a new source, and takes all items out of the state.
-    fn next_addition(&self, sandbox: &mut Sandbox<'_>, count: usize) -> Option<Addition> {
+    fn next_addition(
+        &self,
+        sandbox: &mut Sandbox<'_>,
+        count: usize,
+        stops: usize,
+    ) -> Option<Addition> {
         let mut own = Vec::new();
         for _ in 0..(IDLE_ROUNDS + count).min(MAX_IDLE_ROUNDS) {
             if sandbox.work > MAX_WORK {
                 break;
             }
-            let steps = sandbox.play(&self.round(sandbox.round), self.patience)?;
-            let Some(index) = sandbox.entities.get_mut(&self.index) else {
-                continue;
-            };
-            let mut state = parse(&index.state);
+            let steps = sandbox.play(&self.round(sandbox.round), self.patience, stops)?;
+            let mut state = parse(sandbox.state(&self.index));
             let Some(collection) = state.pointer_mut(&self.pointer) else {
                 continue;
             };
             let items = std::mem::replace(collection, filter(collection, |_, _| false));
-            index.state = state.to_string();
-            let is_new = |entity: &Address| sandbox.entities[entity].born == sandbox.round;
-            let is_own = |step: &Step| step.message.call.target.entity == self.index;
+            sandbox.set_state(&self.index, &state.to_string());
+            let is_new = |entity: &Address| sandbox.born[entity] == sandbox.round;
+            let is_own = |step: &Step| *step.task.entity() == self.index;
             let mut starts = BTreeMap::new();
             let mut changed = BTreeMap::new();
             for step in &steps {
-                let entity = &step.message.call.target.entity;
-                let start = *starts.entry(entity).or_insert(&step.before);
-                let has_changed = step.changes_maps || *start != sandbox.entities[entity].state;
+                let entity = step.task.entity();
+                let start = *starts.entry(entity).or_insert(&step.task.state);
+                let has_changed = step.changes_maps || *start != sandbox.state(entity);
                 if has_changed && !is_new(entity) {
                     changed.insert(entity.clone(), start.clone());
                 }
             }
             let size = |state| len_at(state, &self.pointer);
             let additions = steps.iter().filter(|step| {
-                let is_send = step.message.cause == Cause::Send;
-                is_own(step) && is_send && size(&step.after) > size(&step.before)
+                let is_send = step.task.origin == Origin::Entity;
+                is_own(step) && is_send && size(&step.after) > size(&step.task.state)
             });
             let added = additions
-                .flat_map(|step| &step.message.chain)
-                .filter(|source| source.kind == self.source.kind && is_new(source))
-                .map(|source| (source.key.clone(), mentions(&items, &source.key)))
-                .find(|(_, item)| len(item) > 0);
+                .flat_map(|step| step.chain.iter().map(|source| (source, step.stops)))
+                .filter(|(source, _)| source.kind == self.source.kind && is_new(source))
+                .map(|(source, stops)| (source.key.clone(), mentions(&items, &source.key), stops))
+                .find(|(_, item, _)| len(item) > 0);
             own.extend(steps.into_iter().filter(is_own));
-            if let Some((key, item)) = added {
+            if let Some((key, item, stops)) = added {
                 return Some(Addition {
                     steps: own,
                     key,
                     item,
+                    stops,
                     changed,
                 });
             }
@@ -333,6 +338,8 @@ struct Addition {
     /// The key of the new source, and a collection with what the index has kept of it.
     key: String,
     item: Value,
+    /// How often the clock had stopped by then.
+    stops: usize,
     /// The earlier states of the entities that were there before the round, and have changed in it.
     changed: BTreeMap<Address, String>,
 }

@@ -1,77 +1,70 @@
-//! Runs an application's calls one after the other, without servers, faults or invariants. That is
-//! cheap enough for the thousands of calls that fill a state.
+//! Runs an application's calls on the servers' own entities, without a grid, faults or invariants.
+//! That is cheap enough for the thousands of calls that fill a state.
+//!
+//! Each run passes its number on as its trace, so the entities tell which run has caused a task.
 
 use crate::directive::ClientCall;
-use crate::effect::{Answer, Due, Effect, ErrandKind};
-use crate::message::{Address, Call, Reply, Task, tagged};
-use crate::read::{Maps, Read, edit_map};
+use crate::effect::{Answer, Due, Effect};
+use crate::message::{Address, Origin, Reply, Task, timer_tag};
+use crate::read::Read;
 use crate::rollout::Code;
 use crate::user::worker::Worker;
 use crate::{HOUR, MS, calendar};
-use std::collections::{BTreeMap, VecDeque};
+use chatroom_agents::driver::{Driver, Run};
+use chatroom_entity_protocol::{self as protocol, Assignment, Invocation, Lineage, Report, TaskId};
+use chatroom_machine::Duration;
+use std::collections::BTreeMap;
 
 /// How many calls may follow from one client's call, or from the timers that fire together.
 const MAX_STEPS: usize = 1_000;
-/// How often timers fire in a round, so that those which timers set do too.
-const GENERATIONS: usize = 3;
+/// How often the clock stops for what is due, in a round that looks closely.
+pub(super) const MAX_STOPS: usize = 200;
+/// In how many leaps the rest of a round passes, so that timers which keep setting timers let it end.
+const LEAPS: u64 = 3;
 /// A send without a callback is dropped if its receiver has a larger state. Otherwise a second index
 /// would make each round slower than the last.
 const LARGE_STATE: usize = 8 << 10;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
-    Client,
-    Send,
-    Timer,
-    Callback,
-    Job,
-}
-
+/// A call that has committed.
 #[derive(Clone)]
-pub(super) struct Message {
-    pub(super) call: Call,
-    pub(super) cause: Cause,
+pub(super) struct Step {
+    pub(super) task: Task,
+    pub(super) after: String,
+    pub(super) changes_maps: bool,
     /// The client's call from which it follows, and the entities that have had a call since.
     pub(super) root: usize,
     pub(super) chain: Vec<Address>,
-    /// The longest delay among it and its causes.
+    /// The time since the round has begun, and how often the clock has stopped in it.
     pub(super) delay: u64,
-    caller: String,
-    /// The result that it gets as a callback, and the callback that gets its own.
-    result: Option<Reply>,
-    callback: Option<Call>,
-}
-
-/// A call that has committed.
-pub(super) struct Step {
-    pub(super) message: Message,
-    pub(super) before: String,
-    pub(super) after: String,
-    pub(super) changes_maps: bool,
+    pub(super) stops: usize,
+    /// The number of the step that has caused it.
+    parent: Option<usize>,
 }
 
 #[derive(Default)]
-pub(super) struct Stored {
-    pub(super) state: String,
-    /// The round of its first call.
-    pub(super) born: u64,
-    maps: Maps,
-    events: Vec<String>,
+struct Round {
+    began_at: u64,
+    stops: usize,
+    /// The number of its first step.
+    first: usize,
+    steps: Vec<Step>,
+    /// The client's call that was made last.
+    root: usize,
 }
 
 pub(super) struct Sandbox<'a> {
     worker: &'a mut Worker,
     code: Code,
-    pub(super) entities: BTreeMap<Address, Stored>,
-    /// Each round begins an hour after the last.
+    driver: Driver,
+    /// The round of each entity's first call.
+    pub(super) born: BTreeMap<Address, u64>,
+    /// Each round begins at least an hour after the last.
     pub(super) round: u64,
     /// The bytes of state that handlers have got.
     pub(super) work: usize,
-    tasks: u64,
-    queue: VecDeque<Message>,
-    /// What waits for its time, with its name.
-    later: Vec<(String, Message)>,
-    deferred: BTreeMap<String, Message>,
+    steps: usize,
+    /// The name of each schedule and the step that has set it, since its runs inherit no trace.
+    schedules: BTreeMap<(Address, u64), (String, usize)>,
 }
 
 impl<'a> Sandbox<'a> {
@@ -80,198 +73,211 @@ impl<'a> Sandbox<'a> {
         Some(Self {
             worker,
             code,
-            entities: BTreeMap::new(),
+            driver: Driver::new(calendar::START / MS, |schedule, after| {
+                chatroom_manifest::next_date(schedule, after).ok()
+            }),
+            born: BTreeMap::new(),
             round: 0,
             work: 0,
-            tasks: 0,
-            queue: VecDeque::new(),
-            later: Vec::new(),
-            deferred: BTreeMap::new(),
+            steps: 0,
+            schedules: BTreeMap::new(),
         })
     }
 
-    /// Runs a round: these calls, and all that follows from them. What is put off for longer than
-    /// `patience` never happens. Returns `None` if the worker fails, or the calls don't end.
-    pub(super) fn play(&mut self, calls: &[ClientCall], patience: u64) -> Option<Vec<Step>> {
+    pub(super) fn state(&self, entity: &Address) -> &str {
+        self.driver.state(&entity.kind, &entity.key)
+    }
+
+    pub(super) fn set_state(&mut self, entity: &Address, state: &str) {
+        self.driver.set_state(&entity.kind, &entity.key, state);
+    }
+
+    fn now(&self) -> u64 {
+        self.driver.now().as_micros()
+    }
+
+    /// Runs a round: these calls, and all that follows from them within `patience`. The clock stops
+    /// on time so many `stops`, and then leaps. Returns `None` if the worker fails, or the calls don't
+    /// end.
+    pub(super) fn play(
+        &mut self,
+        calls: &[ClientCall],
+        patience: u64,
+        stops: usize,
+    ) -> Option<Vec<Step>> {
         self.round += 1;
-        let mut steps = Vec::new();
-        for (root, made) in calls.iter().enumerate() {
-            self.queue.push_back(Message {
-                call: made.call.clone(),
-                cause: Cause::Client,
-                root,
-                chain: Vec::new(),
-                delay: 0,
-                caller: made.lineage.caller.clone(),
-                result: None,
-                callback: None,
-            });
-            self.drain(0, &mut steps)?;
-        }
-        for _ in 0..GENERATIONS {
-            let due = self.later.drain(..).map(|(_, message)| message);
-            (self.queue).extend(due.filter(|message| message.delay <= patience));
-            self.drain(patience, &mut steps)?;
-        }
-        self.later.clear();
-        Some(steps)
-    }
-
-    fn drain(&mut self, ahead: u64, steps: &mut Vec<Step>) -> Option<()> {
-        for _ in 0..MAX_STEPS {
-            let Some(message) = self.queue.pop_front() else {
-                return Some(());
+        let mut round = Round {
+            began_at: (self.now().next_multiple_of(HOUR)).max(self.round * HOUR),
+            first: self.steps,
+            ..Round::default()
+        };
+        self.advance(round.began_at, &mut round)?;
+        for (root, ClientCall { call, lineage, .. }) in calls.iter().enumerate() {
+            let Address { kind, key } = &call.target.entity;
+            let invocation = Invocation {
+                handler: &call.target.handler,
+                arguments: &call.arguments,
             };
-            let before = self.entity(&message.call.target.entity).state.clone();
-            let is_unheard = message.cause == Cause::Send && message.callback.is_none();
-            if is_unheard && before.len() > LARGE_STATE {
-                continue;
-            }
-            let answer = self.run(&message, &before, ahead)?;
-            let after = answer.state_after(&before).to_owned();
-            for effect in answer.effects() {
-                self.apply(&message, effect);
-            }
-            self.entity(&message.call.target.entity).state = after.clone();
-            let mut effects = answer.effects().iter();
-            steps.push(Step {
-                changes_maps: effects.any(|effect| matches!(effect, Effect::Map { .. })),
-                message,
-                before,
-                after,
-            });
+            let lineage = Lineage {
+                caller: &lineage.caller,
+                trace: "",
+            };
+            self.driver.call(kind, key, invocation, lineage);
+            round.root = root;
+            self.drain(&mut round)?;
         }
-        None
+        // Timers with the same delay are microseconds apart.
+        let end = round.began_at + patience + MS;
+        while let Some(due) = self.driver.next_due().map(Duration::as_micros)
+            && due <= end
+            && self.now() < end
+        {
+            let leap = if round.stops < stops {
+                0
+            } else {
+                patience / LEAPS
+            };
+            round.stops += 1;
+            self.advance(due.max(self.now() + leap).min(end), &mut round)?;
+        }
+        Some(round.steps)
     }
 
-    fn entity(&mut self, address: &Address) -> &mut Stored {
-        let entry = self.entities.entry(address.clone());
-        entry.or_insert_with(|| Stored {
-            born: self.round,
-            ..Stored::default()
+    fn advance(&mut self, time: u64, round: &mut Round) -> Option<()> {
+        self.driver.advance_to(Duration::from_micros(time));
+        self.drain(round)
+    }
+
+    fn drain(&mut self, round: &mut Round) -> Option<()> {
+        let limit = self.steps + MAX_STEPS;
+        while let Some(run) = self.driver.next_run() {
+            if self.steps == limit {
+                return None;
+            }
+            let mut task = run.task();
+            let traced = step_of(std::mem::take(&mut task.lineage.trace));
+            let id = TaskId(self.steps as u64 + 1);
+            let task = Task::parse(&Assignment { id, task }.to_string())?;
+            let mut schedule = None;
+            if let (Origin::Timer { tag }, None) = (&task.origin, traced) {
+                schedule = self.schedules.get(&(task.entity().clone(), *tag));
+            }
+            let parent = traced.or(schedule.map(|(_, step)| *step));
+            // What an earlier round has left never happens: its items are no longer in the state.
+            let is_stale = parent.is_some_and(|step| step < round.first);
+            let is_unheard = task.origin == Origin::Entity && !run.is_heard;
+            if is_stale || is_unheard && task.state.len() > LARGE_STATE {
+                let mut effects = vec![Effect::Return(Reply::new("ok", "null"))];
+                effects.extend(schedule.map(|(name, _)| Effect::Cancel(name.clone())));
+                self.report(&run, &task, &Answer::Done(effects));
+            } else {
+                let step = self.step(&run, task, parent, round)?;
+                round.steps.push(step);
+                self.steps += 1;
+            }
+        }
+        Some(())
+    }
+
+    /// Runs a task, and commits it.
+    fn step(
+        &mut self,
+        run: &Run,
+        task: Task,
+        parent: Option<usize>,
+        round: &Round,
+    ) -> Option<Step> {
+        let entity = task.entity();
+        self.born.entry(entity.clone()).or_insert(self.round);
+        let mut answer = self.run(&task, self.now())?;
+        if let Answer::Done(effects) = &mut answer {
+            effects.retain(|effect| !matches!(effect, Effect::Trace(_)));
+            // An error must be the only effect.
+            if !matches!(effects[..], [Effect::Return(_)]) {
+                effects.push(Effect::Trace(trace_of(self.steps)));
+            }
+        }
+        let mut changes_maps = false;
+        for effect in answer.effects() {
+            changes_maps |= matches!(effect, Effect::Map { .. });
+            if let Effect::Timer {
+                name,
+                due: Due::Every(_),
+                ..
+            } = effect
+            {
+                let schedule = (entity.clone(), timer_tag(name));
+                self.schedules.insert(schedule, (name.clone(), self.steps));
+            }
+        }
+        self.report(run, &task, &answer);
+        let cause = parent.and_then(|step| round.steps.get(step - round.first));
+        let mut chain = Vec::new();
+        if let Some(cause) = cause {
+            chain.clone_from(&cause.chain);
+            chain.push(cause.task.entity().clone());
+        }
+        if let Origin::Callback(_) = task.origin {
+            // One of these has replied.
+            let receivers = round.steps.iter().filter(|step| step.parent == parent);
+            chain.extend(receivers.map(|step| step.task.entity().clone()));
+        }
+        Some(Step {
+            after: self.state(entity).into(),
+            changes_maps,
+            root: cause.map_or(round.root, |cause| cause.root),
+            chain,
+            delay: self.now() - round.began_at,
+            stops: round.stops,
+            parent,
+            task,
         })
     }
 
-    /// Returns the id of the last task. It is as long as a real one, since states may keep it.
-    fn id(&self) -> String {
-        format!("{0:016x}-{0:016x}-{1}-1", u64::MAX, self.tasks)
+    fn report(&mut self, run: &Run, task: &Task, answer: &Answer) {
+        let effects = &answer.encode_effects(&task.id);
+        let report = match answer {
+            Answer::Done(_) => Report::Done { effects },
+            Answer::Again(reason) => Report::Again { reason },
+            Answer::Crashed => Report::Crashed { reason: "" },
+        };
+        self.driver.report(run, report);
     }
 
-    /// Runs a handler on `state`, at a time that is `ahead` of the round's. Nothing commits.
-    pub(super) fn run(&mut self, message: &Message, state: &str, ahead: u64) -> Option<Answer> {
-        self.tasks += 1;
-        self.work += state.len();
-        let Message { call, caller, .. } = message;
-        let Address { kind, key } = &call.target.entity;
-        let mut arguments = call.arguments.clone();
-        let mut offer = String::new();
-        let origin = match message.cause {
-            Cause::Client => "client",
-            Cause::Send => "entity",
-            Cause::Callback => "callback",
-            Cause::Timer => {
-                arguments = tagged(0, &arguments);
-                "timer"
-            }
-            Cause::Job => {
-                offer = format!("\t1\t1\t1\t{}\t{}", HOUR / MS, message.chain.last()?.key);
-                "task"
-            }
-        };
-        let Reply { code, value } = message.result.clone().unwrap_or(Reply::new("", ""));
-        let time = self.round * HOUR + ahead;
-        let task = Task::parse(&format!(
-            "task\t{}\t{kind}\t{key}\t{}\t{}\t0\t{origin}\t{}\t{arguments}\t{state}\t{code}\t{value}\t{caller}\t\t{offer}",
-            self.tasks,
-            self.id(),
-            time / MS,
-            call.target.handler,
-        ))?;
-        let stored = self.entities.get(task.entity())?;
-        let data = |read: &Read| read.data(&stored.maps, &stored.events);
-        let result = (self.worker).converse(self.code, &task, calendar::START + time, &data);
-        Some(result.ok()?.1)
+    /// Runs a step's handler again on `state`, at a time that is `ahead`. Nothing commits.
+    pub(super) fn repeat(&mut self, step: &Step, state: &str, ahead: u64) -> Option<Answer> {
+        let time = self.now() + ahead;
+        let mut task = step.task.clone();
+        task.show(Task::TIME, &(time / MS).to_string());
+        task.show(Task::STATE, state);
+        task.state = state.into();
+        task.date = None;
+        self.run(&task, time)
     }
 
-    fn apply(&mut self, message: &Message, effect: &Effect) {
-        let address = &message.call.target.entity;
-        let own = |handler: &str, arguments: &str| {
-            Call::new(&address.kind, &address.key, handler, arguments)
+    fn run(&mut self, task: &Task, time: u64) -> Option<Answer> {
+        self.work += task.state.len();
+        let Address { kind, key } = task.entity();
+        let data = |read: &Read| {
+            let read = read.to_string();
+            let read = protocol::read::Read::parse(&read).ok();
+            let result = read.map(|read| self.driver.read(kind, key, read));
+            result.unwrap_or_default().replacen("ok\t", "", 1)
         };
-        if let Some(taken) = effect.takes_name() {
-            (self.later).retain(|(name, set)| name != taken || set.chain.last() != Some(address));
-        }
-        match effect {
-            Effect::Return(reply) => self.queue.extend(message.answered(reply)),
-            Effect::Defer => drop(self.deferred.insert(self.id(), message.clone())),
-            Effect::Reply { id, reply } => {
-                let deferred = self.deferred.remove(id);
-                (self.queue).extend(deferred.and_then(|call| call.answered(reply)));
-            }
-            Effect::Send {
-                call,
-                callback,
-                context,
-            } => {
-                let mut send = message.causes(Cause::Send, call.clone(), 0);
-                send.callback = (!callback.is_empty()).then(|| own(callback, context));
-                self.queue.push_back(send);
-            }
-            Effect::Errand(errand) => {
-                let cause = match errand.kind {
-                    ErrandKind::Post { .. } => Cause::Send,
-                    ErrandKind::Job(_) => Cause::Job,
-                };
-                let mut work = message.causes(cause, errand.call.clone(), errand.delay);
-                work.callback =
-                    (!errand.callback.is_empty()).then(|| own(&errand.callback, &errand.context));
-                match errand.delay {
-                    0 => self.queue.push_back(work),
-                    _ => self.later.push((errand.name.clone(), work)),
-                }
-            }
-            Effect::Timer {
-                name,
-                due,
-                handler,
-                arguments,
-            } => {
-                let delay = match due {
-                    Due::After(delay) => *delay,
-                    Due::At(_) | Due::Every(_) => 24 * HOUR,
-                };
-                let timer = message.causes(Cause::Timer, own(handler, arguments), delay);
-                self.later.push((name.clone(), timer));
-            }
-            Effect::Map { map, edit } => edit_map(&mut self.entity(address).maps, map, edit),
-            Effect::Event(event) => self.entity(address).events.push(event.clone()),
-            Effect::Delete => self.entity(address).maps.clear(),
-            Effect::State(_) | Effect::Ask { .. } | Effect::Cancel(_) | Effect::Trace(_) => {}
-        }
+        let date = calendar::START + time;
+        let (_, answer) = self.worker.converse(self.code, task, date, &data).ok()?;
+        Some(answer)
     }
 }
 
-impl Message {
-    fn causes(&self, cause: Cause, call: Call, delay: u64) -> Self {
-        let mut chain = self.chain.clone();
-        chain.push(self.call.target.entity.clone());
-        Self {
-            call,
-            cause,
-            root: self.root,
-            chain,
-            delay: delay.max(self.delay),
-            caller: self.caller.clone(),
-            result: None,
-            callback: None,
-        }
-    }
+/// Begins the traces that name a step. Its number follows, from 1, since a span's id can't be 0.
+const TRACE: &str = "00-00000000000000000000000000000001-";
 
-    /// Returns the callback that gets `reply`.
-    fn answered(&self, reply: &Reply) -> Option<Self> {
-        Some(Self {
-            result: Some(reply.clone()),
-            ..self.causes(Cause::Callback, self.callback.clone()?, 0)
-        })
-    }
+fn trace_of(step: usize) -> String {
+    format!("{TRACE}{:016x}-01", step + 1)
+}
+
+fn step_of(trace: &str) -> Option<usize> {
+    let number = trace.strip_prefix(TRACE)?.strip_suffix("-01")?;
+    usize::from_str_radix(number, 16).ok()?.checked_sub(1)
 }
