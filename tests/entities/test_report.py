@@ -271,6 +271,20 @@ class Report(Command):
         self.assertEqual(report.partition(" client ")[0].count("many"), 30)
         self.assertRegex(report, r'Thing\("k+…k+"\).poll\(.*\) -> state {"count":1,…}\n.*… 17 more lines: poll\n')
 
+    def test_a_run_that_breaks_a_habit_is_not_folded_and_none_is_out_of_reach(self):
+        self.write("""
+            def act(self, ctx): self.note or ctx.after(60).step(1); self.note = "begun"
+            def step(self, ctx, n: int):
+                self.count += n != 17
+                if n < 30: ctx.after(60).step(n + 1)
+            """, ACT + "testing.at_rest(lambda world: all(it.count == 30 for it in world.states(Thing).values()))")
+        report, hint = self.fail_and_replay("chatroom test app.py --jobs 1")
+        self.assertEqual(re.findall(r"step\(n=(\d+)", report), ["1", "17", "30"])
+        self.assertIn("--full", report)
+        whole = self.shell(f"{hint.strip()} --full", 1)
+        self.assertEqual(re.findall(r"step\(n=(\d+)", whole), [str(n) for n in range(1, 31)])
+        self.assertNotRegex(whole, "more lines|--full")
+
     def test_the_first_line_says_which_call_waits_and_why(self):
         for body, why in [("raise chatroom.Retry('the bank is down')", "the bank is down"), ("ctx.defer()", "deferred")]:
             self.write(f"def act(self, ctx, text: str): {body}",

@@ -17,6 +17,8 @@ use std::fmt;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Story {
     lines: Vec<Line>,
+    /// Which lines are shown, and what stands for the others.
+    passages: Vec<Passage>,
     notes: Vec<String>,
 }
 
@@ -32,26 +34,27 @@ impl Story {
     /// Tells the run that has ended with a violation for this `reason`.
     pub(super) fn new(history: &History, reason: &str) -> Self {
         let start = history.timeline.first().map_or(0, |(at, _)| *at);
-        let lines = fold::passages(history).into_iter().map(|passage| {
-            let (position, cause, phrase) = match passage {
-                Passage::One(position) => {
-                    let (cause, phrase) = tell(history, position, reason);
-                    (Some(position), cause, phrase)
-                }
-                Passage::Folded(text) => (None, "", Phrase::text(&text)),
-            };
-            let time = position.map(|position| seconds(history.timeline[position].0 - start));
+        // A handler without I/O leaves no trace if its run is discarded.
+        let is_told = |position: &usize| !matches!(history.timeline[*position].1, Entry::Ahead(index) if !history.ahead[index].is_open());
+        let told: Vec<_> = (0..history.timeline.len()).filter(is_told).collect();
+        let lines = told.iter().map(|&position| {
+            let (cause, phrase) = tell(history, position, reason);
             Line {
-                time: time.unwrap_or_default(),
+                time: seconds(history.timeline[position].0 - start),
                 cause,
-                code: position.and_then(|position| history.version_of(position)),
+                code: history.version_of(position),
                 phrase,
             }
         });
         Self {
             lines: lines.collect(),
+            passages: fold::passages(history, &told),
             notes: Vec::new(),
         }
+    }
+
+    pub(super) fn unfold(&mut self) {
+        self.passages = (0..self.lines.len()).map(Passage::One).collect();
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -65,10 +68,21 @@ impl Story {
 
     /// Writes the lines, each after a line break.
     pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, columns: usize) -> fmt::Result {
-        let widest = |width: fn(&Line) -> usize| self.lines.iter().map(width).max().unwrap_or(0);
+        let shown = self.passages.iter().map(|passage| match passage {
+            Passage::One(index) => self.lines[*index].clone(),
+            Passage::Folded(text) => Line {
+                time: String::new(),
+                cause: "",
+                code: None,
+                phrase: Phrase::text(text),
+            },
+        });
+        let shown: Vec<_> = shown.collect();
+        let is_folded = shown.len() < self.lines.len();
+        let widest = |width: fn(&Line) -> usize| shown.iter().map(width).max().unwrap_or(0);
         let times = widest(|line| line.time.len());
         let causes = widest(|line| line.cause.len());
-        for line in &self.lines {
+        for line in shown {
             let code = match line.code {
                 Some(Code::Old) => "old ",
                 Some(Code::New) => "new ",
@@ -76,7 +90,10 @@ impl Story {
             };
             let margin = format!("  {:>times$}  {:<causes$}  {code}", line.time, line.cause);
             let room = columns.saturating_sub(margin.len());
-            write!(f, "\n{margin}{}", line.phrase.clone().fit(room))?;
+            write!(f, "\n{margin}{}", line.phrase.fit(room))?;
+        }
+        if is_folded {
+            f.write_str("\n  note: --full shows all lines")?;
         }
         (self.notes.iter()).try_for_each(|note| write!(f, "\n{}", wrap("  ", note, columns)))
     }

@@ -4,9 +4,11 @@ use crate::effect::{Answer, Effect};
 use crate::history::{Ahead, Entry, History, Run};
 use crate::message::{Origin, Task};
 use crate::rollout::Code;
+use serde_json::Value;
 use std::collections::BTreeMap;
+use std::mem::{Discriminant, discriminant};
 
-/// With the violation and the hint for its replay, a report then has 15 lines.
+/// With the violation, a note and the hint for its replay, a report then has about 15 lines.
 const TARGET: usize = 12;
 /// A story that folding leaves longer than this loses its middle.
 const MAX_LINES: usize = 30;
@@ -14,8 +16,9 @@ const MAX_LINES: usize = 30;
 /// The outcome of a run that asks for a retry.
 const AGAIN: &str = "again";
 
+#[derive(Clone, Debug)]
 pub(super) enum Passage {
-    /// The entry at this position of the timeline.
+    /// The line with this index.
     One(usize),
     Folded(String),
 }
@@ -32,12 +35,11 @@ struct Likeness<'h> {
     outcome: &'h str,
 }
 
-pub(super) fn passages(history: &History) -> Vec<Passage> {
-    // A handler without I/O leaves no trace if its run is discarded.
-    let is_told = |position: &usize| !matches!(history.timeline[*position].1, Entry::Ahead(index) if !history.ahead[index].is_open());
-    let told = Vec::from_iter((0..history.timeline.len()).filter(is_told));
+/// Returns the passages for the entries at the positions `told` of the timeline.
+pub(super) fn passages(history: &History, told: &[usize]) -> Vec<Passage> {
     let entry = |index: usize| &history.timeline[told[index]].1;
     let entries = Vec::from_iter(told.iter().map(|position| likeness(history, *position)));
+    let odd = odd_ones(&entries, |index| change(history, entry(index)));
     let mut is_hidden = vec![false; entries.len()];
     // First what repeats for one entity, and then what repeats for many.
     for ignores_subject in [false, true] {
@@ -52,19 +54,67 @@ pub(super) fn passages(history: &History) -> Vec<Passage> {
             *is_hidden |= is_uneventful(history, entry(index));
         }
     }
+    for index in odd {
+        is_hidden[index] = false;
+    }
     if fold(&entries, &is_hidden).len() > MAX_LINES {
         let shown = Vec::from_iter((0..entries.len()).filter(|position| !is_hidden[*position]));
         for &position in shown.iter().rev().skip(TARGET / 2).rev().skip(TARGET / 2) {
             is_hidden[position] = !is_rollout(entry(position));
         }
     }
-    let mut passages = fold(&entries, &is_hidden);
-    for passage in &mut passages {
-        if let Passage::One(position) = passage {
-            *position = told[*position];
-        }
+    fold(&entries, &is_hidden)
+}
+
+/// What a run does, apart from its data.
+#[derive(PartialEq)]
+struct Change {
+    effects: Vec<Discriminant<Effect>>,
+    /// The fields that it changes, and by how much if they are integers.
+    fields: Vec<(String, Option<i64>)>,
+}
+
+fn change(history: &History, entry: &Entry) -> Option<Change> {
+    let Entry::Run { delivery, run } = entry else {
+        return None;
+    };
+    let delivery = &history.deliveries[*delivery];
+    let run = delivery.runs.get(*run).filter(|run| run.may_commit())?;
+    let state = &delivery.task.state;
+    let [before, after] = [state, run.answer.state_after(state)]
+        .map(|state| serde_json::from_str::<Value>(state).unwrap_or_default());
+    let fields = after.as_object().into_iter().flatten();
+    let changed = fields.filter(|(name, value)| before[*name] != **value);
+    let differences = changed.map(|(name, value)| {
+        let integers = value.as_i64().zip(before[name].as_i64());
+        (
+            name.clone(),
+            integers.map(|(new, old)| new.wrapping_sub(old)),
+        )
+    });
+    Some(Change {
+        effects: run.answer.effects().iter().map(discriminant).collect(),
+        fields: differences.collect(),
+    })
+}
+
+/// Returns the first run of each handler and entity that breaks a habit: the two runs before it have
+/// made the same change as the one after it, and it has made another.
+fn odd_ones(entries: &[Likeness<'_>], change: impl Fn(usize) -> Option<Change>) -> Vec<usize> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let run = change(index).map(|change| (index, change));
+        groups.entry(entry).or_default().extend(run);
     }
-    passages
+    let odd = groups.values().filter_map(|runs| {
+        runs.windows(4).find_map(|window| {
+            let [(_, first), (_, second), (index, own), (_, next)] = window else {
+                return None;
+            };
+            (first == second && second == next && own != next).then_some(*index)
+        })
+    });
+    odd.collect()
 }
 
 /// Returns whether a timer has at most planned its entity's next one.
