@@ -133,6 +133,35 @@ class Simulator(unittest.TestCase):
                            "testing.at_rest(lambda world: world.states(Thing)['ann'].count > 50)")
                 self.expect(0, "--seeds", "1")
 
+    def test_a_finite_chain_runs_to_its_end_however_many_years_it_takes(self):
+        month = "datetime.timedelta(days=30)"
+        handlers = """
+            def act(self, ctx): self.pay(ctx, {rounds})
+            def pay(self, ctx, left: int):
+                self.count += 1
+                ctx.cancel("next") if left == 1 else {again}
+            """
+        paid = "testing.at_rest(lambda world: sum(thing.count for thing in world.states(Thing).values()) == {})"
+        for rounds, again in [
+            (360, f"ctx.after({month}).pay(left - 1)"),
+            (70, f"ctx.at(ctx.date + {month}).pay(left - 1)"),
+            (130, f"ctx.send(Thing, str(left % 2), delay={month}).pay(left - 1)"),
+            (12, "ctx.every('0 9 1 * *', name='next').pay(1 if self.count == 11 else 2)"),
+        ]:
+            with self.subTest(again):
+                self.write(handlers.format(rounds=rounds, again=again), paid.format(rounds))
+                self.call_once(0)
+
+    def test_a_long_chain_that_ends_wrongly_is_told_to_its_end(self):
+        self.write("""
+            def act(self, ctx):
+                self.count += 1
+                if self.count < 520: ctx.after(86400, name="next").act()
+            """, "testing.at_rest(lambda world: world.states(Thing)['ann'].count == 521)")
+        report = self.call_once(1)
+        self.assertIn('"count":520', report)
+        self.assertNotIn("endless", report)
+
     def test_a_reply_may_wait_for_days(self):
         self.write("""
             def act(self, ctx):

@@ -1,11 +1,12 @@
 //! Drops the timers, schedules and delayed errands that would keep a run from coming to rest.
 //!
 //! A *round* is a call that puts something off. An entity is *tired* once it has had too many since
-//! the last call from any client.
+//! the last call from any client, or has had them for too long.
 
+use crate::DAY;
 use crate::directive::MAX_SPAN;
 use crate::effect::{Answer, Due, Effect};
-use crate::grid::ROUNDS;
+use crate::grid::{ROUNDS, USUAL_ROUNDS};
 use crate::history::{Delivery, History};
 use crate::message::{Address, Origin, Reply, Task, timer_tag};
 use crate::waits::SHORT_WAIT;
@@ -14,18 +15,32 @@ use std::collections::BTreeMap;
 
 /// The name under which all that is dropped is counted.
 pub(crate) const DROPPED_TIMER: &str = "dropped a timer";
-/// The name under which a run is counted that has left timers beyond its horizon.
+/// The name under which a run is counted that has left timers beyond its horizon, or schedules.
 pub(crate) const CUT_AT_HORIZON: &str = "ended at the horizon";
+
+/// How often a schedule fires before the entities can be at rest, unless the plan has more rounds.
+const FIRINGS: usize = 3;
+/// For how long more rounds than usual go on while a client waits, which makes time costly to skip.
+const MAX_WAIT: u64 = 2 * 366 * DAY;
+
+/// The rounds of one entity.
+struct Series {
+    count: usize,
+    /// The date of the first.
+    since: u64,
+    is_tired: bool,
+}
 
 #[derive(Default)]
 pub(crate) struct Rounds {
-    by_entity: BTreeMap<Address, usize>,
+    by_entity: BTreeMap<Address, Series>,
     /// How many rounds an entity may have, and how often a schedule may fire.
     pub(crate) limit: usize,
     /// All rounds and calls of timers in the run.
     pub(crate) total: usize,
     /// Whether the plan has ended. Until then, its later calls may need a timer.
     pub(crate) is_ending: bool,
+    pub(crate) is_client_waiting: bool,
 }
 
 /// Returns by how long an effect puts something off.
@@ -61,7 +76,28 @@ impl Rounds {
     }
 
     pub(crate) fn is_tired(&self, entity: &Address) -> bool {
-        (self.by_entity.get(entity)).is_some_and(|rounds| *rounds > self.limit)
+        (self.by_entity.get(entity)).is_some_and(|series| series.is_tired)
+    }
+
+    /// Returns whether so many rounds in so long a time are too many.
+    fn are_endless(&self, count: usize, time: u64) -> bool {
+        let longest = if self.is_client_waiting {
+            MAX_WAIT
+        } else {
+            MAX_SPAN
+        };
+        count > self.limit || count > USUAL_ROUNDS as usize && time > longest
+    }
+
+    /// Returns whether a timer that has `fired` on these dates must fire again before the run ends.
+    pub(crate) fn awaits(&self, fired: &[u64]) -> bool {
+        match fired {
+            _ if fired.len() < FIRINGS => true,
+            [first, .., last] if self.limit > USUAL_ROUNDS as usize => {
+                !self.are_endless(fired.len() + 1, last.saturating_sub(*first))
+            }
+            _ => false,
+        }
     }
 
     /// Removes the endless effects of a run. Returns whether it had any.
@@ -75,9 +111,17 @@ impl Rounds {
         if !effects.iter().any(|effect| delay(effect, today).is_some()) {
             return false;
         }
-        *self.by_entity.entry(task.entity().clone()).or_default() += usize::from(is_first_run);
+        let earlier = self.by_entity.get(task.entity());
+        let count = earlier.map_or(0, |series| series.count) + usize::from(is_first_run);
+        let since = earlier.map_or(today, |series| series.since);
+        let is_tired = self.are_endless(count, today.saturating_sub(since));
+        let series = Series {
+            count,
+            since,
+            is_tired,
+        };
+        self.by_entity.insert(task.entity().clone(), series);
         self.total += usize::from(is_first_run);
-        let is_tired = self.is_tired(task.entity());
         // Time can't be skipped between timers that follow each other closely.
         let is_endless =
             |delay| delay > MAX_SPAN || is_tired && (self.is_ending || delay <= SHORT_WAIT);

@@ -35,7 +35,8 @@ pub(crate) const HIGH_WATER: Note = Note::new("high-water", 100..=1 << 20, 1 << 
 /// How many milliseconds a caller waits for a reply before it tries the next server as well.
 pub(crate) const TIMEOUT: Note = Note::new("timeout", 100..=3_600_000, 2_000);
 /// How many calls of an entity may put something off after the last call from any client.
-pub(crate) const ROUNDS: Note = Note::new("rounds", 1..=100_000, 50);
+pub(crate) const ROUNDS: Note = Note::new("rounds", 1..=100_000, USUAL_ROUNDS);
+pub(crate) const USUAL_ROUNDS: u32 = 50;
 /// After how many seconds a run ends although timers are left, or 0 for never.
 pub(crate) const HORIZON: Note = Note::new("horizon", 0..=10 * 366 * 86_400, 0);
 /// Whether the servers' check has the [feed](crate::feed).

@@ -58,6 +58,8 @@ pub(crate) struct History {
     /// The sends and callbacks that settled calls have caused, less those that were delivered.
     pub(crate) in_flight: i64,
     pub(crate) errands: Vec<Begun>,
+    /// The indices of those that may be open, so that a tick of a long run need not look at all.
+    recent_errands: BTreeSet<usize>,
     /// The delivery of each post that has arrived, by its tag. It may not be among `errands` yet.
     pub(crate) arrivals: BTreeMap<u64, usize>,
     pub(crate) attempts: Vec<Attempt>,

@@ -207,6 +207,11 @@ impl Simulation<'_> {
             return false;
         }
         if self.pending().is_none() || self.waits_for_outsiders() {
+            let mut entities = self.history.entities.values();
+            if !self.application.is_traceable() && entities.any(|entity| !entity.timers.is_empty())
+            {
+                self.history.counts.hit(CUT_AT_HORIZON);
+            }
             return true;
         }
         let is_cut = self.is_cut_at_horizon() && self.is_idle() && self.history.is_quiet();
@@ -377,6 +382,8 @@ impl Simulation<'_> {
     fn tick(&mut self, network: &mut Network) -> Checked {
         let now = self.history.now;
         self.stage_past(network)?;
+        let is_client_waiting = self.history.unanswered().next().is_some();
+        self.history.rounds.is_client_waiting = is_client_waiting;
         let heal_at = self.script.heal_at();
         let is_ours = self.script.pause.is_some() || self.script.was_paused();
         if is_ours && (self.healed_at + 1..=now).contains(&heal_at) {

@@ -4,9 +4,7 @@ use crate::effect::{Due, ErrandKind};
 use crate::history::{Begun, History, LEASE, Timer};
 use crate::{DAY, SECOND};
 
-/// How often a schedule fires before the entities can be at rest.
-const FIRINGS: usize = 3;
-/// For how long it goes on beyond that while a reply is deferred.
+/// For how long a schedule goes on while a reply is deferred.
 const PATIENCE: u64 = 92 * DAY;
 /// Waits up to this long are simulated. For longer ones all clocks are advanced.
 pub(crate) const SHORT_WAIT: u64 = SECOND;
@@ -51,7 +49,7 @@ pub(crate) fn awaited_timers(history: &History) -> impl Iterator<Item = &Timer> 
         history.clock() < requests.next_back().unwrap_or(0) + PATIENCE
     };
     timers.filter(move |timer| {
-        timer.fired.len() < FIRINGS || history.awaits_deferred_reply() && is_recent()
+        history.rounds.awaits(&timer.fired) || history.awaits_deferred_reply() && is_recent()
     })
 }
 

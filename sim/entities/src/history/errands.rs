@@ -122,22 +122,28 @@ impl History {
 
     /// Returns the errands that keep the entities from being at rest.
     pub(crate) fn open_errands(&self) -> impl Iterator<Item = &Begun> {
-        self.errands.iter().filter(|begun| {
-            let has_callback = !begun.errand.callback.is_empty();
-            if has_callback && begun.callbacks.is_empty() {
-                return true;
-            }
-            begun.cancelled.is_none()
-                && match begun.errand.kind {
-                    ErrandKind::Post { .. } => !self.arrivals.contains_key(&begun.tag),
-                    ErrandKind::Job(policy) => {
-                        !has_callback
-                            && !self
-                                .attempts_of(begun)
-                                .any(|attempt| attempt.is_final(policy))
-                    }
+        let errands = self
+            .recent_errands
+            .iter()
+            .map(|index| &self.errands[*index]);
+        errands.filter(|begun| self.is_open(begun))
+    }
+
+    fn is_open(&self, begun: &Begun) -> bool {
+        let has_callback = !begun.errand.callback.is_empty();
+        if has_callback && begun.callbacks.is_empty() {
+            return true;
+        }
+        begun.cancelled.is_none()
+            && match begun.errand.kind {
+                ErrandKind::Post { .. } => !self.arrivals.contains_key(&begun.tag),
+                ErrandKind::Job(policy) => {
+                    !has_callback
+                        && !self
+                            .attempts_of(begun)
+                            .any(|attempt| attempt.is_final(policy))
                 }
-        })
+            }
     }
 
     /// Records the errand at `position` among the effects of a delivery that has committed.
@@ -160,6 +166,10 @@ impl History {
         let names = &mut self.entity(&owner).errands;
         names.insert(begun.errand.name.clone(), index);
         self.errands.push(begun);
+        let mut recent = std::mem::take(&mut self.recent_errands);
+        recent.retain(|index| self.is_open(&self.errands[*index]));
+        recent.insert(index);
+        self.recent_errands = recent;
     }
 
     /// Records that the delivery `by` has taken a name from an errand of its entity, if one has it.
@@ -173,6 +183,7 @@ impl History {
         // A callback that waits for room has not run yet.
         if let Some(held) = entity.held.take_if(|held| begun.callbacks.contains(held)) {
             begun.callbacks.retain(|callback| *callback != held);
+            self.recent_errands.insert(index);
         }
         if begun.callbacks.is_empty() {
             begun.cancelled = Some((by, clock));

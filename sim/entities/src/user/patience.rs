@@ -11,21 +11,23 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use std::io;
 
-/// The rounds that any plan gets, and those for a shrunk one, which has few entities.
-const TIMER_ROUNDS: [u64; 2] = [500, 10_000];
+/// The rounds that any plan gets, and then those for a shrunk one, which has few entities.
+const TIMER_ROUNDS: &[u64] = &[500, 2_000, 10_000];
 /// The same if they are of sends or tasks, which cost more to simulate.
-const ERRAND_ROUNDS: [u64; 2] = [150, 600];
-/// Timers that have gone on for this long count as endless.
-const ENDLESS: u64 = 2 * 366 * DAY;
+const ERRAND_ROUNDS: &[u64] = &[150, 1_200];
+/// Timers count as endless once they have had this many rounds, and have gone on for this long.
+const ENDLESS_ROUNDS: u64 = 2_000;
+const ENDLESS_TIME: u64 = 2 * 366 * DAY;
 
 impl ApplicationTest {
     /// Returns the run that decides on `plan`, with its own plan.
     pub(super) fn run_patiently(&mut self, plan: Plan) -> io::Result<(Plan, Outcome)> {
         let (plan, outcome) = self.run_with_all_it_reaches(plan)?;
-        if !may_be_premature(&outcome) {
+        let rounds = rounds(&outcome)[0];
+        if !fails_unfinished(&outcome) || outcome.history.rounds.limit as u64 >= rounds {
             return Ok((plan, outcome));
         }
-        let (longer, later) = self.run_with_all_it_reaches(extended(&plan, rounds(&outcome)[0]))?;
+        let (longer, later) = self.run_with_all_it_reaches(extended(&plan, rounds))?;
         Ok(if fails_unfinished(&later) {
             (plan, outcome)
         } else {
@@ -33,42 +35,24 @@ impl ApplicationTest {
         })
     }
 
-    /// Returns `first` with more rounds, if those make its `shrunk` form pass. Shrinking has then
-    /// swapped its failure for a premature one.
-    pub(super) fn with_enough_rounds(
-        &mut self,
-        first: &Plan,
-        shrunk: &Counterexample,
-    ) -> io::Result<Option<Plan>> {
-        if !shrunk.is_unfinished {
+    /// Returns the rounds with which a failure passes, or fails with no timer left. Returns `None` if
+    /// it needs no more than it has, or if its timers are endless.
+    pub(super) fn enough_rounds(&mut self, found: &Counterexample) -> io::Result<Option<u64>> {
+        if !found.is_unfinished {
             return Ok(None);
         }
-        let outcome = self.run(&shrunk.plan)?;
-        if !may_be_premature(&outcome) {
-            return Ok(None);
-        }
-        let [rounds, _] = rounds(&outcome);
-        let (_, later) = self.run_with_all_it_reaches(extended(&shrunk.plan, rounds))?;
-        Ok(later
-            .verdict
-            .violation
-            .is_none()
-            .then(|| extended(first, rounds)))
-    }
-
-    /// Returns whether a plan that fails does so only because its timers need very many rounds.
-    pub(super) fn passes_in_the_long_run(&mut self, plan: &Plan) -> io::Result<bool> {
-        let mut outcome = self.run(plan)?;
-        for rounds in rounds(&outcome) {
-            if !may_be_premature(&outcome) {
+        let outcome = self.run(&found.plan)?;
+        let had = outcome.history.rounds.limit as u64;
+        for &rounds in rounds(&outcome).iter().filter(|rounds| **rounds > had) {
+            let (_, later) = self.run_with_all_it_reaches(extended(&found.plan, rounds))?;
+            if !fails_unfinished(&later) {
+                return Ok(Some(rounds));
+            }
+            if rounds >= ENDLESS_ROUNDS && later.history.clock() >= ENDLESS_TIME {
                 break;
             }
-            outcome = self.run_with_all_it_reaches(extended(plan, rounds))?.1;
-            if outcome.verdict.violation.is_none() {
-                return Ok(true);
-            }
         }
-        Ok(false)
+        Ok(None)
     }
 }
 
@@ -81,25 +65,17 @@ pub(super) fn fails_unfinished(
     verdict.violation.is_some() && left != [0, 0]
 }
 
-fn rounds(Outcome { history, .. }: &Outcome) -> [u64; 2] {
-    let limit = history.rounds.limit;
-    let wanted = if history.errands.len() < limit {
+fn rounds(Outcome { history, .. }: &Outcome) -> &'static [u64] {
+    if history.errands.len() < history.rounds.limit {
         TIMER_ROUNDS
     } else {
         ERRAND_ROUNDS
-    };
-    // Few rounds of a weekly schedule make it endless.
-    let enough = (ENDLESS / history.clock().max(1) + 1).saturating_mul(limit as u64);
-    wanted.map(|rounds| rounds.min(enough))
-}
-
-fn may_be_premature(outcome: &Outcome) -> bool {
-    fails_unfinished(outcome) && outcome.history.clock() < ENDLESS
+    }
 }
 
 /// Returns the plan with that many rounds and no horizon. A month passes at its end, for the timers
 /// that go on until a deadline.
-fn extended(plan: &Plan, rounds: u64) -> Plan {
+pub(super) fn extended(plan: &Plan, rounds: u64) -> Plan {
     let mut longer = plan.clone();
     longer.notes.remove(HORIZON.name);
     ROUNDS.set(&mut longer, rounds);
