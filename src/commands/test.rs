@@ -75,6 +75,9 @@ pub(crate) struct Test {
     /// Run only the calls and faults that a failed test has saved in this file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
     replay: Option<PathBuf>,
+    /// Show every line of a failure's story, instead of folding what repeats itself.
+    #[arg(long)]
+    full: bool,
     /// Simulate the deploy of APP over this version: its main file or executable, a folder that has
     /// it, or a git revision of a Python application. REVISION:PATH names a file that has moved.
     #[arg(long, value_name = "FILE|REVISION")]
@@ -223,7 +226,10 @@ impl Test {
         let hide = |text: String| export.map_or(text.clone(), |export| export.hide(&text));
         let columns = columns(&io::stdout());
         match verdict?.map_err(|error| self.unusable(hide(error.to_string())))? {
-            Verdict::Violated(found) => {
+            Verdict::Violated(mut found) => {
+                if self.full {
+                    found.unfold();
+                }
                 // A Python test may search the exception for the reason.
                 let report = if is_under_simulate() {
                     format!("{found:#columns$}")

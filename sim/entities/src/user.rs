@@ -106,6 +106,11 @@ impl Counterexample {
         self.plan.notes.contains_key(past::SURVEYED)
     }
 
+    /// Has it display every run and fault. Otherwise a long story is folded where it repeats itself.
+    pub fn unfold(&mut self) {
+        self.story.unfold();
+    }
+
     fn of(plan: &Plan, outcome: &Outcome) -> Option<Self> {
         let violation = outcome.verdict.violation.as_ref()?;
         let (property, reason) = match violation.text.split_once('\t') {
@@ -261,15 +266,15 @@ impl ApplicationTest {
             return Ok(Some(finding.found));
         }
         let first = finding.found.plan.clone();
-        let mut found = shrink::shrink(self, finding)?;
-        if let Some(longer) = self.with_enough_rounds(&first, &found)? {
-            let Some(finding) = self.examine(longer)? else {
-                return Ok(None);
+        let found = shrink::shrink(self, finding)?;
+        if let Some(rounds) = self.enough_rounds(&found)? {
+            // The shrunk run has only ended too early, which says nothing about the whole one.
+            return match self.examine(patience::extended(&first, rounds))? {
+                Some(finding) => self.shrink(finding),
+                None => Ok(None),
             };
-            found = shrink::shrink(self, finding)?;
         }
-        let is_void = self.is_old_fault(&found)? || self.passes_in_the_long_run(&found.plan)?;
-        Ok((!is_void).then_some(found))
+        Ok((!self.is_old_fault(&found)?).then_some(found))
     }
 
     fn generate(&mut self, seed: u64) -> io::Result<Plan> {
@@ -334,11 +339,12 @@ impl ApplicationTest {
         if let Some(found) = self.replay_survey(plan)? {
             return Ok(Some(found));
         }
-        match self.examine(plan.clone())? {
-            Some(Finding { found, .. }) if !self.passes_in_the_long_run(&found.plan)? => {
-                Ok(Some(found))
-            }
-            Some(_) | None => Ok(None),
+        let Some(Finding { found, .. }) = self.examine(plan.clone())? else {
+            return Ok(None);
+        };
+        match self.enough_rounds(&found)? {
+            Some(rounds) => self.replay(&patience::extended(&found.plan, rounds)),
+            None => Ok(Some(found)),
         }
     }
 
