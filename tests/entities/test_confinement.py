@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import errno
+import itertools
 import os
 import platform
 import re
@@ -265,7 +266,7 @@ class Confinement(unittest.TestCase):
                 copy.with_name("new").touch()
                 assert (copy.read_text(), sorted(os.listdir(folder))) == ("real", ["new", "write"])
                 sqlite3.connect(f"{folder}/own").execute("create table own (amount)")
-            for device in (os.devnull, "/dev/stderr"):
+            for device in (os.devnull, "/dev/stderr", "/proc/self/fd/1"):
                 with open(device, "a") as file:
                     file.write("all is well")
         """
@@ -273,6 +274,25 @@ class Confinement(unittest.TestCase):
             with self.subTest(forbidden=forbidden):
                 self.prepare(handler, at_import)
                 self.assertIn("all is well", self.chatroom("app.py", *FROM, forbidden=forbidden))
+
+    def test_a_database_in_wal_mode_is_read_whether_or_not_a_writer_has_it_open(self):
+        handler = """
+            for name in ("real/sqlite", "file:real/sqlite?mode=ro"):
+                database = sqlite3.connect(name, uri=True)
+                database.execute("pragma journal_mode = wal")
+                print(*database.execute("select amount from ledger").fetchone(), "is read")
+        """
+        for forbidden, is_open in itertools.product(([], [UNSHARE], [UNSHARE, LANDLOCK]), (False, True)):
+            with self.subTest(forbidden=forbidden, is_open=is_open):
+                self.prepare(handler, "import sqlite3")
+                writer = self.stack.enter_context(contextlib.closing(sqlite3.connect(self.real.folder / "sqlite")))
+                writer.executescript("pragma journal_mode = wal; insert into ledger values (57)")
+                if not is_open:
+                    writer.close()
+                self.real.before = self.real.files()
+                self.assertIn("57 is read\n" * 2, self.chatroom("app.py", *FROM, forbidden=forbidden))
+                # A reader takes part in the writer's index, where it may.
+                self.assertLessEqual(self.real.affected(), {"sqlite-shm"} if is_open else set())
 
     def test_a_write_goes_to_the_copy_or_is_refused_with_its_path(self):
         at_import = "import effects, logging, sqlite3; logging.basicConfig(filename='real/append')"

@@ -16,7 +16,7 @@ import stat
 import sys
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import parse_qs, quote, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 _JOURNAL = "_ENTITY_TEST_JOURNAL"
 _WRITABLE = "_ENTITY_TEST_WRITABLE"
@@ -38,7 +38,9 @@ _OF_FILES = {
     **dict.fromkeys(["os.truncate", "os.chflags", "os.setxattr", "os.removexattr"]),
 }
 _EVENTS = {"open", "sqlite3.connect", *_OF_ENTRIES, *_OF_FILES}
-_STREAMS = ("/dev/stdout", "/dev/stderr", "/dev/fd/1", "/dev/fd/2")
+_STREAMS = ("/dev/stdout", "/dev/stderr", "/dev/fd/1", "/dev/fd/2", "/proc/self/fd/1", "/proc/self/fd/2")
+# Bytes 18 and 19 of an SQLite database in WAL mode.
+_WAL_VERSIONS = b"\2\2"
 
 
 def watch_files() -> None:
@@ -96,12 +98,22 @@ def _refuse_outside(folder: str) -> None:
     # An audit event does not tell whether a database will be written, and reading one is harmless.
     @functools.wraps(connect)
     def connect_read_only(database: Any, *args: Any, **kwargs: Any) -> Any:
-        path = _database(database)
+        path = _database(database, unless=["memory"])
         if path is not None and is_real(path) and _find(path):
-            database, kwargs["uri"] = f"file:{quote(os.fsencode(path))}?mode=ro", True
+            options = "mode=ro&immutable=1" if _lacks_log(path) else "mode=ro"
+            database, kwargs["uri"] = f"file:{quote(os.fsencode(path))}?{options}", True
         return connect(database, *args, **kwargs)
 
     vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = connect_read_only
+
+
+def _lacks_log(database: str) -> bool:
+    """Whether a database is in WAL mode and closed, so that even a reader would create files beside it."""
+    if _find(f"{database}-wal"):
+        return False
+    with contextlib.suppress(OSError), open(database, "rb") as file:
+        return file.read(20).endswith(_WAL_VERSIONS)
+    return False
 
 
 def _changed(event: str, arguments: tuple[Any, ...]) -> Iterator[str]:
@@ -114,7 +126,7 @@ def _changed(event: str, arguments: tuple[Any, ...]) -> Iterator[str]:
             if not ((found := _find(path)) and stat.S_ISCHR(found.st_mode)):
                 yield path
     elif event == "sqlite3.connect":
-        if database := _database(arguments[0]):
+        if database := _database(arguments[0], unless=["ro", "memory"]):
             yield from (database, f"{database}-wal")
     elif event in _OF_FILES:
         position = _OF_FILES[event]
@@ -125,12 +137,12 @@ def _changed(event: str, arguments: tuple[Any, ...]) -> Iterator[str]:
             yield os.path.normpath(os.path.join(os.path.realpath(parent), name))
 
 
-def _database(name: Any) -> str | None:
-    """Returns the file of an SQLite database, unless it is in memory or opened only for reading."""
+def _database(name: Any, *, unless: list[str]) -> str | None:
+    """Returns the file of an SQLite database, if it has one, and `unless` does not have the mode in its address."""
     path = os.fsdecode(name)
     if path.startswith("file:"):
         address = urlsplit(path)
-        if parse_qs(address.query).get("mode") in (["ro"], ["memory"]):
+        if dict(parse_qsl(address.query)).get("mode") in unless:
             return None
         path = unquote(address.path)
     return None if path in ("", ":memory:") else os.path.realpath(path)
