@@ -158,6 +158,7 @@ class Threads(unittest.TestCase):
             DB = sqlite3.connect(":memory:")
             testing.mock("app.save")(lambda: DB)
         """
+        of_class = connection.replace("sqlite3.connect", "sqlite3.Connection")
         local = """
             LOCAL = threading.local()
             LOCAL.db = sqlite3.connect(":memory:")
@@ -169,7 +170,8 @@ class Threads(unittest.TestCase):
             testing.mock("app.save")(lambda: db())
             testing.at_rest(lambda world: db().execute("select 1") is not None)
         """
-        for source, is_apart in itertools.product(map(textwrap.dedent, [connection, local, lazy]), [True, False]):
+        sources = [connection, of_class, local, lazy]
+        for source, is_apart in itertools.product(map(textwrap.dedent, sources), [True, False]):
             with self.subTest(source, is_apart=is_apart):
                 files = {"app.py": app(SAVES) + ("" if is_apart else source)}
                 if is_apart:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import sys
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
@@ -73,8 +74,8 @@ class Sharing:
     """Keeps these threads from failing what mocks and invariants share with handlers, since servers have neither."""
 
     def __init__(self) -> None:
-        # Whether `sqlite3` has opened a connection for one thread, and whether it now opens them for all.
-        self._has_bound_connection = False
+        # How many connections `sqlite3` has opened for one thread, and whether it now opens them for all.
+        self._bound_connections = 0
         self._shares_connections = False
         self._own_locals: list[threading.local] = []
 
@@ -85,12 +86,14 @@ class Sharing:
 
             self._real_connect: Callable[..., object] = sqlite3.connect
             vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = self.connect
+            # A call of the class `Connection` does not pass through that function.
+            sys.addaudithook(self._count_connection)
 
     def before_tests(self, declared: Suite) -> None:
         """What the import has bound to its thread is the application's own, unless it has also declared mocks."""
         self._shares_connections = True
         if not declared.mocks:
-            self._has_bound_connection = False
+            self._bound_connections = 0
             self._own_locals = _filled_locals()
 
     def before_runs(self, suites: list[Suite]) -> None:
@@ -98,7 +101,7 @@ class Sharing:
         self._shares_connections = any(suite.declarations for suite in suites)
         if any(suite.mocks for suite in suites):
             foreign = set(map(id, _filled_locals())) - set(map(id, self._own_locals))
-            HANDLERS.is_enabled = EXECUTOR.is_enabled = not foreign and not self._has_bound_connection
+            HANDLERS.is_enabled = EXECUTOR.is_enabled = not foreign and self._bound_connections <= 0
 
     def connect(self, *args: Any, **kwargs: Any) -> object:
         if len(args) > _CHECK_SAME_THREAD:
@@ -107,8 +110,13 @@ class Sharing:
         else:
             is_bound = kwargs.get("check_same_thread", True) and not self._shares_connections
             kwargs["check_same_thread"] = is_bound
-        self._has_bound_connection |= bool(is_bound)
+        if not is_bound:
+            self._bound_connections -= 1
         return self._real_connect(*args, **kwargs)
+
+    def _count_connection(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "sqlite3.connect":
+            self._bound_connections += 1
 
 
 def _filled_locals() -> list[threading.local]:
