@@ -183,7 +183,8 @@ class Threads(unittest.TestCase):
     def test_the_database_of_a_mock_does_not_excuse_that_of_the_application(self):
         source = app(SAVES) + 'DB = sqlite3.connect(":memory:")\nact = lambda: DB.execute("select 1") and 1'
         mocks = tests('import sqlite3\nDB = sqlite3.connect(":memory:")\ntesting.mock("app.save")(lambda: DB)')
-        self.assertIn("same thread", Worker(self, {"app.py": source, "test_app.py": mocks}).run()[4])
+        error = Worker(self, {"app.py": source, "test_app.py": mocks}).run()[4]
+        self.assertIn("created in thread MainThread and this is thread handlers", error)
 
 
 ROOM = """

@@ -70,6 +70,14 @@ def takes_turns(thread: threading.Thread) -> bool:
     return thread in (HANDLERS.thread, EXECUTOR.thread, threading.main_thread())
 
 
+def name_threads(text: str) -> str:
+    """Replaces the ids in an error of `sqlite3`, which would differ between two runs of one seed."""
+    if "thread id " in text:
+        for thread in (HANDLERS.thread, EXECUTOR.thread, threading.main_thread()):
+            text = text.replace(f"thread id {thread.ident}", f"thread {thread.name}")
+    return text
+
+
 class Sharing:
     """Keeps these threads from failing what mocks and invariants share with handlers, since servers have neither."""
 

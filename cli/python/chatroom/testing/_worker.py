@@ -33,7 +33,7 @@ from ._outside import Outside
 from ._services import TRAFFIC
 from ._session import SESSIONS
 from ._suite import SUITE
-from ._threads import HANDLERS, SHARING
+from ._threads import HANDLERS, SHARING, name_threads
 from ._versions import Version
 from ._workload import add_generated, as_sent, make_calls
 
@@ -80,7 +80,7 @@ class _Simulator:
         self.lines = self._receive()
 
     def send(self, line: str) -> None:
-        self._unsent.append(line)
+        self._unsent.append(name_threads(line))
         if len(self._unsent) >= _MAX_UNSENT:
             self.flush()
 
