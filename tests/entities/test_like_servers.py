@@ -170,7 +170,13 @@ class Threads(unittest.TestCase):
             testing.mock("app.save")(lambda: db())
             testing.at_rest(lambda world: db().execute("select 1") is not None)
         """
-        sources = [connection, of_class, local, lazy]
+        loop = """
+            import asyncio
+            async def connect():
+                return sqlite3.connect(":memory:")
+            testing.mock("app.save")(lambda: asyncio.get_event_loop().run_until_complete(connect()))
+        """
+        sources = [connection, of_class, local, lazy, loop]
         for source, is_apart in itertools.product(map(textwrap.dedent, sources), [True, False]):
             with self.subTest(source, is_apart=is_apart):
                 files = {"app.py": app(SAVES) + ("" if is_apart else source)}

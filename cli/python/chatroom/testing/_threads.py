@@ -110,6 +110,9 @@ class Sharing:
         if any(suite.mocks for suite in suites):
             foreign = set(map(id, _filled_locals())) - set(map(id, self._own_locals))
             HANDLERS.is_enabled = EXECUTOR.is_enabled = not foreign and self._bound_connections <= 0
+            # A mock may call `get_event_loop`, which makes a loop only for the main thread.
+            if HANDLERS.is_enabled and (asyncio := sys.modules.get("asyncio")):
+                HANDLERS.run(lambda: asyncio.set_event_loop(asyncio.new_event_loop()))
 
     def connect(self, *args: Any, **kwargs: Any) -> object:
         if len(args) > _CHECK_SAME_THREAD:
