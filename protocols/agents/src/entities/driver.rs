@@ -57,6 +57,7 @@ impl Run {
     }
 }
 
+#[derive(Clone)]
 struct Message {
     bucket: usize,
     port: String,
@@ -65,6 +66,7 @@ struct Message {
 }
 
 /// All entity types of an application.
+#[derive(Clone)]
 pub struct Driver {
     buckets: Vec<(String, Entities)>,
     now: Duration,
