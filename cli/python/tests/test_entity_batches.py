@@ -63,7 +63,7 @@ class Server(Host):
         elif isinstance(effect, protocol.Remove):
             entity.maps[effect.map].remove(effect.key)
         elif isinstance(effect, protocol.Event):
-            entity.events.append(effect.event)
+            entity.events.publish([effect.event])
         elif isinstance(effect, (protocol.Clear, protocol.Delete)):
             entity.maps.clear()
             entity.state = entity.state if isinstance(effect, protocol.Clear) else ""

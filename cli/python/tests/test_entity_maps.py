@@ -133,7 +133,7 @@ class Maps(unittest.TestCase):
 
         self.stored.maps["numbers"].put("a", '"one"')
         self.assertRaisesRegex(ValueError, r"Book.numbers\['a'\]: expected an integer", self.act, swallow)
-        self.assertEqual((len(self.stored.mailbox), self.stored.events), (1, []))
+        self.assertEqual((len(self.stored.mailbox), self.stored.events.published), (1, []))
 
     def test_a_query_overtakes_a_stuck_call(self):
         self.act(lambda book, ctx: book.numbers.update(a=1))

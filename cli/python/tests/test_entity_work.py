@@ -263,7 +263,8 @@ class Dates(Work):
         self.act(lambda desk, ctx: ctx.every(60).note())
         self.act(block)
         self.harness.advance(11 * 60)
-        self.assertEqual(self.results(), [" 01 00:01", " 01 00:11"])
+        # The first run has waited in the mailbox. The second stands for all that were missed meanwhile.
+        self.assertEqual(self.results(), [" 01 00:01", " 01 00:02", " 01 00:11"])
 
     def test_the_dates_are_the_supervisors(self):
         def milliseconds(text):

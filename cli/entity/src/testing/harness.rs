@@ -1,6 +1,7 @@
 //! Runs one entity in a unit test.
 
 mod agenda;
+mod events;
 mod server;
 mod store;
 
@@ -116,10 +117,9 @@ impl<E: Entity> Harness<E> {
     /// # Errors
     /// Returns the handler's error. After [`Error::retry`](crate::Error::retry), the next call has the same id.
     pub fn call(&mut self, call: E::Call) -> Result<Value> {
-        self.server.call(
-            &Call::encode_checked::<E>(&call, Guard::Test)?,
-            &self.caller,
-        )
+        let call = Call::encode_checked::<E>(&call, Guard::Test)?;
+        let is_public = !E::INTERNAL.contains(&call.handler.as_str());
+        self.server.call(&call, &self.caller, is_public)
     }
 
     /// Lets time pass, and runs the timers, tasks and callbacks that become due, in order.
@@ -152,12 +152,7 @@ impl<E: Entity> Harness<E> {
     /// Returns the names of the pending timers, earliest first.
     #[must_use]
     pub fn timers(&self) -> Vec<&str> {
-        let timers = self
-            .server
-            .agenda
-            .entries()
-            .filter(|it| it.timer().is_some());
-        timers.map(|timer| timer.name.as_str()).collect()
+        self.server.agenda.timers().collect()
     }
 
     /// Returns the ids of the tasks that have not ended.
@@ -200,7 +195,7 @@ impl<E: Entity> Harness<E> {
 
     /// Returns the events since the last time, with those of tasks.
     pub fn take_events(&mut self) -> Vec<Value> {
-        let events = &self.server.store.events;
+        let events = &self.server.store.events.published;
         let taken = mem::replace(&mut self.taken_events, events.len());
         let parse = |event: &String| event.parse().expect("checked when it was published");
         events[taken..].iter().map(parse).collect()

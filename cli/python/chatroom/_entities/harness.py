@@ -285,7 +285,7 @@ class Harness:
             return self.client.events(entity, key, after)
         with self._agenda.turn():
             stored = self._servers.entities[self._reception.kind(type_name(entity)).name, key]
-            return [json.loads(event) for event in stored.events]
+            return [json.loads(event) for event in stored.events.published]
 
     def keys(self, entity: type[Any] | str) -> Iterator[str]:
         """Returns the keys that have a state, in order."""

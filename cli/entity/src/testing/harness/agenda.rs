@@ -5,11 +5,18 @@ use crate::job::Function;
 use crate::json::Json;
 use crate::{Error, ErrorKind, Result};
 use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_JOB_BACKOFF, MIN_BACKOFF};
+use std::mem;
 use std::time::Duration;
 
-/// In the order in which they are due, and then in which they were added.
 #[derive(Default)]
-pub(super) struct Agenda(Vec<Entry>);
+pub(super) struct Agenda {
+    /// In the order in which they are due, and then in which they were added.
+    entries: Vec<Entry>,
+    /// How many of them were due when the present commit began.
+    earlier: usize,
+    /// The callbacks of the queued jobs that it has cancelled.
+    cancelled_jobs: Vec<Entry>,
+}
 
 #[derive(Clone)]
 pub(super) struct Entry {
@@ -56,6 +63,10 @@ pub(super) struct Job {
     pub(super) id: String,
     pub(super) function: Function,
     pub(super) call: Call,
+    /// Its place in the queue, which it gets after its delay, and to which it returns after a pause.
+    pub(super) place: Option<u64>,
+    /// How often its entity had been deleted when it started the job.
+    pub(super) deletions: u64,
     /// The attempts that have failed.
     pub(super) failures: u32,
     /// Those that have asked for a retry.
@@ -113,29 +124,58 @@ impl Entry {
 
 impl Agenda {
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.0.iter()
+        self.entries.iter()
     }
 
     pub(super) fn add(&mut self, entry: Entry) {
         let order = |entry: &Entry| (entry.due.is_none(), entry.due);
-        let position = self.0.partition_point(|it| order(it) <= order(&entry));
-        self.0.insert(position, entry);
+        let position = self
+            .entries
+            .partition_point(|it| order(it) <= order(&entry));
+        self.entries.insert(position, entry);
     }
 
     /// Puts back what [`Self::take_due`] has returned, in place of a schedule's next date.
     pub(super) fn put_back(&mut self, entry: Entry) {
         self.take_named(&entry.name);
-        self.0.insert(0, entry);
+        self.entries.insert(0, entry);
     }
 
     pub(super) fn take_due(&mut self, until: Duration) -> Option<(Duration, Entry)> {
-        let due = self.0.first()?.due.filter(|due| *due <= until)?;
-        Some((due, self.0.remove(0)))
+        let due = self.entries.first()?.due.filter(|due| *due <= until)?;
+        Some((due, self.entries.remove(0)))
     }
 
     fn take_named(&mut self, name: &str) -> Option<Entry> {
         let is_named = |entry: &Entry| !name.is_empty() && entry.name == name;
-        Some(self.0.remove(self.0.iter().position(is_named)?))
+        let index = self.entries.iter().position(is_named)?;
+        self.earlier -= usize::from(index < self.earlier);
+        Some(self.entries.remove(index))
+    }
+
+    fn count_due(&self, now: Duration) -> usize {
+        self.entries
+            .partition_point(|entry| entry.due.is_some_and(|due| due <= now))
+    }
+
+    pub(super) fn begin_commit(&mut self, now: Duration) {
+        self.earlier = self.count_due(now);
+    }
+
+    /// Orders what the commit has made due as it would reach the mailbox on servers: the callbacks
+    /// of what was cancelled, with those of queued jobs last, then dates, then the rest.
+    pub(super) fn end_commit(&mut self, now: Duration) {
+        for entry in mem::take(&mut self.cancelled_jobs) {
+            self.add(entry);
+        }
+        let new = self.earlier..self.count_due(now);
+        self.entries[new].sort_by_key(|entry| {
+            let date = entry.timer().and_then(|timer| timer.date);
+            (
+                !matches!(entry.work, Work::Ended(_)),
+                date.unwrap_or(u64::MAX),
+            )
+        });
     }
 
     pub(super) fn cancel(&mut self, name: &str, now: Duration) {
@@ -156,7 +196,8 @@ impl Agenda {
         };
         self.wake_jobs(now);
         if entry.callback.is_some() {
-            self.add(Entry {
+            let is_queued = entry.job().is_some_and(|job| job.place.is_some());
+            let callback = Entry {
                 name: String::new(),
                 due: Some(now),
                 work: Work::Ended(Err(Error::new(
@@ -164,12 +205,24 @@ impl Agenda {
                     format!("cancelled {reason}"),
                 ))),
                 ..entry
-            });
+            };
+            if is_queued {
+                self.cancelled_jobs.push(callback);
+            } else {
+                self.add(callback);
+            }
         }
     }
 
+    pub(super) fn timers(&self) -> impl Iterator<Item = &str> {
+        let timers = self.entries().filter(|entry| entry.timer().is_some());
+        timers.map(|entry| entry.name.as_str())
+    }
+
     pub(super) fn cancel_timers(&mut self) {
-        self.0.retain(|entry| entry.timer().is_none());
+        let earlier = self.entries[..self.earlier].iter();
+        self.earlier -= earlier.filter_map(Entry::timer).count();
+        self.entries.retain(|entry| entry.timer().is_none());
     }
 
     /// Removes the send whose callback a test has called, so that it gets no second result.
@@ -183,7 +236,10 @@ impl Agenda {
                         && callback.arguments.as_object() == Some(&context)
                 })
         };
-        Some(self.0.remove(self.0.iter().position(is_answered)?))
+        Some(
+            self.entries
+                .remove(self.entries.iter().position(is_answered)?),
+        )
     }
 
     /// Returns whether the function of a job that is not in the agenda may run once more.
@@ -204,7 +260,18 @@ impl Agenda {
     }
 
     fn make_due(&mut self, now: Duration, is_chosen: impl Fn(&Entry) -> bool) {
-        for mut entry in Vec::from_iter(self.0.extract_if(.., |entry| is_chosen(entry))) {
+        let mut jobs: Vec<_> = self
+            .entries
+            .extract_if(.., |entry| is_chosen(entry))
+            .collect();
+        // Attempts keep the order in which they began.
+        jobs.sort_by_key(|entry| {
+            entry
+                .job()
+                .filter(|job| !job.is_running)
+                .map(|job| job.place)
+        });
+        for mut entry in jobs {
             entry.due = Some(now);
             if let Work::Job(job) = &mut entry.work {
                 job.is_running = false;

@@ -13,13 +13,17 @@ use crate::testing::mocks::Mocks;
 use crate::{Entity, Error, ErrorKind, Result, TaskContext, Value, schedule};
 use chatroom_entity_protocol::dates::Schedule;
 use chatroom_entity_protocol::job::{self, JOB_TYPE_PREFIX};
+use chatroom_entity_protocol::limits::MAX_PENDING;
 use chatroom_entity_protocol::{
     Effect, Fields, Invocation, Lineage, Origin, Outcome, Task, Ticket,
 };
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// A schedule that fires at most this many milliseconds late has missed no date.
+const GRACE: u64 = 2_000;
 
 #[derive(Default)]
 pub(super) struct Server {
@@ -32,11 +36,15 @@ pub(super) struct Server {
     /// The date at time zero.
     pub(super) first_date: u64,
     finished_calls: u64,
+    queued_jobs: u64,
+    deletions: u64,
     pub(super) mocks: Mocks,
     pub(super) agenda: Agenda,
     pub(super) holds_jobs: bool,
     /// The tokens of the calls that wait for a reply.
     deferred: Vec<String>,
+    /// Those of them for which no client waits. They have no limit, but the oldest are forgotten.
+    unheard: Vec<String>,
     pub(super) replies: Vec<Result<Value>>,
     pub(super) sends: Vec<Send>,
     pub(super) asks: Vec<(String, String)>,
@@ -83,10 +91,11 @@ impl Server {
         Some(self.now.saturating_add(delay))
     }
 
-    pub(super) fn call(&mut self, call: &Call, caller: &str) -> Result<Value> {
+    /// `is_heard` says whether a client could wait for the result.
+    pub(super) fn call(&mut self, call: &Call, caller: &str, is_heard: bool) -> Result<Value> {
         // The callback may make the same send again, or cancel this one's name.
         let answered = self.agenda.take_answered(call);
-        let result = self.run(call, Origin::Entity, caller, None);
+        let result = self.run(call, Origin::Entity, caller, None, is_heard);
         if let Some(entry) = answered.filter(|_| is_retry(&result)) {
             self.agenda.add(entry);
         }
@@ -112,7 +121,7 @@ impl Server {
             (Work::Timer(timer), _) => {
                 // Its call may cancel or replace the next date.
                 self.plan_next(&entry, &timer)?;
-                self.run(&timer.call, Origin::Timer, &entry.caller, timer.date)?;
+                self.run(&timer.call, Origin::Timer, &entry.caller, timer.date, false)?;
             }
             (Work::Send(send), _) => self.send(entry, send),
             (Work::Reply, _) => {
@@ -128,7 +137,13 @@ impl Server {
                         Outcome::Error(error.kind().code().expect("no retry"), error.reason())
                     }
                 };
-                self.run(callback, Origin::Callback(outcome), &entry.caller, None)?;
+                self.run(
+                    callback,
+                    Origin::Callback(outcome),
+                    &entry.caller,
+                    None,
+                    false,
+                )?;
             }
             // A server would keep a failure as a dead letter.
             (Work::Ended(result), None) => drop(result?),
@@ -140,9 +155,14 @@ impl Server {
         let Some(schedule) = &timer.schedule else {
             return Ok(());
         };
-        let date = schedule::next_date(parse_schedule(schedule), self.date())?;
+        let today = self.date();
+        let in_time = timer
+            .date
+            .filter(|date| today.saturating_sub(*date) <= GRACE);
+        let after = in_time.unwrap_or(today);
+        let date = schedule::next_date(parse_schedule(schedule), after)?;
         // The calendar has ended.
-        if date > self.date() {
+        if date > after {
             self.agenda.add(Entry {
                 due: Some(self.time_of(date)),
                 work: Work::Timer(Timer {
@@ -175,7 +195,13 @@ impl Server {
         });
     }
 
+    fn next_place(&mut self) -> u64 {
+        self.queued_jobs += 1;
+        self.queued_jobs
+    }
+
     fn attempt(&mut self, entry: Entry, mut job: Job) {
+        job.place = job.place.or_else(|| Some(self.next_place()));
         let timeout = Duration::from_millis(job.function.policy.timeout);
         let result = if std::mem::take(&mut job.is_running) {
             Err(Error::new(
@@ -183,7 +209,11 @@ impl Server {
                 format!("it took more than {timeout:?}"),
             ))
         } else if !self.agenda.has_room_for(&job) {
-            return self.agenda.add(Entry { due: None, ..entry });
+            return self.agenda.add(Entry {
+                due: None,
+                work: Work::Job(job),
+                ..entry
+            });
         } else if self.holds_jobs {
             job.is_running = true;
             return self.agenda.add(Entry {
@@ -236,9 +266,13 @@ impl Server {
         let emitted = Emitted::default();
         let mocks = Some(&mut self.mocks);
         let result = (job.function.run)(&mut TaskContext::new(&task, attempt, &emitted, mocks));
-        Arc::make_mut(&mut self.store)
-            .events
-            .extend(emitted.0.take());
+        let events = &mut Arc::make_mut(&mut self.store).events;
+        for event in emitted.0.take() {
+            events.publish(vec![event]);
+            if job.deletions < self.deletions && self.state.is_empty() {
+                events.close(self.now);
+            }
+        }
         result.and_then(|value| effect::ending(&value).map(|_| value))
     }
 
@@ -248,7 +282,9 @@ impl Server {
         origin: Origin<'_>,
         caller: &str,
         date: Option<u64>,
+        is_heard: bool,
     ) -> Result<Value> {
+        Arc::make_mut(&mut self.store).events.expire(self.now);
         let id = format!("call-{}", self.finished_calls + 1);
         let task = &Task {
             entity_type: self.entity_type,
@@ -280,12 +316,59 @@ impl Server {
         // The commit would otherwise copy the store.
         drop(reader);
         self.finished_calls += u64::from(!is_retry(&effects));
-        self.commit(&id, caller, effects?)
+        self.commit(&id, caller, is_heard, effects?)
+    }
+
+    /// Checks how many timers and deferred replies the effects of the call `id` would leave.
+    fn check_limits(&self, id: &str, effects: &[Effect<'_>]) -> Result<()> {
+        if self.agenda.entries().count() + self.deferred.len() + effects.len() <= MAX_PENDING {
+            return Ok(());
+        }
+        let mut timers: BTreeSet<_> = self.agenda.timers().collect();
+        let mut deferred: BTreeSet<_> = self.deferred.iter().map(String::as_str).collect();
+        for effect in effects {
+            if let Effect::Timer { name, .. }
+            | Effect::At { name, .. }
+            | Effect::Every { name, .. } = *effect
+            {
+                timers.insert(name);
+            } else if let Effect::Cancel(name)
+            | Effect::Post { name, .. }
+            | Effect::Start { name, .. } = *effect
+            {
+                timers.remove(name);
+            } else if let Effect::Reply { id, .. } = *effect {
+                deferred.remove(id);
+            } else if *effect == Effect::Defer {
+                deferred.insert(id);
+            }
+        }
+        for (what, count) in [
+            ("timers", timers.len()),
+            ("deferred replies", deferred.len()),
+        ] {
+            if count > MAX_PENDING {
+                return Err(Error::failed(format!(
+                    "the entity would have {count} {what}: expected at most {MAX_PENDING}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Applies the effects of the call `id`, and returns its reply.
-    fn commit(&mut self, id: &str, caller: &str, effects: Effects) -> Result<Value> {
-        let parsed = Effect::parse_all(&effects.text);
+    fn commit(
+        &mut self,
+        id: &str,
+        caller: &str,
+        is_heard: bool,
+        effects: Effects,
+    ) -> Result<Value> {
+        let parsed =
+            Effect::parse_all(&effects.text).map_err(|failure| Error::failed(failure.reason))?;
+        self.check_limits(id, &parsed)?;
+        let deletes = parsed.contains(&Effect::Delete);
+        let mut events = Vec::new();
         let mut delays = effects.exact_delays.into_iter();
         let mut functions = effects.functions.into_iter().zip(1..);
         let mut reply = Ok(Value::Null);
@@ -315,19 +398,26 @@ impl Server {
                 timeout: timeout.map(Duration::from_millis),
             })
         };
-        for effect in parsed.map_err(|failure| Error::failed(failure.reason))? {
+        self.agenda.begin_commit(self.now);
+        for effect in parsed {
             match effect {
                 Effect::Return(result) => reply = from_outcome(result)?,
-                Effect::Defer => self.deferred.push(id.to_owned()),
+                Effect::Defer if is_heard => self.deferred.push(id.to_owned()),
+                Effect::Defer => {
+                    if self.unheard.len() == MAX_PENDING {
+                        self.unheard.remove(0);
+                    }
+                    self.unheard.push(id.to_owned());
+                }
                 Effect::Reply { id, result } => {
-                    if let Some(index) = self.deferred.iter().position(|token| token == id) {
-                        self.deferred.remove(index);
-                        self.replies.push(from_outcome(result)?);
+                    for tokens in [&mut self.deferred, &mut self.unheard] {
+                        if let Some(index) = tokens.iter().position(|token| token == id) {
+                            tokens.remove(index);
+                            self.replies.push(from_outcome(result)?);
+                        }
                     }
                 }
                 Effect::State(state) => state.clone_into(&mut self.state),
-                // It takes effect after all others, and a worker writes it last.
-                Effect::Delete => self.delete(),
                 Effect::Send {
                     route,
                     key,
@@ -370,6 +460,8 @@ impl Server {
                         id: format!("{id}.{number}"),
                         function,
                         call: Call::parse(invocation)?,
+                        place: (delay == 0).then(|| self.next_place()),
+                        deletions: self.deletions,
                         failures: 0,
                         retries: 0,
                         is_running: false,
@@ -413,12 +505,15 @@ impl Server {
                 }
                 Effect::Remove { map, key } => drop(self.map(map).remove(key)),
                 Effect::Clear(map) => self.map(map).clear(),
-                Effect::Event(event) => {
-                    Arc::make_mut(&mut self.store).events.push(event.to_owned())
-                }
-                Effect::Trace(_) => {}
+                Effect::Event(event) => events.push(event.to_owned()),
+                Effect::Delete | Effect::Trace(_) => {}
             }
         }
+        Arc::make_mut(&mut self.store).events.publish(events);
+        if deletes {
+            self.delete();
+        }
+        self.agenda.end_commit(self.now);
         reply
     }
 
@@ -450,7 +545,10 @@ impl Server {
         self.clear_maps();
         self.agenda.cancel_timers();
         let failure = |_| Err(Error::failed("the entity was deleted"));
-        self.replies.extend(self.deferred.drain(..).map(failure));
+        let tokens = self.deferred.drain(..).chain(self.unheard.drain(..));
+        self.replies.extend(tokens.map(failure));
+        self.deletions += 1;
+        Arc::make_mut(&mut self.store).events.close(self.now);
     }
 }
 

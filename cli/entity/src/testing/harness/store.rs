@@ -1,13 +1,14 @@
 //! What a server keeps of an entity beside its state, and answers a handler's reads from.
 
+use super::events::Events;
 use crate::reader::Source;
-use chatroom_entity_protocol::read::{Direction, History, Items, Read};
+use chatroom_entity_protocol::read::{Direction, Items, Read};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
 pub(super) struct Store {
     pub(super) maps: BTreeMap<String, BTreeMap<String, String>>,
-    pub(super) events: Vec<String>,
+    pub(super) events: Events,
 }
 
 impl Source for Store {
@@ -33,18 +34,7 @@ impl Source for Store {
                 };
                 Items { count, page }.encode()
             }
-            Read::Events { after, limit } => {
-                let newest = self.events.len() as u64;
-                let after = after.min(newest);
-                let events = self.events[after as usize..].iter().take(limit as usize);
-                let events = events.map(String::as_str).collect();
-                History {
-                    newest,
-                    first: after + 1,
-                    events,
-                }
-                .encode()
-            }
+            Read::Events { after, limit } => self.events.read(after, limit).encode(),
         }
     }
 }

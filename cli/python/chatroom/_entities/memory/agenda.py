@@ -53,9 +53,9 @@ class Agenda(Clock):
         self._ready.append((subject, action))
 
     def after(self, delay: int, action: Action) -> Action:
-        """Sets an alarm, and returns what cancels it."""
+        """Sets an alarm, and returns what cancels it. Those for the past ring first, in the order of their times."""
         number = next(self._numbers)
-        heapq.heappush(self._alarms, (self.now + max(0, delay), number))
+        heapq.heappush(self._alarms, (self.now + delay, number))
         self._actions[number] = action
         return lambda: self._actions.pop(number, None)
 
@@ -66,7 +66,7 @@ class Agenda(Clock):
             if due > self.now:
                 self.now, calls = due, 0
             # As on a server, all timers join their mailboxes before any runs, in the order in which they were set.
-            while self._alarms and self._alarms[0][0] == due:
+            while self._alarms and self._alarms[0][0] <= self.now:
                 if action := self._actions.pop(heapq.heappop(self._alarms)[1], None):
                     action()
             calls = self.settle(calls)

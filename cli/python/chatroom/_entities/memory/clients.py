@@ -21,6 +21,7 @@ from ..exchange import SERVICE
 from ..finding import Condition, Query, checking
 from ..proxy import Invocation, type_name
 from ..requests import Requester
+from .events import Events
 from .reception import Reception
 from .search import search
 
@@ -80,9 +81,9 @@ class _Events(SubscriptionCore):
         self._reception, self._address = reception, (type_name(entity), key)
         self._history = self._history or _HISTORY
         if after is None:
-            self._after = len(self._published())
+            self._after = self._events().newest
 
-    def _published(self) -> list[str]:
+    def _events(self) -> Events:
         self._reception.kind(self._address[0])
         with self._reception.agenda.turn():
             return self._reception.servers.entities[self._address].events
@@ -90,13 +91,15 @@ class _Events(SubscriptionCore):
     def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
         if self._received:
             return
-        events, after = self._published(), self.last()
-        if after > len(events) or self._history != _HISTORY:
-            raise ExpiredError(f"the position {self.position()} is not in this history, which ends at {len(events)}")
-        yield from self._reception.wait(lambda: len(events) > after, self.held)
-        new = events[after:]
-        self._received.extend(EntityEvent(number, json.loads(text)) for number, text in enumerate(new, after + 1))
-        self._after = after + len(new)
+        events = self._events()
+        after = self.last() or events.trimmed
+        if self._history != _HISTORY or (self.last() and not events.trimmed <= after <= events.newest):
+            retained = f"the events {events.trimmed + 1} to {events.newest}" if events.newest else "no events"
+            raise ExpiredError(f"the position {self.position()} is not in this history, which has {retained}")
+        yield from self._reception.wait(lambda: events.newest > after, self.held)
+        if new := events.published[after:]:
+            self._received.extend(EntityEvent(number, json.loads(text)) for number, text in enumerate(new, after + 1))
+            self._after = after + len(new)
 
 
 class Client(_blocking.Entities):

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from .. import protocol
 from .agenda import Action
+from .events import Events
 
 # An entity's type and key.
 Address = tuple[str, str]
@@ -29,6 +30,8 @@ class Call:
     # Follows its commit.
     then: Action = nothing
     pause: int = protocol.MIN_BACKOFF
+    # Whether a client or a callback gets its result.
+    is_heard: bool = True
 
 
 @dataclass(eq=False)
@@ -53,6 +56,8 @@ class Errand:
     cause: protocol.Task
     has_begun: bool = False
     has_result: bool = False
+    # Whether it is a job whose delay is over.
+    is_queued: bool = False
     # Ends whatever could bring about a further result.
     stop: Action = nothing
     call: Call | None = None
@@ -88,15 +93,22 @@ class Entity:
     maps: defaultdict[str, Items] = field(default_factory=lambda: defaultdict(Items))
     mailbox: deque[Call] = field(default_factory=deque)
     deferred: dict[str, Listener] = field(default_factory=dict)
-    events: list[str] = field(default_factory=list)
+    # The deferred calls whose result nobody gets. They have no limit, but the oldest are forgotten.
+    unheard: dict[str, Listener] = field(default_factory=dict)
+    events: Events = field(default_factory=Events)
+    deletions: int = 0
     names: dict[str, Timer | Errand] = field(default_factory=dict)
 
     def read(self, request: Sequence[str]) -> list[str]:
         """Returns the data for the fields of a `read`."""
         if request[0] == "items":
             return self.maps[request[1]].read(*request[2:])
-        after, limit = map(int, request[1:])
-        return [str(len(self.events)), str(after + 1), *self.events[after : after + limit]]
+        return self.events.read(*map(int, request[1:]))
+
+    def defer(self, call: Call) -> None:
+        (self.deferred if call.is_heard else self.unheard)[call.task.id] = call.listener
+        if len(self.unheard) > protocol.MAX_PENDING:
+            del self.unheard[next(iter(self.unheard))]
 
     def excess(self, call: Call, effects: Sequence[protocol.Effect]) -> str:
         """Returns why a call's effects would leave too many timers or deferred replies, or else nothing."""

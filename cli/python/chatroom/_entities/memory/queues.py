@@ -22,7 +22,7 @@ class Job:
     start: protocol.Start
     errand: Errand
     listener: Listener
-    # Its place in the queue, to which it returns after a pause.
+    # Its place in the queue, which it gets after its delay, and to which it returns after a pause.
     number: int = 0
     attempt: int = 1
     # After an `AGAIN`.
@@ -37,7 +37,7 @@ class Queue:
     def __init__(self, agenda: Agenda, run: Callable[[Job], tuple[str, str]]) -> None:
         self._agenda, self._run = agenda, run
         self._concurrency = 1
-        self._numbers = itertools.count()
+        self._numbers = itertools.count(1)
         # A heap of numbers. That of a cancelled job has no entry in `_waiting`.
         self._order: list[int] = []
         self._waiting: dict[int, Job] = {}
@@ -47,7 +47,6 @@ class Queue:
         self.is_held = False
 
     def add(self, job: Job) -> None:
-        job.number = next(self._numbers)
         self._concurrency = int(job.start.concurrency)
         self._wait(job, int(job.start.delay))
 
@@ -83,6 +82,8 @@ class Queue:
         if delay > 0:
             job.stop_alarm = self._agenda.after(delay, lambda: self._wait(job, 0))
         else:
+            job.errand.is_queued = True
+            job.number = job.number or next(self._numbers)
             self._waiting[job.number] = job
             heapq.heappush(self._order, job.number)
             self._admit()

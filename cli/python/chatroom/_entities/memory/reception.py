@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass
+from fractions import Fraction
 
 from ..._errors import Error, ExpiredError, FullError, RejectedError
 from ..._steps import Steps, sleep
@@ -24,11 +25,16 @@ _STEP = 10
 
 @dataclass
 class _Kept:
-    # The handler and its arguments, in one spelling.
     fingerprint: str
     reply: Future[str]
     # When it was last asked for, or has ended.
     used: int
+
+
+def _fingerprint(handler: str, arguments: str) -> str:
+    """Spells a call in one way, whatever the order of its fields and the form of its numbers."""
+    ordered = json.dumps([handler, json.loads(arguments)], sort_keys=True)
+    return repr(json.loads(ordered, parse_int=Fraction, parse_float=Fraction))
 
 
 class Reception:
@@ -54,7 +60,7 @@ class Reception:
         is_query = handler is not None and handler.is_query
         with self.agenda.turn():
             self.agenda.raise_error()
-            kept = _Kept(json.dumps([name, json.loads(arguments)], sort_keys=True), Future(), self.agenda.now)
+            kept = _Kept(_fingerprint(name, arguments), Future(), self.agenda.now)
             identity = None if key is None or (is_query and message.verb == protocol.CALL) else (address, caller, key)
             if identity and (earlier := self._find(identity)):
                 if earlier.fingerprint != kept.fingerprint:

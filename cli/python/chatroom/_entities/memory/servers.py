@@ -16,15 +16,20 @@ from ..protocol import Task
 from ..run import again, failure
 from ..task import start
 from ..wire import Mismatch
-from .agenda import Agenda
+from .agenda import Action, Agenda
 from .clock import Overdue, Stopwatch, current
-from .entity import Address, Call, Entity, Errand, Listener, Timer
+from .entity import Address, Call, Entity, Errand, Listener, Timer, nothing
 from .loop import complete
 from .patches import PATCHES, warn_of_models
 from .queues import AGAIN, Job, Queue
 
 # The numbers of the tasks that were defined while a handler or task ran, in any `Harness`.
 _LATE: set[int] = set()
+# In milliseconds: how long the events of a deleted entity remain, up to the next full minute.
+_MINUTE = 60_000
+_LINGER = 60 * _MINUTE
+# A schedule that fires at most this many milliseconds late has missed no date.
+_GRACE = 2_000
 
 
 class Servers(Host):
@@ -50,8 +55,10 @@ class Servers(Host):
         self._agenda, self._send_out, self._bury = agenda, send_out, bury
         self._numbers = itertools.count(1)
         self._call_timeout = call_timeout
-        # The entity of each job, by the job's id.
-        self._owners: dict[str, Entity] = {}
+        # By the id of each job: its entity, and how often that had been deleted when it started the job.
+        self._owners: dict[str, tuple[Entity, int]] = {}
+        # Servers learn from a job's queue that it is cancelled, and so after the commit.
+        self._after_commit: list[Action] = []
         # How many tasks were defined when the latest run began.
         self._defined = 0
         PATCHES.search(code.types.values())
@@ -67,7 +74,10 @@ class Servers(Host):
         return [protocol.OK, *self.entities[task.type, task.key].read(request)]
 
     def emit(self, task: Task, event: str) -> None:
-        self._owners[task.id].events.append(event)
+        entity, deletions = self._owners[task.id]
+        entity.events.publish([event])
+        if deletions < entity.deletions and not entity.state:
+            self._expire_events(entity)
 
     def check_serves(self, function: TaskFunction) -> None:
         # A test process has the tasks of many applications, so the first use of a name decides.
@@ -141,6 +151,8 @@ class Servers(Host):
             self.report(call.task, Mismatch(excess, f"{call.task.type}.{call.task.handler}"))
             effects = [protocol.Return(protocol.FAILED, excess)]
         self._commit(entity, call, effects)
+        while self._after_commit:
+            self._after_commit.pop(0)()
         call.then()
         entity.mailbox.popleft()
         if entity.mailbox:
@@ -148,6 +160,7 @@ class Servers(Host):
 
     def _commit(self, entity: Entity, call: Call, effects: list[protocol.Effect]) -> None:
         cause, starts = call.task, itertools.count(1)
+        entity.events.publish([effect.event for effect in effects if isinstance(effect, protocol.Event)])
         for effect in effects:
             if isinstance(effect, protocol.Return):
                 call.listener(effect.code, effect.result)
@@ -155,9 +168,9 @@ class Servers(Host):
                 # A worker writes it before the effects that pass it on.
                 cause = cause._replace(trace=effect.trace)
             elif isinstance(effect, protocol.Defer):
-                entity.deferred[cause.id] = call.listener
+                entity.defer(call)
             elif isinstance(effect, protocol.Reply):
-                if listener := entity.deferred.pop(effect.id, None):
+                if listener := entity.deferred.pop(effect.id, None) or entity.unheard.pop(effect.id, None):
                     listener(effect.code, effect.result)
             elif isinstance(effect, protocol.State):
                 entity.state = effect.state
@@ -175,20 +188,21 @@ class Servers(Host):
                 self._set_timer(entity, Timer(effect, cause))
             elif isinstance(effect, protocol.Cancel):
                 self._cancel(entity, effect.name)
-            elif isinstance(effect, protocol.Event):
-                entity.events.append(effect.event)
             elif isinstance(effect, protocol.Put):
                 entity.maps[effect.map].put(effect.key, effect.value)
             elif isinstance(effect, protocol.Remove):
                 entity.maps[effect.map].remove(effect.key)
             elif isinstance(effect, protocol.Clear):
                 entity.maps.pop(effect.map, None)
-            else:
+            elif not isinstance(effect, protocol.Event):
                 _unknown(effect)
 
     def _unheard(self, task: Task) -> Listener:
         """Returns the listener of a call whose result nobody awaits."""
         return lambda code, error: None if code == protocol.OK else self._bury(task, code, error)
+
+    def _enqueue_unheard(self, task: Task, then: Action = nothing) -> Call:
+        return self.enqueue(Call(task, self._unheard(task), then, is_heard=False))
 
     def _follow_up(self, cause: Task, origin: str, handler: str, arguments: str) -> Task:
         return self.task((cause.type, cause.key), origin, handler, arguments, cause.caller, cause.trace)
@@ -217,7 +231,7 @@ class Servers(Host):
             release()
             return
         task = self._follow_up(errand.cause, protocol.CALLBACK, errand.callback, errand.context)
-        errand.call = self.enqueue(Call(task._replace(code=code, result=result), self._unheard(task), release))
+        errand.call = self._enqueue_unheard(task._replace(code=code, result=result), release)
 
     def _post(self, entity: Entity, errand: Errand, post: protocol.Post) -> None:
         def leave() -> None:
@@ -242,7 +256,10 @@ class Servers(Host):
             return
         address, cause = (message.route, message.key), errand.cause
         task = self.task(address, protocol.ENTITY, message.handler, message.arguments, cause.caller, cause.trace)
-        self.enqueue(Call(task, listener if errand.callback else self._unheard(task)))
+        if errand.callback:
+            self.enqueue(Call(task, listener))
+        else:
+            self._enqueue_unheard(task)
 
     def _start(self, entity: Entity, errand: Errand, effect: protocol.Start, job_id: str) -> None:
         def finish(code: str, result: str) -> None:
@@ -252,12 +269,12 @@ class Servers(Host):
             self._finish(entity, errand, code, result)
 
         job, queue = Job(job_id, effect, errand, finish), self.queues[effect.function]
+        self._owners[job_id] = entity, entity.deletions
         errand.stop = lambda: queue.remove(job)
         queue.add(job)
 
     def _run_job(self, job: Job) -> tuple[str, str]:
         cause, function = job.errand.cause, job.start.function
-        self._owners[job.id] = self.entities[cause.type, cause.key]
         address = protocol.JOB_TYPE_PREFIX + function, function
         task = self.task(address, protocol.JOB, function, job.start.arguments, cause.caller, cause.trace)
         task = task._replace(id=job.id, attempt=str(job.attempt), timeout=job.start.timeout, owner=cause.key)
@@ -288,13 +305,15 @@ class Servers(Host):
 
         def fire() -> None:
             task = self._follow_up(timer.cause, protocol.TIMER, effect.handler, effect.arguments)
-            timer.call = self.enqueue(Call(task._replace(date=str(date)), self._unheard(task), plan_next))
+            if not isinstance(effect, protocol.Timer):
+                task = task._replace(date=str(date))
+            after = date if self._agenda.date - date <= _GRACE else self._agenda.date
+            timer.call = self._enqueue_unheard(task, lambda: plan_next(after))
 
-        def plan_next() -> None:
+        def plan_next(after: int) -> None:
             timer.call = None
             if isinstance(effect, protocol.Every) and entity.names.get(effect.name) is timer:
-                due = schedule.next_date(effect.rule, effect.zone, int(effect.date), self._agenda.date)
-                self._plan(entity, timer, due)
+                self._plan(entity, timer, schedule.next_date(effect.rule, effect.zone, int(effect.date), after))
             else:
                 entity.release(effect.name, timer)
 
@@ -312,16 +331,27 @@ class Servers(Host):
             holder.call.task = holder.call.task._replace(code=protocol.CANCELLED, result=reason)
         elif holder is not None:
             when = "after it had begun, so it may have had its effect" if holder.has_begun else "before it began"
-            self._finish(entity, holder, protocol.CANCELLED, f"cancelled {when}")
+            finish = functools.partial(self._finish, entity, holder, protocol.CANCELLED, f"cancelled {when}")
+            if holder.is_queued:
+                self._after_commit.append(finish)
+            else:
+                finish()
 
     def _delete(self, entity: Entity) -> None:
         entity.state = ""
         entity.maps.clear()
         for name in [name for name, holder in entity.names.items() if isinstance(holder, Timer)]:
             self._cancel(entity, name)
-        for listener in entity.deferred.values():
+        for listener in [*entity.deferred.values(), *entity.unheard.values()]:
             listener(protocol.FAILED, "the entity was deleted")
         entity.deferred.clear()
+        entity.unheard.clear()
+        entity.deletions += 1
+        self._expire_events(entity)
+
+    def _expire_events(self, entity: Entity) -> None:
+        trim = functools.partial(entity.events.trim, len(entity.events.published))
+        self._agenda.after(_LINGER + -self._agenda.now % _MINUTE, trim)
 
 
 def _unknown(effect: NoReturn) -> NoReturn:

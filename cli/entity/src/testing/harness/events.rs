@@ -1,0 +1,74 @@
+//! The events of an entity in a harness.
+
+use chatroom_entity_protocol::read::History;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// How many bytes of events servers retain by default, and how many each counts beside its text.
+const HISTORY: usize = 1 << 20;
+const OVERHEAD: usize = 32;
+/// How many minutes the events of a deleted entity remain.
+const LINGER: u128 = 60;
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A test sees all that were published. Handlers see those that servers would retain.
+#[derive(Clone, Default)]
+pub(super) struct Events {
+    pub(super) published: Vec<String>,
+    /// How many of them are no longer retained.
+    trimmed: usize,
+    bytes: usize,
+    /// The minutes at which events expire, each with the number of the last one.
+    expiries: VecDeque<(u128, usize)>,
+}
+
+impl Events {
+    /// Appends the events of one call, which are retained even if they exceed the history.
+    pub(super) fn publish(&mut self, events: Vec<String>) {
+        let earlier = self.published.len();
+        for event in events {
+            self.bytes += event.len() + OVERHEAD;
+            self.published.push(event);
+            while self.bytes > HISTORY && self.trimmed < earlier {
+                self.trim_oldest();
+            }
+        }
+    }
+
+    fn trim_oldest(&mut self) {
+        self.bytes -= self.published[self.trimmed].len() + OVERHEAD;
+        self.trimmed += 1;
+    }
+
+    /// Lets the present events expire, because their entity is deleted.
+    pub(super) fn close(&mut self, now: Duration) {
+        let minute = now.as_nanos().div_ceil(MINUTE.as_nanos()) + LINGER;
+        self.expiries.push_back((minute, self.published.len()));
+    }
+
+    pub(super) fn expire(&mut self, now: Duration) {
+        while let Some(&(minute, last)) = self.expiries.front()
+            && minute * MINUTE.as_nanos() <= now.as_nanos()
+        {
+            self.expiries.pop_front();
+            while self.trimmed < last {
+                self.trim_oldest();
+            }
+        }
+    }
+
+    pub(super) fn read(&self, after: u64, limit: u64) -> History<'_> {
+        let count = self.published.len();
+        let after = after.clamp(self.trimmed as u64, count as u64);
+        let events = self.published[after as usize..].iter().take(limit as usize);
+        History {
+            newest: if self.trimmed < count {
+                count as u64
+            } else {
+                0
+            },
+            first: after + 1,
+            events: events.map(String::as_str).collect(),
+        }
+    }
+}
