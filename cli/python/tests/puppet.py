@@ -10,6 +10,8 @@ import chatroom
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 MILLISECOND = timedelta(milliseconds=1)
+# The service that the step `reach` needs.
+OUTSIDE = {"is_down": False}
 
 
 def expand(text):
@@ -164,6 +166,21 @@ class Puppet:
             ctx.delete()
         elif verb == "defer":
             ctx.defer()
+        elif verb == "park":
+            self.notes[rest] = ctx.defer()
+        elif verb in ("unpark", "dismiss"):
+            key, _, answer = rest.partition(" ")
+            if key in self.notes:
+                self._act(ctx, "reply" if verb == "unpark" else "reject", f"{self.notes[key]} {answer}")
+        elif verb == "repeat":
+            count, _, step = rest.partition(" ")
+            for number in range(int(count)):
+                self._act(ctx, *step.replace("#", str(number)).split(" ", 1))
+        elif verb == "confess":
+            stop("refuse", f"{(ctx.date - EPOCH) // MILLISECOND} for {ctx.caller}.")
+        elif verb == "reach":
+            if OUTSIDE["is_down"]:
+                stop("retry", "down")
         elif verb == "reply":
             token, value = words(rest, 2)
             ctx.reply(token, json.loads(value))

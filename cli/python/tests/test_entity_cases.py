@@ -22,7 +22,7 @@ from chatroom._entities import protocol
 HERE = Path(__file__).resolve().parent
 TIMEOUT = 120
 FIRST_DATE = 10**12
-RUNNERS = {"python", "rust", "workers", "harnesses", "tests", "test-workers", "python-run", "rust-run"}
+RUNNERS = {"python", "rust", "workers", "harnesses", "tests", "test-workers", "python-run", "rust-run", "servers"}
 
 
 def read():
@@ -309,6 +309,23 @@ class Cases(unittest.TestCase):
         for name, lines in cases_for("python", "harnesses", "tests"):
             with self.subTest(name), mock.patch("logging.Logger.warning"):
                 HarnessRun().play(lines)
+
+    def test_a_harness_does_not_limit_deferred_sends_without_a_callback(self):
+        @chatroom.entity
+        class Gate:
+            arrived: int = 0
+
+            def crowd(self, ctx):
+                for _ in range(protocol.MAX_PENDING + 1):
+                    ctx.send(Gate, ctx.key).wait()
+
+            def wait(self, ctx):
+                self.arrived += 1
+                ctx.defer()
+
+        harness = chatroom.Harness(Gate)
+        harness.get(Gate, "ann").crowd()
+        self.assertEqual(harness.state(Gate, "ann").arrived, protocol.MAX_PENDING + 1)
 
     def test_the_limits_are_those_of_the_cases(self):
         limits = {name: value for name, value in vars(protocol).items() if name.startswith(("MAX_", "MIN_"))}

@@ -1,8 +1,9 @@
-//! Runs tests/cases.txt, which the SDK in Python must pass too, on both kinds of worker and in a
-//! [`Harness`].
+//! Runs tests/cases.txt, which the SDK in Python must pass too, on both kinds of worker, in a
+//! [`Harness`] and on a [`Server`].
 
 use crate::fixture::Worker;
 use crate::puppet::{self, Call, Other, Puppet, expand, first_word};
+use crate::server::{FIRST_DATE, Server};
 use chatroom_entity::testing::Harness;
 use chatroom_entity::{Error, ErrorKind, Result, Value, json};
 use chatroom_entity_protocol::read::{Direction, History, Items, Read};
@@ -13,8 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, mem};
 
 const CASES: &str = include_str!("../cases.txt");
-const FIRST_DATE: u64 = 1_000_000_000_000;
-const RUNNERS: [&str; 8] = [
+const RUNNERS: [&str; 9] = [
     "python",
     "rust",
     "workers",
@@ -23,6 +23,7 @@ const RUNNERS: [&str; 8] = [
     "test-workers",
     "python-run",
     "rust-run",
+    "servers",
 ];
 
 /// A line's first word, and the rest.
@@ -414,6 +415,96 @@ impl HarnessRun {
     }
 }
 
+/// Plays one case. The server must make its tasks and no others, and keep what their answers say.
+fn play_on_server(worker: &mut Worker, lines: &[Line]) {
+    let mut server = Server::new();
+    let mut caller = "";
+    let mut stored = Stored::default();
+    let mut runs = Vec::new();
+    let mut messages = Vec::new();
+    // The result of each client's call, which is empty until it has one.
+    let mut results = Vec::<Vec<String>>::new();
+    let mut task = "";
+    for &(word, rest) in lines {
+        match (word, &rest.split('|').collect::<Vec<_>>()[..]) {
+            ("stored", _) => {
+                server.set_state(rest);
+                rest.clone_into(&mut stored.state);
+            }
+            ("at", _) => server.wait_until(worker, rest.parse().unwrap()),
+            ("from", [name]) => caller = name,
+            ("client", [steps]) => {
+                server.call(worker, &json!({ "steps": steps }).to_string(), caller, "")
+            }
+            ("query", [steps]) => server.query(worker, steps, caller),
+            ("callback", [code, result, _]) => {
+                server.answer(worker, server.messages.len() - 1, code, result)
+            }
+            ("timer" | "result" | "attempt", _) => {}
+            ("sent", [key, steps]) => {
+                messages.push(format!("Other|{key}|run|{}", json!({ "steps": steps })))
+            }
+            ("answered", _) => *results.iter_mut().find(|it| it.is_empty()).unwrap() = fields(rest),
+            ("=>", _) => {
+                for effect in rest.split(", ").map(fields) {
+                    stored.apply(&effect);
+                    match effect[0].as_str() {
+                        "return" if matches!(task, "client" | "query") => {
+                            *results.last_mut().unwrap() = effect[1..].into()
+                        }
+                        "send" => messages.push(effect[1..5].join("|")),
+                        "ask" => messages.push(effect[1..3].join("|")),
+                        _ => {}
+                    }
+                    runs.extend(effect);
+                }
+            }
+            _ => panic!("a server can't play the line `{word} {rest}`"),
+        }
+        if matches!(
+            word,
+            "client" | "query" | "callback" | "result" | "timer" | "attempt"
+        ) {
+            task = word;
+            let origin = match word {
+                "result" => "callback",
+                "attempt" => "task",
+                _ => word,
+            };
+            runs.extend([origin, rest.rsplit('|').next().unwrap()].map(expand));
+        }
+        if matches!(word, "client" | "query") {
+            results.push(Vec::new());
+            server.pause();
+        }
+    }
+    if !lines.last().unwrap().1.starts_with("again|") {
+        server.wait_until(worker, 2 * limits::MAX_DELAY);
+    }
+    let found = server.runs.iter().flat_map(|run| {
+        let answer = run.answer.split('\t').map(str::to_owned);
+        [run.origin.to_owned(), expand(&run.steps)]
+            .into_iter()
+            .chain(answer)
+    });
+    check(&found.collect::<Vec<_>>(), &runs);
+    for (number, expected) in results.iter().enumerate() {
+        let found = server
+            .result(number)
+            .map(|result| result.split('\t').map(str::to_owned));
+        check(&found.into_iter().flatten().collect::<Vec<_>>(), expected);
+    }
+    let mut found: Vec<_> = server.messages.iter().map(|it| it.text.clone()).collect();
+    // Only the messages to one receiver have an order.
+    for messages in [&mut found, &mut messages] {
+        messages.sort_by_key(|text| text.starts_with("Other|"));
+    }
+    check(&found, &messages);
+    check(&server.events, &stored.events);
+    check(&[server.state().to_owned()], &[stored.state]);
+    assert_eq!(server.items(), stored.notes);
+}
+
 /// Starts the puppet's worker, for a supervisor with this version of the protocol.
 pub(crate) fn spawn_puppet(mode: &str, version: &str) -> Worker {
     if env::var_os("CHATROOM_WORKER").is_some() {
@@ -452,6 +543,15 @@ fn in_a_harness() {
     for lines in cases_for(&["rust", "harnesses", "tests"]) {
         HarnessRun::play(&lines);
     }
+}
+
+#[test]
+fn on_a_server() {
+    let mut worker = start_puppet("serve");
+    for lines in cases_for(&["rust", "servers"]) {
+        play_on_server(&mut worker, &lines);
+    }
+    worker.finish();
 }
 
 #[test]

@@ -197,6 +197,12 @@ impl Worker {
         Self { child, socket }
     }
 
+    /// Keeps a long run from filling the pipe of its log.
+    pub(crate) fn discard_log(&mut self) {
+        let mut log = self.child.stderr.take().unwrap();
+        thread::spawn(move || io::copy(&mut log, &mut io::sink()));
+    }
+
     /// Sends a message. In all tests, `|` stands for a tab.
     pub(crate) fn send(&mut self, message: &str) {
         writeln!(self.socket.get_mut(), "{}", message.replace('|', "\t")).unwrap();

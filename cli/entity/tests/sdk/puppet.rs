@@ -102,6 +102,25 @@ impl<const IS_OTHER: bool> Puppet<IS_OTHER> {
             "tick" => ctx.publish(format!("{rest} at {}", ctx.now().as_millis())),
             "delete" => ctx.delete(),
             "defer" => _ = ctx.defer(),
+            "park" => self.notes.insert(first, ctx.defer().into())?,
+            "unpark" | "dismiss" => {
+                if let Some(Value::String(token)) = self.notes.get(first)? {
+                    let verb = if verb == "unpark" { "reply" } else { "reject" };
+                    self.act(ctx, verb, &format!("{token} {others}"))?;
+                }
+            }
+            "repeat" => {
+                for number in 0..first.parse::<u32>()? {
+                    let step = others.replace('#', &number.to_string());
+                    let (verb, rest) = first_word(&step);
+                    self.act(ctx, verb, rest)?;
+                }
+            }
+            "reach" => {}
+            "confess" => {
+                let date = ctx.date().duration_since(UNIX_EPOCH)?.as_millis();
+                return Err(Error::refused(format!("{date} for {}.", ctx.caller())));
+            }
             "reply" => ctx.reply(first, json(others)?),
             "reject" => ctx.refuse(first, expand(others)),
             "send" | "ask" => {
