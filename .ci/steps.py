@@ -76,6 +76,9 @@ STEPS = [
     Step("suites-build", RELEASE, BUILDS, "cargo test --workspace --locked --quiet --no-run"),
     Step("earlier-releases", RELEASE, BUILDS, ".ci/last-release"),
     Step("sweeps", RELEASE, SWEEPS, ".ci/sweeps", needs="build"),
+    Step("programs", RELEASE, SWEEPS,
+         "CHATROOM_PROGRAMS=0..10000 cargo test --workspace --locked --test sdk many_programs -- --ignored --nocapture",
+         needs="suites-build"),
 
     # These need only the program, and so run while the tests are compiled.
     Step("deploy", RELEASE, MAIN,

@@ -331,9 +331,9 @@ fn the_quick_programs_reveal_injected_bugs() {
 }
 
 #[test]
-#[ignore = "slow: 10,000 programs"]
+#[ignore = "slow: 300 further programs, or 10,000 in .ci/release"]
 fn the_harnesses_agree_with_the_server_on_many_programs() {
-    let seeds = env::var("CHATROOM_PROGRAMS").unwrap_or_else(|_| "0..10000".to_owned());
+    let seeds = env::var("CHATROOM_PROGRAMS").unwrap_or_else(|_| "120..420".to_owned());
     let (first, end) = seeds
         .split_once("..")
         .expect("CHATROOM_PROGRAMS: expected FIRST..END");
