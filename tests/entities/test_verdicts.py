@@ -157,6 +157,37 @@ class Python(Rehearsals):
                 self.assertRegex(self.rehearse(edits, *BOTH, status=0), f"warning: the task .*{exception}")
                 self.assertRegex(self.rehearse(edits, status=0), f"warning: the task .*{exception}")
 
+    def test_a_task_is_broken_although_it_shares_a_failure_with_the_old_code(self):
+        said = self.rehearse({**CHECKS_STATUS, 'answer["id"]': 'answer["ID"]'}, *OLD, old=CHECKS_STATUS, status=1)
+        self.assertRegex(said, "violates no-exception: the task charge .*KeyError")
+
+    def test_a_task_that_gets_through_at_a_later_attempt_is_not_broken(self):
+        waits = {"    return TEMPLATES": "    if task.attempt == 1: raise OSError('not ready')\n    return TEMPLATES",
+                 "attempts=2": "attempts=20"}
+        self.assertRegex(self.rehearse(waits, *OLD, status=0), "warning: the task mail .*not ready")
+
+    def test_a_broken_task_that_needs_the_mocks_memory_gets_a_warning(self):
+        remembers = {
+            "    return TEMPLATES": "    if not ledger.has_charge(): raise OSError('no charge')\n    return TEMPLATES",
+            ANSWER: "    ledger.charge()\n" + ANSWER,
+            "def post(": "ledger = object()\n"
+                         "@testing.mock(f'{__name__}.ledger', fails=False)\n"
+                         "class Ledger:\n"
+                         "    is_charged = False\n"
+                         "    def charge(self): self.is_charged = True\n"
+                         "    def has_charge(self): return self.is_charged\n"
+                         "def post(",
+        }
+        self.rehearse(remembers, *OLD, "--deny-warnings", old=remembers, status=0)
+        said = self.rehearse({**remembers, '"dunning":': '"reminder":'}, *OLD, old=remembers, status=0)
+        self.assertRegex(said, "warning: the task mail .*KeyError")
+
+    def test_a_task_that_a_rollback_breaks_gets_a_warning(self):
+        welcomes = {**UNKNOWN_TEMPLATE, '"receipt":': '"welcome":'}
+        said = self.rehearse(welcomes, *OLD, "--rollback", status=0, seeds="6")
+        self.assertRegex(said, "warning: a rollback breaks the task mail: KeyError")
+        self.rehearse({}, *OLD, "--rollback", "--deny-warnings", old={'"dunning":': '"reminder":'}, status=0, seeds="6")
+
     def test_a_broken_task_fails_its_replay_until_it_is_mended(self):
         broken = {'"dunning":': '"reminder":'}
         hint = self.rehearse(broken, *BOTH, status=1).partition("replay: chatroom test ")[2].split()

@@ -91,6 +91,8 @@ pub(super) struct FailedAttempt {
     date: u64,
     reply: Reply,
     cause: Cause,
+    /// Whether the same version has got it through afterwards.
+    has_recovered: bool,
 }
 
 /// How a task has ended when it was tried by itself.
@@ -110,17 +112,21 @@ fn has_failed(reply: &Reply) -> bool {
 }
 
 impl Worker {
-    /// Notes an attempt that has failed in the new code. Fails if its task is known to be broken.
+    /// Notes an attempt that has failed since the deploy. Fails if its task is known to be broken.
     pub(super) fn note_attempt(&mut self, attempt: &Attempt, date: u64) -> Checked {
-        let Some(reply) = attempt.answer.as_ref().filter(|reply| has_failed(reply)) else {
+        let Some(reply) = &attempt.answer else {
             return Ok(());
         };
-        if self.run.running == Code::Old {
+        let (code, call) = (self.run.running, TaskCall::of(attempt));
+        if let Some(failed) = self.run.failed_attempts.get_mut(&(code, call.clone())) {
+            failed.has_recovered |= reply.is_ok();
+        }
+        if !has_failed(reply) || !self.run.have_run.contains(&Code::New) {
             return Ok(());
         }
-        let cause = self.ask_for_cause(Code::New, reply)?;
-        let call = TaskCall::of(attempt);
-        if cause.is_own() && self.broken_tasks.contains(&call) {
+        let cause = self.ask_for_cause(code, reply)?;
+        let usual = self.broken_tasks.get(&call).filter(|_| code == Code::New);
+        if cause.is_own() && usual.is_some_and(|usual| !usual.contains(&reply.value)) {
             let TaskCall {
                 function, owner, ..
             } = call;
@@ -136,14 +142,16 @@ impl Worker {
             );
         }
         let failed = &mut self.run.failed_attempts;
-        if cause.is_own() || !failed.contains_key(&call) {
+        let key = (code, call);
+        if cause.is_own() || !failed.contains_key(&key) {
             let attempt = FailedAttempt {
                 task: attempt.task.clone(),
                 date,
                 reply: reply.clone(),
                 cause,
+                has_recovered: false,
             };
-            failed.insert(call, attempt);
+            failed.insert(key, attempt);
         }
         Ok(())
     }
@@ -193,30 +201,36 @@ impl ApplicationTest {
     /// found a further one broken.
     pub(super) fn judge_tasks(&mut self, plan: &Plan, history: &History) -> io::Result<bool> {
         let mut failed = std::mem::take(&mut self.worker.run.failed_attempts);
-        failed.retain(|call, failed| {
+        failed.retain(|(code, call), failed| {
             let attempts = history.attempts_with(&failed.task.id);
             let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
             // Only the old code can show that a mock need not fail.
             let is_doubtful =
                 failed.cause.is_own() || self.worker.has_old() && !answers.any(has_passed);
-            is_doubtful && !self.worker.broken_tasks.contains(call)
+            is_doubtful
+                && (*code == Code::New || self.rolls_back)
+                && !self.worker.broken_tasks.contains_key(call)
         });
         let mut control = Vec::new();
         if self.worker.has_old() && failed.values().any(|failed| failed.cause.is_own()) {
             control = self.run_as(plan, true)?.history.attempts;
         }
-        for (call, failed) in failed {
-            let is_broken = if self.worker.has_old() {
+        for ((code, call), failed) in failed {
+            let usual_failures = if code == Code::Old {
+                self.compare_with_new(&call, &failed, &control, plan.seed)?;
+                None
+            } else if self.worker.has_old() {
                 self.compare_with_old(&call, &failed, &control, plan.seed)?
             } else {
                 self.warn_of_task(&call, &failed.cause);
                 // A mock knows nothing of the past, so it may rightly reject a real task.
-                failed.cause.mocks == Mocks::Unused
+                let is_broken = failed.cause.mocks == Mocks::Unused
                     && history.past.has_untried_job(&call.owner, &failed.task)
-                    && !self.gets_through(&failed, history, plan.seed)?
+                    && !self.gets_through(&failed, history, plan.seed)?;
+                is_broken.then(BTreeSet::new)
             };
-            if is_broken {
-                self.worker.broken_tasks.insert(call);
+            if let Some(usual_failures) = usual_failures {
+                self.worker.broken_tasks.insert(call, usual_failures);
                 return Ok(true);
             }
         }
@@ -234,36 +248,71 @@ impl ApplicationTest {
         Ok(answers.any(has_passed) || self.worker.try_alone(Code::New, failed, seed)?.has_passed)
     }
 
-    /// Returns whether the new code has broken a task, or else warns if it may have. `control` has
-    /// the attempts of the same plan without the deploy.
+    /// Returns the old code's failures if the new code has broken a task, or else warns if it may
+    /// have. `control` has the attempts of the same plan without the deploy.
     fn compare_with_old(
         &mut self,
         call: &TaskCall,
         failed: &FailedAttempt,
         control: &[Attempt],
         seed: u64,
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<BTreeSet<String>>> {
         let is_same_call = |attempt: &Attempt| TaskCall::of(attempt) == *call;
         let fails_alike = |attempt: &Attempt| {
             attempt.task.call.target.handler == call.function
                 && attempt.answer.as_ref() == Some(&failed.reply)
         };
         if (control.iter()).any(|attempt| is_same_call(attempt) && fails_alike(attempt)) {
-            return Ok(false);
+            return Ok(None);
         }
         let new = self.worker.try_alone(Code::New, failed, seed)?;
         if new.has_passed && !failed.cause.is_own() {
-            return Ok(false);
+            return Ok(None);
         }
         let old = self.worker.try_alone(Code::Old, failed, seed)?;
-        let is_worse = old.has_passed && !new.has_passed;
+        let never_passes = !new.has_passed && !failed.has_recovered;
+        let is_worse = old.has_passed && never_passes;
+        let is_usual = old.failures.contains(&failed.reply.value);
+        // New mocks may lack what the run has put there, so that neither version passes by itself.
+        let has_passed_before = (control.iter()).any(|attempt| {
+            is_same_call(attempt) && attempt.answer.as_ref().is_some_and(has_passed)
+        });
+        let may_be_usual = !(old.failures.is_empty() || never_passes && has_passed_before);
         // The old code may fail on the same arguments, and yet never start the task with them.
         let is_as_before = control.iter().any(fails_alike)
-            || !old.failures.is_empty() && control.iter().any(is_same_call);
+            || (is_usual || may_be_usual) && control.iter().any(is_same_call);
         if is_worse || failed.cause.is_own() && !is_as_before {
             self.warn_of_task(call, &failed.cause);
         }
-        Ok(is_worse && failed.cause.is_own() && old.failures.is_disjoint(&new.failures))
+        Ok((is_worse && failed.cause.is_own() && !is_usual).then_some(old.failures))
+    }
+
+    /// Warns of a task that the new code starts and gets through, and that the old code does not.
+    fn compare_with_new(
+        &mut self,
+        TaskCall { function, .. }: &TaskCall,
+        failed: &FailedAttempt,
+        control: &[Attempt],
+        seed: u64,
+    ) -> io::Result<()> {
+        // The deploy may mend a task that has failed before it.
+        let fails_too = |attempt: &Attempt| {
+            attempt.task.call.target.handler == *function
+                && (attempt.answer.as_ref()).is_some_and(|reply| reply.code == "failed")
+        };
+        if failed.cause.is_own()
+            && !failed.has_recovered
+            && !control.iter().any(fails_too)
+            && self.worker.try_alone(Code::New, failed, seed)?.has_passed
+            && !self.worker.try_alone(Code::Old, failed, seed)?.has_passed
+        {
+            let Cause {
+                exception, place, ..
+            } = &failed.cause;
+            let warning = format!("a rollback breaks the task {function}: {exception}");
+            (self.summary).warn_of_task((function.clone(), place.clone()), warning);
+        }
+        Ok(())
     }
 
     fn warn_of_task(&mut self, TaskCall { function, .. }: &TaskCall, cause: &Cause) {

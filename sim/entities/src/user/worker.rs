@@ -57,13 +57,13 @@ pub(super) struct Run {
     pub(super) has_rested: bool,
     /// The version of the last handler or task, and all that have had one.
     pub(super) running: Code,
-    have_run: BTreeSet<Code>,
+    pub(super) have_run: BTreeSet<Code>,
     /// The entities with very many items that each version has checked.
     huge: BTreeSet<(Code, Address)>,
     /// The handlers and tasks that have failed, in order.
     pub(super) failures: Vec<(Code, String)>,
-    /// An attempt of each task that has failed in the new version.
-    pub(super) failed_attempts: BTreeMap<TaskCall, FailedAttempt>,
+    /// An attempt of each task that has failed in a version since the deploy.
+    pub(super) failed_attempts: BTreeMap<(Code, TaskCall), FailedAttempt>,
     pub(super) sessions: Vec<Begun>,
     /// What the worker has answered for the further calls of the last task.
     further: Further,
@@ -83,8 +83,9 @@ pub(super) struct Worker {
     /// The sentences for the [summary](super::Summary).
     pub(super) warnings: BTreeSet<String>,
     pub(super) notes: BTreeSet<String>,
-    /// The tasks whose failure is a violation in the runs of the current plan.
-    pub(super) broken_tasks: BTreeSet<TaskCall>,
+    /// The tasks whose failure is a violation in the runs of the current plan, unless it is one of
+    /// these that the old code has too.
+    pub(super) broken_tasks: BTreeMap<TaskCall, BTreeSet<String>>,
     /// The version that clients and servers know, and what it declares to them.
     pub(super) serving: Code,
     declarations: Vec<String>,
@@ -108,7 +109,7 @@ impl Worker {
             coverage: None,
             warnings: BTreeSet::new(),
             notes: BTreeSet::new(),
-            broken_tasks: BTreeSet::new(),
+            broken_tasks: BTreeMap::new(),
             serving: Code::New,
             declarations: Vec::new(),
             run: Run::default(),
