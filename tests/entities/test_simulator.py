@@ -162,6 +162,19 @@ class Simulator(unittest.TestCase):
         self.assertIn('"count":520', report)
         self.assertNotIn("endless", report)
 
+    def test_a_late_fault_in_a_chain_is_found_although_its_first_rounds_pass(self):
+        self.write("""
+            def act(self, ctx):
+                if not self.count: self.pay(ctx, 1)
+            @chatroom.internal
+            def pay(self, ctx, month: int):
+                self.count += 2 if month == 60 else 1
+                if month < 72: ctx.after(30 * 86400).pay(month + 1)
+            """, "@testing.invariant(Thing)\ndef fair(thing): assert thing.count <= 72")
+        self.assertIn("timers that seemed endless were dropped", self.expect(0, "--seeds", "1..2"))
+        self.assertIn("violates fair", self.expect(1, "--seeds", "1"))
+        self.assertIn("violates fair", self.expect(1, "--replay", "sim-failures/app-seed-0.plan"))
+
     def test_a_reply_may_wait_for_days(self):
         self.write("""
             def act(self, ctx):

@@ -305,6 +305,9 @@ impl ApplicationTest {
         }
         self.summary.growth.note(plan.seed, &outcome.history);
         let Some(found) = Counterexample::of(&plan, &outcome) else {
+            if let Some(longer) = self.fails_later(&plan, &outcome)? {
+                return self.examine(longer);
+            }
             self.note_gaps(&outcome);
             // The rest of a sample can come to rest without an entity that has too much work.
             let rest = crate::past::without(&first, &outcome.history.past.oversized());

@@ -1,10 +1,11 @@
 //! Gives a run more time if it has violated a property after some of its timers were dropped, or
 //! were left at the horizon. Those might have put things right, as a poll that gives up in the end.
+//! A few runs that pass get more time too, since those timers might also have done harm.
 
 use super::{ApplicationTest, Counterexample};
 use crate::directive::{Directive, Span};
 use crate::endless::{CUT_AT_HORIZON, DROPPED_TIMER};
-use crate::grid::{HORIZON, ROUNDS};
+use crate::grid::{HORIZON, ROUNDS, USUAL_ROUNDS};
 use crate::simulation::Outcome;
 use crate::{DAY, HOUR};
 use chatroom_sim::names::Host;
@@ -18,6 +19,8 @@ const ERRAND_ROUNDS: &[u64] = &[150, 1_200];
 /// Timers count as endless once they have had this many rounds, and have gone on for this long.
 const ENDLESS_ROUNDS: u64 = 2_000;
 const ENDLESS_TIME: u64 = 2 * 366 * DAY;
+/// One in so many seeds is prolonged although it passes. That costs as much as ten others.
+const PROLONGED_SEEDS: u64 = 25;
 
 impl ApplicationTest {
     /// Returns the run that decides on `plan`, with its own plan.
@@ -33,6 +36,25 @@ impl ApplicationTest {
         } else {
             (longer, later)
         })
+    }
+
+    /// Returns the plan with more rounds, if its run has passed only because timers were dropped.
+    pub(super) fn fails_later(
+        &mut self,
+        plan: &Plan,
+        passed: &Outcome,
+    ) -> io::Result<Option<Plan>> {
+        let history = &passed.history;
+        if !plan.seed.is_multiple_of(PROLONGED_SEEDS)
+            || history.counts.get(DROPPED_TIMER) == 0
+            || history.rounds.limit > USUAL_ROUNDS as usize
+            || history.past.is_from_backup()
+        {
+            return Ok(None);
+        }
+        let longer = extended(plan, rounds(passed)[0]);
+        let violation = self.run(&longer)?.verdict.violation;
+        Ok(violation.map(|_| longer))
     }
 
     /// Returns the rounds with which a failure passes, or fails with no timer left. Returns `None` if

@@ -7,6 +7,7 @@ use super::columns::wrap;
 use super::overflow::Growth;
 use super::{ApplicationTest, Backup, Coverage, Totals};
 use crate::effect::{Answer, Effect};
+use crate::endless::DROPPED_TIMER;
 use crate::history::{Ahead, Entry, History};
 use crate::message::{Address, Origin, Reply, Task};
 use crate::rollout::Code;
@@ -22,6 +23,7 @@ pub struct Summary {
     pub(super) totals: Totals,
     pub(super) coverage: Option<Coverage>,
     refusals: usize,
+    has_dropped_timers: bool,
     /// Whether any seed has run. A replay is not meant to reach all the code.
     pub(super) has_seeds: bool,
     /// Whether the new version has checked any run at rest, or `None` before the first run.
@@ -134,6 +136,7 @@ impl Summary {
     /// Counts a run, of whose declarations the worker may have reported `coverage`.
     pub(super) fn count(&mut self, history: &History, coverage: Option<Coverage>) {
         self.cover(coverage);
+        self.has_dropped_timers |= history.counts.get(DROPPED_TIMER) > 0;
         self.sampled.extend(history.past.entities.keys().cloned());
         for request in &history.requests {
             let ending = request.reply.as_ref().map(Ending::of_reply);
@@ -189,6 +192,7 @@ impl Summary {
         self.totals.repeats += other.totals.repeats;
         self.refusals += other.refusals;
         self.has_seeds |= other.has_seeds;
+        self.has_dropped_timers |= other.has_dropped_timers;
         self.has_rested = self.has_rested.max(other.has_rested);
         if let Some(runs) = other.old_runs {
             *self.old_runs.get_or_insert(0) += runs;
@@ -368,6 +372,9 @@ impl Summary {
                 "sampled {sample}, and ran them {} ahead",
                 time(*horizon)
             ));
+        }
+        if self.has_dropped_timers {
+            facts.push("timers that seemed endless were dropped, so that runs could end".into());
         }
         let mut list = |label: &str, names: Vec<&str>, hint: &str| {
             if !names.is_empty() {
