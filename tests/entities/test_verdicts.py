@@ -165,6 +165,9 @@ class Python(Rehearsals):
         waits = {"    return TEMPLATES": "    if task.attempt == 1: raise OSError('not ready')\n    return TEMPLATES",
                  "attempts=2": "attempts=20"}
         self.assertRegex(self.rehearse(waits, *OLD, status=0), "warning: the task mail .*not ready")
+        cancels = {"delay=7200)(\"dunning\")": "name='mail')('dunning'); ctx.after(0.3).give_up()",
+                   "    def charged": "    @chatroom.internal\n    def give_up(self, ctx): ctx.cancel('mail')\n    def charged"}
+        self.assertRegex(self.rehearse({**waits, **cancels}, *OLD, old=cancels, status=0), "warning: .*not ready")
 
     def test_a_broken_task_that_needs_the_mocks_memory_gets_a_warning(self):
         remembers = {

@@ -9,7 +9,7 @@
 
 use super::ApplicationTest;
 use super::worker::{CHECK_NOTHING, INVARIANT, NO_EXCEPTION, Worker};
-use crate::effect::Effect;
+use crate::effect::{Effect, ErrandKind};
 use crate::history::{Attempt, History};
 use crate::message::{Reply, Task, fields};
 use crate::read::Read;
@@ -53,6 +53,7 @@ enum Mocks {
 }
 
 /// A worker's account of an attempt that has failed.
+#[derive(Clone)]
 pub(super) struct Cause {
     mocks: Mocks,
     pub(super) exception: String,
@@ -86,12 +87,14 @@ impl Cause {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct FailedAttempt {
     task: Task,
+    number: u64,
     date: u64,
     reply: Reply,
     cause: Cause,
-    /// Whether the same version has got it through afterwards.
+    /// Whether the same version gets it through at a later attempt.
     has_recovered: bool,
 }
 
@@ -146,6 +149,7 @@ impl Worker {
         if cause.is_own() || !failed.contains_key(&key) {
             let attempt = FailedAttempt {
                 task: attempt.task.clone(),
+                number: attempt.offer.number,
                 date,
                 reply: reply.clone(),
                 cause,
@@ -215,11 +219,13 @@ impl ApplicationTest {
         if self.worker.has_old() && failed.values().any(|failed| failed.cause.is_own()) {
             control = self.run_as(plan, true)?.history.attempts;
         }
-        for ((code, call), failed) in failed {
+        for ((code, call), mut failed) in failed {
             let usual_failures = if code == Code::Old {
                 self.compare_with_new(&call, &failed, &control, plan.seed)?;
                 None
             } else if self.worker.has_old() {
+                failed.has_recovered =
+                    failed.has_recovered || self.passes_later(&failed, history, plan.seed)?;
                 self.compare_with_old(&call, &failed, &control, plan.seed)?
             } else {
                 self.warn_of_task(&call, &failed.cause);
@@ -245,7 +251,27 @@ impl ApplicationTest {
     ) -> io::Result<bool> {
         let attempts = history.attempts_with(&failed.task.id);
         let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
-        Ok(answers.any(has_passed) || self.worker.try_alone(Code::New, failed, seed)?.has_passed)
+        Ok(answers.any(has_passed)
+            || self.worker.try_alone(Code::New, failed, seed)?.has_passed
+            || self.passes_later(failed, history, seed)?)
+    }
+
+    /// Returns whether a later attempt would get through, which the task has not had in the run, as
+    /// when it was cancelled.
+    fn passes_later(
+        &mut self,
+        failed: &FailedAttempt,
+        history: &History,
+        seed: u64,
+    ) -> io::Result<bool> {
+        let job = (history.errands.iter()).find(|begun| begun.id == failed.task.id);
+        let Some(ErrandKind::Job(policy)) = job.map(|begun| &begun.errand.kind) else {
+            return Ok(false);
+        };
+        let last = policy.attempts.min(failed.number + TRIES as u64);
+        let mut later = failed.clone();
+        later.task.show(Task::ATTEMPT, &last.to_string());
+        Ok(last > failed.number && self.worker.try_alone(Code::New, &later, seed)?.has_passed)
     }
 
     /// Returns the old code's failures if the new code has broken a task, or else warns if it may
