@@ -312,6 +312,29 @@ class Confinement(unittest.TestCase):
                     self.assertRegex(said, rf"can't change real files: .*mock.*'{self.real.folder}/append'")
                 self.assertEqual(self.real.affected(), set())
 
+    def test_each_run_begins_with_the_files_as_they_really_are(self):
+        # A mock is made anew for each run.
+        at_import = """
+            import logging, os
+            logging.basicConfig(filename="real/append")
+            print("loaded")
+            unused = None
+
+            @testing.mock("app.unused")
+            class EachRun:
+                def __init__(self):
+                    print("found", os.path.exists("real/delete") and open("real/write").read())
+        """
+        if self.level([]) != COPY:
+            self.skipTest("there is no private copy here")
+        for change in ["pass", "open('real/write', 'r+').write('REAL')", "pathlib.Path('real/delete').unlink(True)"]:
+            with self.subTest(change):
+                self.prepare(f"import pathlib; logging.error('expired'); {change}", at_import)
+                lines = self.chatroom("app.py", *FROM).splitlines()
+                self.assertEqual({line for line in lines if line.startswith("found")}, {"found real"})
+                # A log is no reason to start another worker.
+                self.assertEqual(lines.count("loaded") > 1, change != "pass", lines)
+
     def test_the_copy_has_a_loopback_network_of_its_own(self):
         self.prepare()
         serve = "import socket; own = socket.create_server(('127.0.0.1', 0)); socket.create_connection(own.getsockname())"

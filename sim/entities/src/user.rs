@@ -200,6 +200,13 @@ impl ApplicationTest {
         self.worker.spawn_old(Box::new(spawn))
     }
 
+    /// Replaces a worker before a run if the `fingerprint` of its process id has changed, so that
+    /// no run finds what an earlier one has done to the worker's own copy of the files.
+    #[doc(hidden)]
+    pub const fn watch_private_files(&mut self, fingerprint: fn(u32) -> u64) {
+        self.worker.fingerprint = Some(fingerprint);
+    }
+
     /// Sets whether the old version comes back after a deploy.
     pub const fn set_rollback(&mut self, rolls_back: bool) {
         self.rolls_back = rolls_back;

@@ -4,11 +4,14 @@
 //! standard library can't do that for a child without `unsafe`. The confinement is meant for
 //! ordinary code with real effects, and not for code that tries to escape.
 
+mod changes;
 #[cfg(all(
     target_os = "linux",
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
 mod linux;
+
+pub(super) use changes::fingerprint;
 
 use chatroom_serve::failure::Failure;
 #[cfg(all(

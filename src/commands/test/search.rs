@@ -131,6 +131,9 @@ impl Search<'_> {
         let options = self.options;
         let spawn = self.workers.spawner(&self.program, capture);
         let mut test = ApplicationTest::new(spawn, self.agents.clone(), options.hang_after)?;
+        if self.workers.have_private_files() {
+            test.watch_private_files(super::confinement::fingerprint);
+        }
         // `--old HEAD` after a commit must not excuse each fault as one that the old code has too.
         let is_mistaken = |old: &&Old| {
             self.plan.is_none() && old.export().is_some() && old.is_same_as(&options.application)

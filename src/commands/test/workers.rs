@@ -49,6 +49,10 @@ impl Workers {
         self.confinement.is_some()
     }
 
+    pub(super) const fn have_private_files(&self) -> bool {
+        matches!(self.confinement, Some(Confinement::Copy))
+    }
+
     /// Returns a line that names the real files which the workers have changed, if there are any.
     pub(super) fn written_files(&self) -> Option<String> {
         written::note(&self.journal()).filter(|_| !self.has_real_data())

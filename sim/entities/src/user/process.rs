@@ -34,6 +34,8 @@ pub(super) struct Process {
     pub(super) has_failed: bool,
     /// The version that its messages are for, if it has two.
     selected: Code,
+    /// The fingerprint of its private files before its first run.
+    files: Option<u64>,
 }
 
 impl Process {
@@ -44,6 +46,7 @@ impl Process {
             socket: BufReader::new(socket),
             has_failed: false,
             selected: Code::New,
+            files: None,
         };
         let greeting = process.greet("", "loading the application")?;
         Ok((process, greeting))
@@ -93,6 +96,17 @@ impl Process {
             )),
             answer => expect_ready(answer),
         }
+    }
+
+    pub(super) fn remember_files(&mut self, fingerprint: fn(u32) -> u64) {
+        let id = self.child.id();
+        self.files.get_or_insert_with(|| fingerprint(id));
+    }
+
+    /// Counts it as failed if its private files are no longer those that it began with.
+    pub(super) fn compare_files(&mut self, fingerprint: fn(u32) -> u64) {
+        let id = self.child.id();
+        self.has_failed |= self.files.is_some_and(|first| first != fingerprint(id));
     }
 
     /// Directs the following messages to one of the worker's two versions.

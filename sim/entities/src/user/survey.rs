@@ -104,9 +104,9 @@ impl<'a> Surveyor<'a> {
         }
     }
 
-    /// Surveys some entities. The result does not depend on what the worker has done before.
+    /// Surveys some entities. What the worker has done before matters only if they share files.
     pub(super) fn examine(&mut self, entities: &[SavedEntity<'a>]) -> io::Result<Findings> {
-        self.worker.reset(0)?;
+        self.worker.reset_keeping_files(0)?;
         let failures = self.check_states(Code::New, entities)?;
         let failed = entities
             .iter()
@@ -260,7 +260,7 @@ impl<'a> Surveyor<'a> {
                             lost_workers += 1;
                         }
                         is_pipelined = false;
-                        self.worker.reset(0)?;
+                        self.worker.reset_keeping_files(0)?;
                         break;
                     }
                 }

@@ -94,6 +94,8 @@ pub(super) struct Worker {
     pub(super) backup: Option<Arc<Backup>>,
     /// How long a handler or an invariant may take, in real time.
     pub(super) timeout: Duration,
+    /// Hashes the private files of a process, if each has its own.
+    pub(super) fingerprint: Option<fn(u32) -> u64>,
 }
 
 impl Worker {
@@ -116,6 +118,7 @@ impl Worker {
             limits: Limits::default(),
             backup: None,
             timeout,
+            fingerprint: None,
         })
     }
 
@@ -178,8 +181,20 @@ impl Worker {
         Ok(())
     }
 
-    /// Prepares a run, with new processes in place of failed ones.
+    /// Prepares a run, with new processes in place of those that have failed, or have changed their
+    /// private files.
     pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
+        if let Some(fingerprint) = self.fingerprint {
+            self.process.compare_files(fingerprint);
+            if let Some((_, Home::Own(_, process))) = &mut self.old {
+                process.compare_files(fingerprint);
+            }
+        }
+        self.reset_keeping_files(seed)
+    }
+
+    /// Does the same but for the files, since a survey can't afford a process for each entity.
+    pub(super) fn reset_keeping_files(&mut self, seed: u64) -> io::Result<()> {
         if self.process.has_failed {
             self.process = Process::start(&mut self.spawn)?.0;
             if let Some((_, Home::Shared(file))) = &self.old {
@@ -197,7 +212,14 @@ impl Worker {
         }
         self.coverage = None;
         self.begin_with(Code::New, false);
-        self.process.reset(seed)
+        self.process.reset(seed)?;
+        if let Some(fingerprint) = self.fingerprint {
+            self.process.remember_files(fingerprint);
+            if let Some((_, Home::Own(_, process))) = &mut self.old {
+                process.remember_files(fingerprint);
+            }
+        }
+        Ok(())
     }
 
     /// Sets the version with which the run begins. In a control, it stays.

@@ -322,7 +322,7 @@ impl Surveyor<'_> {
         }
         if matches!(ending, Ending::Failed(_) | Ending::Unservable(_)) {
             // Until then, a worker may repeat its verdict.
-            self.worker.reset(0)?;
+            self.worker.reset_keeping_files(0)?;
         }
         Ok(ending)
     }
