@@ -153,8 +153,8 @@ fn an_invariant_is_set_aside_only_if_it_could_not_know_better() {
             Ok(reason) => {
                 let report = report(&answer);
                 assert_eq!(report["invariants"], json!([["nosy", 0], ["no others", 1]]));
-                assert_contains(&report["warnings"][0], "nosy");
-                assert_contains(&report["warnings"][0], reason);
+                assert_contains(&report["set_aside"][0], "nosy");
+                assert_contains(&report["set_aside"][0], reason);
                 // The next invariant has no share in the excuse.
                 rest["entities"]["Other"]["bob"] = json!({"euros": 0});
                 assert_contains(worker.ask(&format!("rest|{rest}")), "violated|no others|");

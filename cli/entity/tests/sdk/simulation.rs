@@ -41,6 +41,7 @@ fn mocks_begin_anew_with_each_seed() {
         let report = json!({
             "invariants": [["small", 0], ["empty", 1], ["no rolls", 1]],
             "warnings": [],
+            "set_aside": [],
             "handlers": handlers.map(|name| format!("Till.{name}")),
             "mocks": [["sdk::fixture::Roll", 0, 0]],
         });
