@@ -1,4 +1,4 @@
-//! Runs the servers' own [`Entities`] without a grid: no log, no network and no faults.
+//! Runs the servers' own `Entities` without a grid: no log, no network and no faults.
 //!
 //! Each type is one bucket, which is created by its first message. Messages between entities arrive
 //! at once. The driver's user is the worker, and moves the clock.
