@@ -77,7 +77,7 @@ STEPS = [
     Step("earlier-releases", RELEASE, BUILDS, ".ci/last-release"),
     Step("sweeps", RELEASE, SWEEPS, ".ci/sweeps", needs="build"),
     Step("programs", RELEASE, SWEEPS,
-         "CHATROOM_PROGRAMS=0..10000 cargo test --workspace --locked --test sdk many_programs -- --ignored --nocapture",
+         "PROGRAM_SEEDS=0..10000 cargo test --workspace --locked --test sdk many_programs -- --ignored --nocapture",
          needs="suites-build"),
 
     # These need only the program, and so run while the tests are compiled.

@@ -13,7 +13,7 @@ use std::process::Command;
 use std::{env, thread};
 
 /// Set for the process whose output the test reads.
-const CHILD: &str = "CHATROOM_TEST_PANICS";
+const CHILD: &str = "SIM_TEST_PANICS";
 
 /// Causes panics that do not end the run.
 struct Bystander;

@@ -1,6 +1,6 @@
 //! Random programs of `Puppet` must show the same on a [`Server`] and in the harnesses of both SDKs.
 //!
-//! The header of tests/cases.txt lists the differences that remain. `CHATROOM_PROGRAMS=FIRST..END`
+//! The header of tests/cases.txt lists the differences that remain. `PROGRAM_SEEDS=FIRST..END`
 //! chooses the seeds of the slow test.
 
 mod generator;
@@ -333,10 +333,10 @@ fn the_quick_programs_reveal_injected_bugs() {
 #[test]
 #[ignore = "slow: 300 further programs, or 10,000 in .ci/release"]
 fn the_harnesses_agree_with_the_server_on_many_programs() {
-    let seeds = env::var("CHATROOM_PROGRAMS").unwrap_or_else(|_| "120..420".to_owned());
+    let seeds = env::var("PROGRAM_SEEDS").unwrap_or_else(|_| "120..420".to_owned());
     let (first, end) = seeds
         .split_once("..")
-        .expect("CHATROOM_PROGRAMS: expected FIRST..END");
+        .expect("PROGRAM_SEEDS: expected FIRST..END");
     let mut worker = start_worker();
     let mut python = InPython::start();
     let mut generated = 0;
