@@ -57,7 +57,7 @@ pub fn import(store: &KeyValue, name: &str, is_sharded: bool) -> (Manifest, Vec<
         name: name.into(),
         id: 0,
         kind: KIND.into(),
-        needs_v3: false,
+        needs: None,
         is_sharded,
         buckets,
         has_data: store.used() > 0,

@@ -9,6 +9,7 @@
 
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use crate::keys::{BUCKETS, mix};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -22,9 +23,12 @@ pub(crate) const MAX_PART: usize = 512 << 10;
 /// How long an agent that a backup lacks waits at most for another backup, unless it is written to.
 pub(crate) const VACANCY: Duration = Duration::from_millis(15 * 60_000);
 
-/// Follows the name of the type if [`SavedAgent::needs_v3`]. Earlier servers then refuse the backup
-/// for its type, while earlier clients can still take and pass it on, unlike with a further field.
-const V3_SUFFIX: &str = " of version 0.1.1";
+/// Returns what follows the name of a type that [needs](SavedAgent::needs) `format`. Earlier
+/// servers then refuse the backup for its type, while earlier clients can still take and pass it
+/// on, unlike with a further field.
+fn suffix(format: Format) -> String {
+    format!(" of version {}", format.release())
+}
 
 /// Lists what a backup contains.
 #[derive(Clone, Debug, Default)]
@@ -54,9 +58,9 @@ pub struct SavedAgent {
     pub name: String,
     pub(crate) id: u64,
     pub(crate) kind: String,
-    /// Whether these are entities from a grid with [`Format::V3`](crate::format::Format), whose
-    /// records earlier releases can't read. A restore gives their events new numbers.
-    pub(crate) needs_v3: bool,
+    /// For entities from a grid with [`Format::V3`] or later, that format, since earlier releases
+    /// can't read their records. A restore gives their events new numbers.
+    pub(crate) needs: Option<Format>,
     pub(crate) is_sharded: bool,
     /// The saved buckets, each with the number of bytes that it counts against a store's quota.
     pub(crate) buckets: BTreeMap<u16, u64>,
@@ -85,8 +89,8 @@ impl Manifest {
         out.list(&self.agents, |out, agent| {
             out.bytes(agent.name.as_bytes());
             out.number(agent.id);
-            let suffix = if agent.needs_v3 { V3_SUFFIX } else { "" };
-            out.bytes([&agent.kind, suffix].concat().as_bytes());
+            let suffix = agent.needs.map(suffix).unwrap_or_default();
+            out.bytes(format!("{}{suffix}", agent.kind).as_bytes());
             out.extend([agent.is_sharded, agent.has_data].map(u8::from));
             out.list(&agent.buckets, |out, (bucket, used)| {
                 out.number((*bucket).into());
@@ -107,11 +111,15 @@ impl Manifest {
             let name = from.text()?.into();
             let id = from.number()?;
             let kind = from.text()?;
+            let (kind, needs) = [Format::V3, Format::V4]
+                .into_iter()
+                .find_map(|format| Some((kind.strip_suffix(&suffix(format))?, Some(format))))
+                .unwrap_or((kind, None));
             Some(SavedAgent {
                 name,
                 id,
-                kind: kind.trim_end_matches(V3_SUFFIX).into(),
-                needs_v3: kind.ends_with(V3_SUFFIX),
+                kind: kind.into(),
+                needs,
                 is_sharded: from.flag()?,
                 has_data: from.flag()?,
                 buckets: BTreeMap::from_iter(from.list(bucket)?),

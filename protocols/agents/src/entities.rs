@@ -94,7 +94,7 @@ impl From<Format> for Syntax {
     fn from(format: Format) -> Self {
         match format {
             Format::V0 | Format::V1 | Format::V2 => Self::V2,
-            Format::V3 => Self::V3,
+            Format::V3 | Format::V4 => Self::V3,
         }
     }
 }

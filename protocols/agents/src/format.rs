@@ -19,10 +19,20 @@ pub(crate) enum Format {
     V1,
     V2,
     V3,
+    V4,
 }
 
 impl Format {
-    pub(crate) const LATEST: Self = Self::V3;
+    pub(crate) const LATEST: Self = Self::V4;
+
+    /// Returns the first version of Chatroom that reads this format.
+    pub(crate) const fn release(self) -> &'static str {
+        match self {
+            Self::V0 | Self::V1 | Self::V2 => "0.1.0",
+            Self::V3 => "0.1.1",
+            Self::V4 => "0.1.2",
+        }
+    }
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.push(self as u8);
@@ -35,7 +45,7 @@ impl Format {
 
     /// Returns the format that a version of messages stands for, unless it is a later release's.
     pub(crate) fn numbered(version: u32) -> Option<Self> {
-        [Self::V0, Self::V1, Self::V2, Self::V3]
+        [Self::V0, Self::V1, Self::V2, Self::V3, Self::V4]
             .get(version as usize)
             .copied()
     }

@@ -30,11 +30,7 @@ pub(super) fn entity_types(manifest: &Manifest) -> Result<Vec<SavedType>, String
                 name: agent.name.clone(),
                 id: agent.id,
                 is_sharded: agent.is_sharded,
-                format: if agent.needs_v3 {
-                    Format::V3
-                } else {
-                    Format::V2
-                },
+                format: agent.needs.unwrap_or(Format::V2),
             });
         }
     }

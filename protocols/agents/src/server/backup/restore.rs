@@ -88,10 +88,14 @@ impl Restore {
             })
         });
         let is_current = groups.format >= Format::V3;
-        let has_new_entities = manifest.agents.iter().any(|saved| saved.needs_v3);
-        if !is_current && (has_new_entities || manifest.overwrites) {
-            let why = "this restore needs version 0.1.1 or later on every server";
-            return Err((ErrorCode::Unavailable, why.into()));
+        let for_entities = manifest.agents.iter().filter_map(|saved| saved.needs).max();
+        let has_new_entities = for_entities.is_some();
+        if let Some(needed) = for_entities.or(manifest.overwrites.then_some(Format::V3))
+            && groups.format < needed
+        {
+            let release = needed.release();
+            let why = format!("this restore needs version {release} or later on every server");
+            return Err((ErrorCode::Unavailable, why));
         }
         let mut restore = Self {
             mode: Mode {
