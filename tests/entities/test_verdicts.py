@@ -76,11 +76,19 @@ WRAPS = """\
 """
 CHECKS_STATUS = {ANSWER: ANSWER + '    if answer["status"] == 500: raise OSError("status 500")\n'}
 UNKNOWN_TEMPLATE = {'("dunning")': '("welcome")'}
+UPGRADES_LINES = {
+    "cents": "amount",
+    "Map()": "Map(version=2, upgrade=lambda line, _: {'amount': line['cents']})",
+    "testing.mock(": "@testing.invariant(Account)\n"
+                     "def whole(account): assert all(line.amount == 900 for line in account.lines.values())\n"
+                     "testing.mock(",
+}
 
 # What is replaced, the options that must each find it, and what they say.
 HARMFUL = [
     ({"plan": "tier"}, [OLD, FROM], "warning: .* data in plan"),
-    ({"cents": "amount"}, [OLD, FROM], "warning: .* data in Line.cents"),
+    ({"cents": "amount"}, [OLD, FROM], "warning: .* data in Line.cents.*version=2, upgrade="),
+    ({**UPGRADES_LINES, "['cents']": "['cent']"}, [FROM], "violates servable: .*KeyError"),
     ({"lines": "items"}, [BOTH], "has no map"),
     ({"total": "amount"}, [OLD, FROM], "total"),
     ({"template:": "name:", "[template]": "[name]"}, [BOTH], "violates stuck"),
@@ -99,6 +107,7 @@ HARMLESS = [
     {"    cents: int = 0\n": "    cents: int = 0\n    tax: int = 0\n", "Please pay": "Pay"},
     {"    paid: str": "    note: str = ''\n    paid: str", "attempts=3": "attempts=4"},
     {ANSWER: WRAPS},
+    UPGRADES_LINES,
 ]
 
 

@@ -1,11 +1,12 @@
 """Maps and queries in a `Harness`, beyond the cases that the SDK in Rust passes too."""
 
 import asyncio
+import contextlib
 import dataclasses
 import random
 import secrets
 import unittest
-from typing import Optional
+from typing import Any, Optional
 from unittest import mock
 
 import chatroom
@@ -193,3 +194,86 @@ class Maps(unittest.TestCase):
         ]:
             with self.subTest(message), self.assertRaisesRegex(TypeError, message):
                 chatroom.entity(type("T", (), {"__annotations__": hints, "items": default}))
+
+
+def ledger(value, **declaration):
+    @chatroom.entity
+    class Ledger:
+        lines: chatroom.Map[value] = chatroom.Map(**declaration)
+
+        def put(self, ctx, key: str, line: value):
+            self.lines[key] = line
+
+        def extend(self, ctx, key: str):
+            self.lines[key].append(0)
+
+        def find(self, ctx, key: str):
+            with contextlib.suppress(Exception):
+                return self.lines[key]
+
+        @chatroom.query
+        def everything(self, ctx):
+            return dict(self.lines)
+
+    return Ledger
+
+
+class Versions(unittest.TestCase):
+    def deploy(self, cls, items):
+        """Returns an entity whose map other code has filled."""
+        self.harness = chatroom.Harness(cls)
+        self.harness.set_state(cls, "a", {})
+        self.items = self.harness._servers.entities["Ledger", "a"].maps["lines"]
+        for key, text in items.items():
+            self.items.put(key, text)
+        return self.harness.get(cls, "a")
+
+    def test_each_item_passes_each_upgrade_once(self):
+        for seed in range(10):
+            chance = random.Random(seed)
+            model = {}
+            stored = {}
+            for version in range(1, 5):
+                def upgrade(item, old, new=version):
+                    return [*item, *range(old + 1, new + 1)]
+
+                cls = ledger(list[int], version=version, upgrade=upgrade if version > 1 else None)
+                entity = self.deploy(cls, stored)
+                model = {key: [*line, version] for key, line in model.items()}
+                for key in chance.choices("abcdef", k=4):
+                    if key in model and chance.random() < 0.7:
+                        entity.extend(key)
+                        model[key].append(0)
+                    else:
+                        entity.put(key, [])
+                        model[key] = []
+                stored = dict(self.items.values)
+                self.assertEqual({key: entity.find(key) for key in model}, model)
+                self.assertEqual(entity.everything(), model)
+                self.assertEqual(dict(self.harness.state(cls, "a").lines), model)
+                self.assertEqual(self.items.values, stored)
+
+    def test_a_newer_item_or_a_failed_upgrade_holds_up_only_the_call_that_reads_it(self):
+        cls = ledger(int, version=2, upgrade=lambda item, _: item["cents"])
+        for text, reason in [('["$item_version",3,1]', "a version up to 2, got 3"), ("{}", "KeyError: 'cents'")]:
+            entity = self.deploy(cls, {"good": '{"cents":5}', "bad": text})
+            self.assertEqual(entity.find("good"), 5)
+            with self.assertRaisesRegex(Exception, rf"Ledger.lines\['bad'\].*{reason}"):
+                entity.find("bad")
+
+    def test_no_value_is_mistaken_for_a_version(self):
+        entity = self.deploy(ledger(Any), {"old": '{"$version":7}'})
+        entity.put("new", ["$item_version", 7, 0])
+        self.assertEqual(entity.everything(), {"old": {"$version": 7}, "new": ["$item_version", 7, 0]})
+
+    def test_a_test_sets_current_or_old_items(self):
+        cls = ledger(int, version=2, upgrade=lambda item, _: item * 100)
+        entity = self.deploy(cls, {})
+        for version, value in [(None, 5), (1, 500)]:
+            self.harness.set_state(cls, "a", {"lines": {"fee": 5}}, version=version)
+            self.assertEqual(entity.find("fee"), value)
+            self.assertEqual(entity.everything(), {"fee": value})
+
+    def test_an_upgrade_needs_a_version(self):
+        with self.assertRaisesRegex(TypeError, "version 1: expected an integer, at least 2"):
+            chatroom.Map(upgrade=lambda item, _: item)

@@ -287,7 +287,7 @@ class EntityType:
         return fields
 
     @cached_property
-    def maps(self) -> dict[str, Codec]:
+    def maps(self) -> dict[str, maps.Versioned]:
         """The codec for the values of each `Map`. They are not among `fields`."""
         codecs = {}
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
@@ -300,7 +300,7 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None or default() != {}:
                 raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
-            codecs[name] = Builder().field(arguments[0], place)
+            codecs[name] = maps.Versioned(Builder().field(arguments[0], place), default())
         return codecs
 
     @cached_property

@@ -267,8 +267,14 @@ class Harness:
         return instance
 
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
-        """Stores the fields of a state unchecked, as code of the current or another `version` might have."""
+        """Stores the fields of a state unchecked, as code of the current or another `version` might have.
+
+        The items of its maps have their current version, or the first one if `version` is given.
+        """
         data = {**INFERRED.encode(state, None), "$version": version or type_of(entity).version}
+        for name, codec in type_of(entity).maps.items():
+            if version is None and isinstance(data.get(name), dict):
+                data[name] = {item: codec.with_version(value) for item, value in data[name].items()}
         with self._agenda.turn():
             stored = self._servers.entities[self._address(entity, key)]
             stored.state = wire.dumps(data, "state")

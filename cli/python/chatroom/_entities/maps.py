@@ -5,15 +5,19 @@ from __future__ import annotations
 import heapq
 import itertools
 import re
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
-from .codec import ANY, Codec, Unknown
+from .codec import ANY, INFERRED, Codec, Schemas, Unknown
 from .wire import Mismatch
 
 V = TypeVar("V")
+Upgrade = Callable[[Any, int], Any]
 
+# An item above version 1 is stored as `[_MARK, version, value]`. A field in the value would not do: that need not be
+# an object, and code that knows of no versions would take it for one of its own.
+_MARK = "$item_version"
 # The items in the first page of an iteration. Each further page has twice as many.
 _FIRST_PAGE = 32
 # What follows a control character in a bound can't matter, since no key has one.
@@ -52,16 +56,63 @@ class Range(NamedTuple):
         return bool(self.high) and (low > high or (low == high and not (low and self.has(low))))
 
 
+class Versioned(Codec):
+    """The values of a map, each stored with its version."""
+
+    def __init__(self, values: Codec, declared: object) -> None:
+        self.name = values.name
+        self._values = values
+        # A field's default may also be `{}`.
+        items = declared if isinstance(declared, Map) else Map()
+        self._version = items._version
+        self._upgrade = items._upgrade
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        version = 1
+        if _has_version(data):
+            _, version, data = data
+        if type(version) is not int or not 1 <= version <= self._version:
+            raise wire.expected(f"a version up to {self._version}", version)
+        if version < self._version and self._upgrade is not None:
+            try:
+                data = INFERRED.encode(self._upgrade(data, version), None)
+            except Exception as error:
+                raise Mismatch(f"the `upgrade` from version {version} failed: {wire.describe(error)}") from error
+        return self._values.decode(data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self.with_version(self._values.encode(value, unknown))
+
+    def schema(self, schemas: Schemas) -> dict[str, Any]:
+        return self._values.schema(schemas)
+
+    def with_version(self, data: Any) -> Any:
+        """Returns what is stored for a value's data. One that only looks as if it had a version gets one too."""
+        return [_MARK, self._version, data] if self._version > 1 or _has_version(data) else data
+
+
+def _has_version(data: object) -> bool:
+    return type(data) is list and len(data) == 3 and data[0] == _MARK
+
+
 class Map(MutableMapping[str, V]):
     """A field of an entity that may have millions of items: `notes: chatroom.Map[str] = chatroom.Map()`.
 
     Its keys are strings, in ascending order. A call fetches only the items that it reads, and sees its own
     changes. Those commit with the state, also those that it has made to a value in place.
+
+    Code with a lower `version` never reads an item that this code has stored. `upgrade(item, version)` gets the JSON
+    data and the version of an older item whenever a call reads one, and returns the data for this version.
     """
 
     _not_a_value = "chatroom.Map is stored item by item: expected it only as a field of an entity class, or a dict here"
 
-    def __init__(self) -> None:
+    def __init__(self, *, version: int = 1, upgrade: Upgrade | None = None) -> None:
+        lowest = 1 if upgrade is None else 2
+        if type(version) is not int or version < lowest:
+            raise TypeError(f"chatroom.Map: version {version!r}: expected an integer, at least {lowest}")
+        self._version = version
+        self._upgrade = upgrade
         self._name, self._place = "", "Map"
         self._codec: Codec = ANY
         # Outside a call there is none, and nothing is stored.

@@ -57,4 +57,4 @@ def _objects(kind: EntityType, instance: object, unknown: Unknown) -> Iterator[t
 def _remedy(owner: object, in_state: Unknown) -> str:
     if id(owner) in (in_state or {}):
         return "raise the version and write an `upgrade`"
-    return "keep its old name, since an `upgrade` does not see the items of a map"
+    return "raise the map's version and write an `upgrade`, as in chatroom.Map(version=2, upgrade=...)"
