@@ -33,7 +33,7 @@ pub trait Task: Serialize + DeserializeOwned + 'static {
     /// How many tasks of this type run at a time, on all servers together.
     const CONCURRENCY: u32 = 100;
 
-    /// What the callback gets.
+    /// What the callback gets. A value without a JSON form of at most 256 KiB fails the task at once.
     type Output: Serialize;
 
     /// Makes one attempt. Give outside services [`TaskContext::id`] as an idempotency key.
@@ -230,5 +230,8 @@ fn run<T: Task>(context: &mut TaskContext<'_>) -> Result<Json> {
         ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Timeout => Error::failed(error),
         ErrorKind::Refused | ErrorKind::Failed | ErrorKind::Retry | ErrorKind::Cancelled => error,
     })?;
+    // The work is done, and a further attempt would repeat it for the same wrong result.
     to_json("the result", output)
+        .and_then(|value| effect::payload("the result", &value).map(|_| value))
+        .map_err(|error| Error::new(ErrorKind::Invalid, error.reason()))
 }

@@ -140,7 +140,8 @@ pub(crate) fn attempt(
     let code = if is_allowed { code } else { Code::Failed };
     // Jobs have attempts because those fail, so only a panic is a test's finding.
     let is_expected = is_test && is_job && backtrace.is_none();
-    let failure = (code == Code::Failed && !is_expected).then(|| {
+    let has_failed = code == Code::Failed || is_job && code == Code::Invalid;
+    let failure = (has_failed && !is_expected).then(|| {
         let subject = if let Origin::Job(attempt) = task.origin {
             format!(
                 "attempt {} of the task {handler} of {:?}",

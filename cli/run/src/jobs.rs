@@ -473,12 +473,12 @@ impl Jobs {
 fn read_result(effects: &str) -> End {
     match Effect::parse_all(effects).as_deref() {
         Ok([Effect::Return(Outcome::Ok(value))]) => End::Value((*value).into()),
-        Ok([Effect::Return(Outcome::Error(Code::Refused, why))]) => {
-            End::Error(Code::Refused, (*why).into())
+        Ok([Effect::Return(Outcome::Error(code @ (Code::Refused | Code::Invalid), why))]) => {
+            End::Error(*code, (*why).into())
         }
         Ok([Effect::Return(Outcome::Error(_, why))]) => End::Error(Code::Failed, (*why).into()),
         Ok(_) => End::Error(Code::Failed, "expected `return` as the only effect".into()),
-        Err(failure) => End::Error(Code::Failed, failure.plain_reason()),
+        Err(failure) => End::Error(Code::Invalid, failure.plain_reason()),
     }
 }
 

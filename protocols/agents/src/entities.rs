@@ -69,9 +69,10 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::job::Ending;
 use chatroom_entity_protocol::job_messages::JobRequest;
 use chatroom_entity_protocol::{
-    AgentCall, Command, Failure, Operation, Report, Syntax, Wakeup, reply,
+    AgentCall, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup, reply,
 };
 use injected_bugs::Bug;
 use mailbox::Setback;
@@ -203,6 +204,11 @@ impl Entities {
             Operation::Pending { after } => self.list_pending(turn, key, after)?,
             Operation::Hold(hold) => self.hold(turn, key, hold),
             Operation::Emit(lease, progress) => self.emit(turn, key, lease, progress)?,
+            Operation::End(_, Ending::Result(Outcome::Error(code @ Code::Invalid, _)))
+                if turn.format < Format::V4 =>
+            {
+                return Err(Ending::unknown(code.name()));
+            }
             Operation::End(lease, ending) => {
                 self.end_lease(turn, key, lease, ending);
                 reply::OK.into()

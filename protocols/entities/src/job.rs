@@ -232,7 +232,8 @@ impl<'a> Progress<'a> {
 /// How an attempt has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending<'a> {
-    /// With a value, or as `refused`, `failed`, `timeout` or `cancelled`.
+    /// With a value, or as `refused`, `failed`, `timeout` or `cancelled`. Or as `invalid`: it has
+    /// done its work, but its value is too large or mistyped, so the job fails at once.
     Result(Outcome<'a>),
     /// It has not begun, or has asked for a retry, and so does not count.
     Again(&'a str),
@@ -252,16 +253,24 @@ impl<'a> Ending<'a> {
                 Ok(
                     result @ (Outcome::Ok(_)
                     | Outcome::Error(
-                        Code::Refused | Code::Failed | Code::Timeout | Code::Cancelled,
+                        Code::Refused
+                        | Code::Failed
+                        | Code::Timeout
+                        | Code::Cancelled
+                        | Code::Invalid,
                         _,
                     )),
                 ),
             ) => Ok(Self::Result(result)),
-            _ => {
-                let expected = "ok, refused, failed, timeout, cancelled, again or crashed";
-                Err(Failure::unexpected("ending", word, expected))
-            }
+            _ => Err(Self::unknown(word)),
         }
+    }
+
+    /// Returns the error for an ending that not all servers know.
+    #[must_use]
+    pub fn unknown(word: &str) -> Failure {
+        let expected = "ok, refused, failed, timeout, cancelled, again or crashed";
+        Failure::unexpected("ending", word, expected)
     }
 }
 

@@ -271,6 +271,8 @@ class _Attempt(run.Run):
         return await super()._await(until_cancelled())
 
     def _done(self, value: object) -> str:
+        # The work is done, and a further attempt would repeat it for the same wrong result.
+        self._failure_code = protocol.INVALID
         self._handle._end()
         if self._cancellation.is_set():
             return self._stopped()

@@ -50,6 +50,8 @@ def gravest(error: BaseException) -> BaseException:
 class Run(ABC):
     """One call of a function of the application, which may be a `def` or an `async def`."""
 
+    _failure_code = protocol.FAILED
+
     def __init__(self, host: Host, task: Task) -> None:
         self._host, self._task = host, task
 
@@ -83,7 +85,7 @@ class Run(ABC):
         if isinstance(cause, Retry):
             return again(self._task, cause)
         self._report(error)
-        return failure(self._task, protocol.FAILED, wire.describe(cause))
+        return failure(self._task, self._failure_code, wire.describe(cause))
 
     def _report(self, error: BaseException) -> None:
         self._host.report(self._task, error)

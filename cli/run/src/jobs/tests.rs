@@ -46,6 +46,8 @@ struct Job {
 struct Model {
     now: Duration,
     is_broken: bool,
+    /// Whether the servers refuse the ending `invalid`.
+    is_old: bool,
     /// The servers that take no request, and those whose replies are lost.
     down: BTreeSet<usize>,
     mute: BTreeSet<usize>,
@@ -138,6 +140,9 @@ impl Model {
                 events.extend(progress.events.split('\t').map(str::to_owned));
             }
         } else if let Operation::End(lease, ending) = operation {
+            if self.is_old && matches!(ending, Ending::Result(Outcome::Error(Code::Invalid, _))) {
+                return Ending::unknown("invalid").to_result();
+            }
             self.end_attempt(lease.ticket.number, ending);
         }
         let [running, cancelled] = [false, true].map(|is_cancelled| {
@@ -191,7 +196,12 @@ impl Model {
                     let lines = events().map(|event| format!("emit\t{task}\t{event}"));
                     process.lines.extend(lines);
                 }
-                let done = format!("done\t{task}\treturn\tok\tnull");
+                let code = if run.action == "mistype" {
+                    "invalid"
+                } else {
+                    "ok"
+                };
+                let done = format!("done\t{task}\treturn\t{code}\tnull");
                 process.lines.push_back(done);
             }
             assert!(process.runs.is_empty() || process.deadline > Some(self.now));
@@ -275,6 +285,17 @@ impl World {
     /// Returns how the attempts of each job have ended.
     fn ends(&self) -> Vec<String> {
         Vec::from_iter(self.model.jobs.iter().map(|job| job.ends.join(" ")))
+    }
+}
+
+#[test]
+fn an_invalid_result_is_a_failure_for_earlier_servers() {
+    for (is_old, end) in [(false, "invalid"), (true, "failed")] {
+        let mut world = World::new();
+        world.model.is_old = is_old;
+        world.start("f", 1, "mistype 1");
+        world.run(4);
+        assert_eq!(world.ends(), [end]);
     }
 }
 

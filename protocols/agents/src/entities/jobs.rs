@@ -479,6 +479,10 @@ impl Entities {
             Ending::Result(result @ (Outcome::Ok(_) | Outcome::Error(Code::Refused, _))) => {
                 return self.end_job(turn, function, number, result);
             }
+            Ending::Result(Outcome::Error(Code::Invalid, reason)) => {
+                let reason = format!("the task has had its effect: {reason}");
+                return self.fail_job(turn, function, number, &reason);
+            }
             _ if slot.is_cancelled => {
                 let result = Outcome::Error(Code::Cancelled, HAD_BEGUN);
                 return self.end_job(turn, function, number, result);
@@ -580,7 +584,7 @@ impl Entities {
         })
     }
 
-    /// Fails a [waiting](Self::waiting_jobs) job for an operator.
+    /// Fails a job of which no attempt runs.
     pub(super) fn fail_job(
         &mut self,
         turn: &mut Turn<'_>,

@@ -69,7 +69,7 @@ impl Attempt {
     /// Returns whether no attempt follows this one, if its report has come in time.
     pub(crate) fn is_final(&self, policy: Policy) -> bool {
         let is_last = self.offer.number >= policy.attempts && !self.has_code("again");
-        is_last || self.has_code("ok") || self.has_code("refused")
+        is_last || self.has_code("ok") || self.has_code("refused") || self.has_code("invalid")
     }
 
     /// Returns the pause that follows if it fails.

@@ -183,6 +183,7 @@ pub(super) fn run_job(attempt: &Attempt, index: usize, emits: bool) -> (Vec<Stri
     let code = match choice.on("code").below(10) {
         0 => "refused",
         1 => "again",
+        2 if choice.on("invalid").chance(500) => "invalid",
         2..=4 => "failed",
         _ => "ok",
     };

@@ -65,7 +65,7 @@ impl Cause {
     pub(super) fn parse(answer: &str, reply: &Reply) -> Self {
         let [_, report] = fields(answer);
         let report: Value = serde_json::from_str(report).unwrap_or_default();
-        let mocks = match report["mocks"].as_str().filter(|_| reply.code == "failed") {
+        let mocks = match report["mocks"].as_str().filter(|_| has_raised(reply)) {
             Some("unused") => Mocks::Unused,
             Some("used") => Mocks::Used,
             Some(_) | None => Mocks::Failed,
@@ -110,8 +110,13 @@ fn has_passed(reply: &Reply) -> bool {
     reply.is_ok() || reply.code == "refused"
 }
 
+/// Returns whether an attempt has ended in an exception, or with a wrong result.
+pub(super) fn has_raised(reply: &Reply) -> bool {
+    ["failed", "invalid"].contains(&&*reply.code)
+}
+
 fn has_failed(reply: &Reply) -> bool {
-    ["failed", "timeout"].contains(&&*reply.code)
+    has_raised(reply) || reply.code == "timeout"
 }
 
 impl Worker {
@@ -324,7 +329,7 @@ impl ApplicationTest {
         // The deploy may mend a task that has failed before it.
         let fails_too = |attempt: &Attempt| {
             attempt.task.call.target.handler == *function
-                && (attempt.answer.as_ref()).is_some_and(|reply| reply.code == "failed")
+                && (attempt.answer.as_ref()).is_some_and(has_raised)
         };
         if failed.cause.is_own()
             && !failed.has_recovered

@@ -4,7 +4,7 @@
 use super::coverage::state_warnings;
 use super::limits::Limits;
 use super::process::{Greeting, Process, Spawn, unexpected};
-use super::tasks::{FailedAttempt, TaskCall};
+use super::tasks::{FailedAttempt, TaskCall, has_raised};
 use super::workload::{Begun, MAX_STEPS, generate};
 use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
@@ -298,7 +298,10 @@ impl Worker {
 
     fn note_failure(&mut self, task: &Task, answer: &Answer) -> Checked {
         let Target { entity, handler } = &task.call.target;
-        if matches!(answer.effects(), [Effect::Return(reply)] if reply.code == "failed") {
+        let is_job = matches!(task.origin, Origin::Job(_));
+        if let [Effect::Return(reply)] = answer.effects()
+            && (reply.code == "failed" || is_job && has_raised(reply))
+        {
             let name = format!("{}.{handler}", entity.kind);
             if self.may_fail()
                 && let Some(violation) = self.explain_exception()

@@ -84,14 +84,16 @@ impl Job {
         let policy = self.function.policy;
         let kind = match error.kind() {
             ErrorKind::Refused => return Err(error),
+            ErrorKind::Invalid => {
+                let reason = format!("the task has had its effect: {}", error.reason());
+                return Err(Error::failed(reason));
+            }
             ErrorKind::Retry => {
                 self.retries += 1;
                 return Ok(doubled(MIN_BACKOFF, self.retries).min(MAX_BACKOFF));
             }
             ErrorKind::Timeout => ErrorKind::Timeout,
-            ErrorKind::Failed | ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Cancelled => {
-                ErrorKind::Failed
-            }
+            ErrorKind::Failed | ErrorKind::NotFound | ErrorKind::Cancelled => ErrorKind::Failed,
         };
         self.failures += 1;
         let attempts = policy.attempts;

@@ -3,7 +3,7 @@
 use super::agenda::{Agenda, Entry, Job, Send, Timer, Work};
 use super::store::Store;
 use crate::call::Call;
-use crate::effect::{self, Effects};
+use crate::effect::Effects;
 use crate::error::from_outcome;
 use crate::job::Supervisor;
 use crate::json::Json;
@@ -273,7 +273,7 @@ impl Server {
                 events.close(self.now);
             }
         }
-        result.and_then(|value| effect::ending(&value).map(|_| value))
+        result
     }
 
     fn run(

@@ -68,6 +68,8 @@ class Queue:
         if code == AGAIN:
             self._wait(job, job.pause)
             job.pause = min(2 * job.pause, protocol.MAX_BACKOFF)
+        elif code == protocol.INVALID:
+            job.listener(protocol.FAILED, f"the task has had its effect: {text}")
         elif code not in (protocol.FAILED, protocol.TIMEOUT):
             job.listener(code, text)
         elif job.attempt < int(job.start.attempts):

@@ -116,7 +116,7 @@ impl Job<'_> {
             .last()
             .filter(|last| last.is_final(self.policy))?;
         Some(match &*self.sure_ending(last)?.code {
-            "crashed" => "failed",
+            "crashed" | "invalid" => "failed",
             code => code,
         })
     }
@@ -177,7 +177,9 @@ impl Job<'_> {
 
     fn has_no_attempt_left(&self) -> bool {
         let mut offered = self.history.attempts_of(self.begun);
-        offered.any(|attempt| attempt.offer.number >= self.policy.attempts)
+        offered.any(|attempt| {
+            attempt.offer.number >= self.policy.attempts || attempt.has_code("invalid")
+        })
     }
 
     fn dead_letters(&self) -> impl Iterator<Item = &DeadLetter> {

@@ -9,7 +9,7 @@ use crate::message::{Reply, Task, tagged};
 use crate::read::Read;
 use crate::rollout::Code;
 use crate::user::shapes::Shape;
-use crate::user::tasks::Cause;
+use crate::user::tasks::{Cause, has_raised};
 use crate::user::worker::{CHECK_NOTHING, NO_EXCEPTION, SERVABLE};
 use chatroom_agents::backup::saved::{Due, SavedEntity, Waiter, Work};
 use chatroom_entity_protocol::job::{Attempt, JOB_TYPE_PREFIX};
@@ -383,11 +383,13 @@ impl Surveyor<'_> {
             Err(violation) => return Ending::Failed(violation.into()),
         };
         self.findings.runs.count(code, &task, &answer);
+        let is_job = matches!(trial.origin, Origin::Job(_));
         let request = match (version_after(entity, &answer), answer.effects()) {
             (Some(version), _) => self
                 .worker
                 .check_request(code, trial.kind, trial.key, &version),
             (None, [Effect::Return(reply)]) if reply.code == "failed" => CHECK_NOTHING.into(),
+            (None, [Effect::Return(reply)]) if is_job && has_raised(reply) => CHECK_NOTHING.into(),
             (None, []) => CHECK_NOTHING.into(),
             (None, _) => return Ending::Done(answer),
         };
