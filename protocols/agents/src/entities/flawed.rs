@@ -70,6 +70,10 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         "late-reply-delivered",
         created_by(|| with(Bug::LateReplyDelivered)),
     ),
+    (
+        "result-overtakes-cancel",
+        created_by(|| with(Bug::ResultOvertakesCancel)),
+    ),
     ("date-early", created_by(|| with(Bug::DateEarly))),
     (
         "failure-ends-schedule",

@@ -33,6 +33,8 @@ pub(super) enum Bug {
     LeaseNotAwaited,
     /// A cancelled post keeps its result if that was already in the mailbox.
     CancelMissesResult,
+    /// A post's result does not wait for the cancelled job that it has replaced.
+    ResultOvertakesCancel,
     /// A reply that comes after its timeout calls back too.
     LateReplyDelivered,
     /// A timer fires before its date.

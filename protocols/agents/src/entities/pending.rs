@@ -64,14 +64,15 @@ fn describe_timer(record: Pair<'_>) -> Option<Entry<'_>> {
 }
 
 fn describe_post(record: Pair<'_>) -> Entry<'_> {
+    let post = Post::decode(record.value);
+    let name = post.held_name();
     let Post {
-        name,
         route,
         target,
         invocation,
         history,
         ..
-    } = Post::decode(record.value);
+    } = post;
     let is_delayed = history.stage == post_record::Stage::Delayed;
     let (kind, id, target, detail) = match target {
         Target::Entity { key, .. } => {
@@ -81,6 +82,7 @@ fn describe_post(record: Pair<'_>) -> Entry<'_> {
         Target::Job { id, .. } => {
             let detail = match history.stage {
                 _ if history.is_cancelled => "cancelled; it waits for its attempt to stop",
+                post_record::Stage::Ended => "ended; it waits for the task that it has replaced",
                 post_record::Stage::Lost => "its type has lost it",
                 post_record::Stage::Delayed | post_record::Stage::Sent => history.setback,
             };

@@ -5,7 +5,7 @@ use super::traces::{read_lineage, write_lineage};
 use crate::codec::{Read, Write};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::job::Policy;
-use chatroom_entity_protocol::{Invocation, Lineage};
+use chatroom_entity_protocol::{Invocation, Lineage, Outcome};
 
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
@@ -23,6 +23,8 @@ pub(super) enum Stage {
     Sent,
     /// The job fails then, since the lease of any attempt has lapsed.
     Lost,
+    /// It has no deadline. Its result waits for the cancelled jobs of its name.
+    Ended,
 }
 
 /// What has happened to a post.
@@ -39,11 +41,13 @@ pub(super) struct History<'a> {
     pub(super) is_repaired: bool,
     /// Why the job's last attempt has had no result.
     pub(super) setback: &'a str,
+    /// The encoded outcome of a post that has [ended](Stage::Ended).
+    pub(super) result: &'a str,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Post<'a> {
-    /// Empty if it has none, or no longer holds it.
+    /// Empty if it has none. A cancelled job keeps it only if a result may wait for its callback.
     pub(super) name: &'a str,
     pub(super) route: &'a str,
     pub(super) target: Target<'a>,
@@ -75,6 +79,20 @@ pub(super) fn read_policy(from: &mut &[u8]) -> Option<Policy> {
 }
 
 impl<'a> Post<'a> {
+    /// Returns the name by which it can be cancelled, or an empty one.
+    pub(super) const fn held_name(&self) -> &'a str {
+        if self.history.is_cancelled {
+            ""
+        } else {
+            self.name
+        }
+    }
+
+    /// Returns the result of a post that has [ended](Stage::Ended).
+    pub(super) fn result(&self) -> Outcome<'a> {
+        Outcome::parse(self.history.result).expect("the result was encoded here")
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.bytes(self.name.as_bytes());
@@ -100,11 +118,14 @@ impl<'a> Post<'a> {
         out.number(history.since);
         out.extend([history.is_cancelled, history.is_repaired].map(u8::from));
         out.bytes(history.setback.as_bytes());
+        if history.stage == Stage::Ended {
+            out.bytes(history.result.as_bytes());
+        }
         out
     }
 
     pub(super) fn decode(mut from: &'a [u8]) -> Self {
-        const STAGES: [Stage; 3] = [Stage::Delayed, Stage::Sent, Stage::Lost];
+        const STAGES: [Stage; 4] = [Stage::Delayed, Stage::Sent, Stage::Lost, Stage::Ended];
         let mut read = || {
             Some(Self {
                 name: from.text()?,
@@ -129,6 +150,7 @@ impl<'a> Post<'a> {
                     is_cancelled: from.flag()?,
                     is_repaired: from.flag()?,
                     setback: from.text()?,
+                    result: from.text().unwrap_or_default(),
                 },
             })
         };

@@ -3,6 +3,9 @@
 //! A post's record alone decides what its callback gets. The first result, timeout or cancellation
 //! removes the record, and a reply that finds none is dropped.
 //!
+//! A cancelled job calls back only once it has stopped. The result of the next post of its name waits
+//! for that, so that the last callback of a name is never that of replaced work.
+//!
 //! The type that keeps [a job](super::jobs) may lose it in a reset or a restore, of which the owner
 //! is not told. So the owner asks for it from time to time. Messages arrive in order both ways, so a
 //! job whose result is on its way is never taken for lost.
@@ -16,6 +19,7 @@ use super::timers::{HOUR, MINUTE, coarse_deadline, due_time};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::Read;
+use crate::format::Format;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -133,7 +137,7 @@ impl Entities {
         self.records.remove(record);
         self.records
             .remove(&Kind::Awaited.numbered(post.route, number_of(record)));
-        self.records.remove(&Kind::Name.with(key, post.name));
+        self.records.remove(&Kind::Name.with(key, post.held_name()));
         if self.records.first(&Kind::Post.key(key)).is_none() {
             self.records.remove(&Kind::Orphans.key(key));
         }
@@ -147,6 +151,13 @@ impl Entities {
         post: &Post<'_>,
         result: Outcome<'_>,
     ) {
+        let key = owner_of(record);
+        if post.callback.is_some()
+            && self.count_stopping(key, post.held_name()) > 0
+            && self.injected_bug != Some(Bug::ResultOvertakesCancel)
+        {
+            return self.hold_result(record, post, result);
+        }
         self.remove_post(record, post);
         let is_cancellation = matches!(result, Outcome::Error(Code::Cancelled, _));
         if post.history.is_cancelled && !is_cancellation {
@@ -155,7 +166,45 @@ impl Entities {
         } else if post.callback.is_some() {
             self.call_post_back(turn, record, post, result);
         } else if !is_cancellation && matches!(result, Outcome::Error(..)) {
-            self.keep_dead_letter(turn, owner_of(record), Work::Job(*post), result);
+            self.keep_dead_letter(turn, key, Work::Job(*post), result);
+        }
+        if post.history.is_cancelled && !post.name.is_empty() {
+            self.note_stopped(turn, key, post.name);
+        }
+    }
+
+    fn count_stopping(&self, key: &str, name: &str) -> u64 {
+        let record = Kind::Stopping.with(key, name);
+        self.records.read(&record, Read::number).unwrap_or(0)
+    }
+
+    fn hold_result(&mut self, record: &[u8], post: &Post<'_>, result: Outcome<'_>) {
+        let result = result.encode();
+        let mut post = *post;
+        post.history.stage = Stage::Ended;
+        post.history.result = &result;
+        self.records.put(record, &post.encode());
+        self.records
+            .remove(&Kind::Awaited.numbered(post.route, number_of(record)));
+    }
+
+    /// Notes that a cancelled job has called back. The last of a name releases the held result.
+    fn note_stopped(&mut self, turn: &mut Turn<'_>, key: &str, name: &str) {
+        let stopping = Kind::Stopping.with(key, name);
+        let others = self.count_stopping(key, name) - 1;
+        if others > 0 {
+            return self.records.put_number(&stopping, others);
+        }
+        self.records.remove(&stopping);
+        let Some(holder) = self.records.read(&Kind::Name.with(key, name), Read::number) else {
+            return;
+        };
+        let record = Kind::Post.numbered(key, holder);
+        if let Some(encoded) = self.records.get(&record).map(Vec::from) {
+            let post = Post::decode(&encoded);
+            if post.history.stage == Stage::Ended {
+                self.conclude(turn, &record, &post, post.result());
+            }
         }
     }
 
@@ -171,11 +220,11 @@ impl Entities {
         };
         let key = owner_of(record);
         let details = Details {
-            name: post.name,
+            name: post.held_name(),
             ..post.lineage.into()
         };
         let call = self.enqueue(turn, key, callback, Caller::Callback { result }, details);
-        self.set_name(key, post.name, call);
+        self.set_name(key, post.held_name(), call);
     }
 
     /// Cancels the timer or the post that has a name, if any.
@@ -195,10 +244,25 @@ impl Entities {
         let cancelled = |reason| Outcome::Error(Code::Cancelled, reason);
         match (post.history.stage, post.target) {
             (Stage::Delayed, _) => self.conclude(turn, &record, &post, cancelled(NEVER_BEGAN)),
+            (Stage::Ended, _) => {
+                let reason = had_ended(post.result());
+                self.conclude(
+                    turn,
+                    &record,
+                    &post,
+                    Outcome::Error(Code::Cancelled, &reason),
+                );
+            }
             (_, Target::Entity { .. }) => self.conclude(turn, &record, &post, cancelled(HAD_BEGUN)),
             (_, Target::Job { id, .. }) => {
                 post.send(turn, &record, post.request(id, Action::Cancel));
                 post.history.is_cancelled = true;
+                if turn.format >= Format::V4 && post.callback.is_some() {
+                    post.name = name;
+                    let count = self.count_stopping(key, name) + 1;
+                    self.records
+                        .put_number(&Kind::Stopping.with(key, name), count);
+                }
                 self.records.replace(&record, &post.encode());
                 if self.injected_bug == Some(Bug::CallsBackTwice) {
                     self.call_post_back(turn, &record, &post, cancelled(HAD_BEGUN));
@@ -231,6 +295,7 @@ impl Entities {
         let mut post = Post::decode(&encoded);
         match (post.history.stage, post.target) {
             (Stage::Delayed, _) => self.launch(turn, record, post),
+            (Stage::Ended, _) => unreachable!("a held result has no deadline"),
             (Stage::Lost, _) => {
                 self.conclude(turn, record, &post, Outcome::Error(Code::Failed, LOST))
             }
@@ -277,7 +342,9 @@ impl Entities {
             return;
         };
         let mut post = Post::decode(&encoded);
-        if post.history.epoch != receipt.epoch || post.history.stage == Stage::Delayed {
+        if post.history.epoch != receipt.epoch
+            || matches!(post.history.stage, Stage::Delayed | Stage::Ended)
+        {
             return;
         }
         let news = match post.target {

@@ -41,6 +41,8 @@ pub(super) enum Kind {
     Post = b'O',
     /// The number of a post, or of the call of its callback, by the post's name.
     Name = b'A',
+    /// How many cancelled jobs have yet to call back, by the name that they have had.
+    Stopping = b'Z',
     /// The number up to which an entity's posts are older than its deletion.
     Orphans = b'W',
     /// A job of a function, the owner, by its number. The deadline ends a pause.

@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::Origin;
 use chatroom_machine::Duration;
+use proptest::strategy::{Just, Strategy};
 
 const SECOND: Duration = Duration::from_millis(1_000);
 
@@ -154,6 +155,63 @@ fn a_job_that_pauses_takes_no_slot_and_its_last_failure_calls_back() {
             "one|timeout|attempt 2 of 2 may have had its effect: slow"
         ]
     );
+    grid.assert_empty();
+}
+
+proptest::proptest! {
+    #[test]
+    fn the_result_of_a_name_follows_the_jobs_that_it_has_replaced(
+        order in Just([0, 1, 2]).prop_shuffle(),
+        cancels_first: bool,
+        last_is_send: bool,
+    ) {
+        let mut grid = Loop::default();
+        let mut tickets = Vec::new();
+        for callback in ["old", "old", "new"] {
+            if cancels_first {
+                grid.commit("cancel|n");
+            }
+            if callback == "new" && last_is_send {
+                grid.commit("post|n|0|1000|B|bob|pay|{}|new|{}");
+                report(&mut grid.0, "done", "defer");
+            } else {
+                grid.commit(&format!("start|n|0|1|9|0|3|f|{{}}|{callback}|{{}}"));
+                tickets.push(grid.hold());
+            }
+        }
+        for index in order {
+            match tickets.get(index) {
+                Some(ticket) => drop(grid.ask(&format!("end|f|s|1|{ticket}|ok|1"))),
+                None => grid.wait(SECOND),
+            }
+        }
+        let calls = callbacks(&mut grid.0);
+        assert_eq!(calls.len(), 3);
+        assert_eq!(calls[..2], ["old|cancelled|cancelled after it had ended with ok"; 2]);
+        if last_is_send {
+            assert!(calls[2].starts_with("new|timeout|"));
+        } else {
+            assert_eq!(calls[2], "new|ok|1");
+            grid.assert_empty();
+        }
+    }
+}
+
+#[test]
+fn a_result_that_waits_for_a_replaced_job_can_be_cancelled() {
+    let mut grid = Loop::default();
+    grid.commit("start|n|0|1|9|0|3|f|{}|old|{}");
+    grid.hold();
+    grid.commit("start|n|0|1|9|0|3|f|{}|new|{}");
+    grid.attempt("ok|1");
+    assert!(grid.ask("pending|ann").ends_with("that it has replaced"));
+    grid.commit("cancel|n");
+    assert_eq!(
+        callbacks(&mut grid.0),
+        ["new|cancelled|cancelled after it had ended with ok"]
+    );
+    grid.wait(MINUTE);
+    assert_eq!(callbacks(&mut grid.0).len(), 1);
     grid.assert_empty();
 }
 

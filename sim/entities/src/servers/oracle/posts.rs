@@ -60,9 +60,31 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             return violated("exactly-once", format!("{call} took effect twice"));
         }
     }
-    for begun in &history.errands {
+    for (index, begun) in history.errands.iter().enumerate() {
+        check_order(history, &history.errands[..index], begun)?;
         if let ErrandKind::Post { timeout } = begun.errand.kind {
             check_post(history, begun, timeout, tolerance, counts)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that an errand's result follows the callbacks of the `earlier` holders of its name.
+fn check_order(history: &History, earlier: &[Begun], begun: &Begun) -> Checked {
+    let name = &begun.errand.name;
+    if name.is_empty() || begun.cancelled.is_some() || begun.callbacks.is_empty() {
+        return Ok(());
+    }
+    for other in earlier {
+        if other.errand.name == *name
+            && history.owner(other) == history.owner(begun)
+            && other.callbacks.first() > begun.callbacks.first()
+        {
+            let text = format!(
+                "{} called back after {}, which had taken its name {name:?}",
+                other.errand.call, begun.errand.call
+            );
+            return violated("one-result", text);
         }
     }
     Ok(())
