@@ -231,7 +231,7 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Returns up to `limit` of this entity's retained events above the number `after`, each with
-    /// its number. Those of this call are not among them.
+    /// its number. Those of this call, and those before a deletion, are not among them.
     ///
     /// # Errors
     /// The server does not answer, or an event is not a `T`.

@@ -400,6 +400,7 @@ impl History {
         self.ids.insert(task.id.clone(), index);
         let version = self.entities.get(task.entity()).map(|entity| Version {
             events: entity.events.len(),
+            deleted_events: entity.deleted_events(),
             ..entity.versions.latest().clone()
         });
         self.deliveries.push(Delivery {

@@ -10,7 +10,7 @@ use chatroom_agents::driver::{Driver, Run};
 use chatroom_entity::{Value, json};
 use chatroom_entity_protocol::job::{Ending, Held, Hold, Progress, Tickets};
 use chatroom_entity_protocol::read::{Direction, History, Items, Read};
-use chatroom_entity_protocol::reply::DeadLetter;
+use chatroom_entity_protocol::reply::{DeadLetter, Events};
 use chatroom_entity_protocol::{
     After, CallId, ClientCall, Code, Effect, Invocation, Lineage, Operation, Origin, Outcome,
     Position, Report, Task,
@@ -412,23 +412,19 @@ impl Server {
     }
 
     fn take_events(&mut self) {
-        loop {
-            let after = self.events.len() as u64;
-            let page = self.driver.read(
-                TYPE,
-                KEY,
-                Read::Events {
-                    after,
-                    limit: 1_000,
-                },
-            );
-            let history = History::parse(fields(&page)).unwrap();
-            if history.events.is_empty() {
-                return;
-            }
-            assert_eq!(history.first, after + 1, "an event was never seen");
+        let read = Read::Events { after: 0, limit: 0 };
+        let history = self.driver.read(TYPE, KEY, read);
+        let newest = History::parse(fields(&history)).unwrap().newest;
+        while (self.events.len() as u64) < newest {
+            let page = self.subscribe(self.events.len() as u64).unwrap();
+            let page = Events::parse(fields(&page)).unwrap();
             self.events
-                .extend(history.events.into_iter().map(str::to_owned));
+                .extend(page.events.into_iter().map(str::to_owned));
+            assert_eq!(
+                self.events.len() as u64,
+                page.last,
+                "an event was never seen"
+            );
         }
     }
 

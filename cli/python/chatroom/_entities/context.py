@@ -232,7 +232,7 @@ class Context:
     def events(self, after: int = 0, limit: int | None = None, *, last: int | None = None) -> list[EntityEvent]:
         """Returns this entity's retained events above the number `after`: at most `limit`, or the `last` few.
 
-        The events of this call are not among them, since they have yet to commit.
+        The events of this call are not among them, since they have yet to commit. Nor are any before a `delete`.
         """
         wire.count(after, "ctx.events: after", 0)
         if last is not None:

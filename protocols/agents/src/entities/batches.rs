@@ -13,6 +13,7 @@ use super::mailbox::{Call, Caller};
 use super::records::Kind;
 use super::{Bug, Entities, traces};
 use crate::agent::Turn;
+use crate::format::Format;
 use crate::keys::{hash, mix};
 use chatroom_entity_protocol::{
     CallEffects, Code, EarlyRun, Effect, Invocation, Lineage, Outcome, Task,
@@ -66,6 +67,7 @@ impl Entities {
     /// Returns a hash of a client's call, and of all that its handler can see of the entity `key`.
     pub(crate) fn basis(
         &self,
+        format: Format,
         epoch: u64,
         key: &str,
         invocation: Invocation<'_>,
@@ -88,7 +90,14 @@ impl Entities {
             hash(self.state(key).as_bytes()),
             self.last_event(epoch, key),
         ];
-        (entity.into_iter().chain(self.map_versions(key))).fold(basis, mix)
+        let deleted = self
+            .last_deleted_event(key)
+            .filter(|_| format >= Format::V4);
+        entity
+            .into_iter()
+            .chain(deleted)
+            .chain(self.map_versions(key))
+            .fold(basis, mix)
     }
 
     /// Ends the oldest call of `key` with the effects of an early run, if that holds.
@@ -103,7 +112,14 @@ impl Entities {
                 .time
                 .checked_sub(run.time)
                 .is_some_and(|lead| lead <= MAX_LEAD)
-            && run.basis == self.basis(turn.epoch, key, call.invocation, call.details.lineage)
+            && run.basis
+                == self.basis(
+                    turn.format,
+                    turn.epoch,
+                    key,
+                    call.invocation,
+                    call.details.lineage,
+                )
             && self.head(key).is_some_and(|head| !head.is_stuck())
             && self.check_limits(key, &effects).is_ok();
         if holds {

@@ -185,7 +185,19 @@ impl Entities {
         })
     }
 
-    /// Returns the retained events above the number `after`, as long as `has_room` takes their sizes.
+    /// Returns the stored number of the last event that remains of a deleted entity. Only subscribers
+    /// get the events up to it.
+    pub(super) fn last_deleted_event(&self, key: &str) -> Option<u64> {
+        if self.records.deadline(&Kind::Stream.key(key)).is_some() {
+            return Some(self.stream(key)?.last);
+        }
+        // A key has at most one for each minute of `LINGER`.
+        let mut erasure = self.records.with_prefix(Kind::Erasure.key(key)).last()?;
+        erasure.value.number()
+    }
+
+    /// Returns the present entity's retained events above the number `after`, as long as `has_room`
+    /// takes their sizes.
     pub(super) fn history(
         &self,
         epoch: u64,
@@ -195,7 +207,11 @@ impl Entities {
     ) -> History<'_> {
         let base = event_base(epoch);
         let (trimmed, last) = (self.stream(key)).map_or((0, 0), |kept| (kept.trimmed, kept.last));
-        let first = after.saturating_sub(base).clamp(trimmed, last) + 1;
+        let deleted = self
+            .last_deleted_event(key)
+            .filter(|_| self.injected_bug != Some(Bug::HistorySurvives));
+        let after = after.saturating_sub(base).max(deleted.unwrap_or(0));
+        let first = after.clamp(trimmed, last) + 1;
         let events = self.records.numbered(Kind::Event, key, first..=last);
         History {
             newest: self.last_event(epoch, key),

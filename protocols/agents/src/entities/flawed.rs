@@ -48,6 +48,10 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
     ),
     ("page-skips-key", created_by(|| with(Bug::PageSkipsKey))),
     ("map-survives", created_by(|| with(Bug::MapSurvives))),
+    (
+        "history-survives",
+        created_by(|| with(Bug::HistorySurvives)),
+    ),
     ("stale-query", created_by(|| with(Bug::StaleQuery))),
     (
         "query-reads-later",

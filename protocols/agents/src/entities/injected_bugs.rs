@@ -53,6 +53,8 @@ pub(super) enum Bug {
     PageSkipsKey,
     /// Items outlive `clear` and `delete`.
     MapSurvives,
+    /// Handlers read the events from before a `delete`.
+    HistorySurvives,
     /// A query reads the local replica without a read index.
     StaleQuery,
     /// A query reads items and events that were committed after its state.

@@ -118,7 +118,13 @@ impl EarlyRuns {
             is_held: true,
             id: format!("e{}-{:x}-{}", server.id(), server.incarnation(), self.count),
             time,
-            basis: (shard.entities).basis(bucket.epoch, key, call.invocation, call.lineage),
+            basis: shard.entities.basis(
+                shard.state.format,
+                bucket.epoch,
+                key,
+                call.invocation,
+                call.lineage,
+            ),
         };
         let batch = Batch {
             first: early.task(shard),
@@ -141,7 +147,11 @@ impl EarlyRuns {
         self.runs.get(&run.entity()).is_some_and(|early| {
             let (key, call) = early.call.parse();
             let epoch = shard.state.buckets[&run.address.bucket].epoch;
-            early.basis == (shard.entities).basis(epoch, key, call.invocation, call.lineage)
+            let format = shard.state.format;
+            let basis = shard
+                .entities
+                .basis(format, epoch, key, call.invocation, call.lineage);
+            early.basis == basis
         })
     }
 

@@ -23,6 +23,7 @@ impl History {
             state: entity.state.clone(),
             maps,
             events: entity.events.len(),
+            deleted_events: entity.deleted_events(),
             made_by: Some(index),
             settled_at,
         });
@@ -93,7 +94,7 @@ impl History {
                 }
             }
             Effect::Delete => {
-                entity.note_deleted(ran_at);
+                entity.note_deleted(index);
                 entity.timers.clear();
                 for late in entity.unheard.values_mut() {
                     late.get_or_insert(Reply::new("failed", "deleted"));

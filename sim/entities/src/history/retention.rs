@@ -1,22 +1,19 @@
 //! Which of an entity's events its handlers can still read. The model itself keeps them all.
 
 use super::{Entity, History};
-use crate::HOUR;
 use crate::grid::HISTORY;
 use crate::message::Address;
 use std::collections::BTreeMap;
 
 /// The bytes that an event counts, in addition to its text.
 const OVERHEAD: usize = 32;
-/// For how long the events of a deleted entity remain.
-const LINGER: u64 = HOUR;
 
 #[derive(Default)]
 pub(crate) struct Retention {
     /// How many events each call has published, by the number of its last.
     published: BTreeMap<usize, usize>,
-    /// When the entity was deleted, each time with the number of its last event.
-    deletions: Vec<(u64, usize)>,
+    /// The delivery that has last deleted the entity, and the number of that entity's last event.
+    deletion: Option<(usize, usize)>,
 }
 
 impl Entity {
@@ -27,8 +24,25 @@ impl Entity {
         }
     }
 
-    pub(super) fn note_deleted(&mut self, at: u64) {
-        self.retention.deletions.push((at, self.events.len()));
+    pub(super) fn note_deleted(&mut self, by: usize) {
+        self.retention.deletion = Some((by, self.events.len()));
+    }
+
+    pub(super) fn deleted_events(&self) -> Option<usize> {
+        self.retention.deletion.map(|(_, last)| last)
+    }
+
+    /// Appends events of a job that the delivery `starter` has started. If the job has outlived its
+    /// owner, they are the deleted entity's until the key has a state again.
+    #[cfg(unix)]
+    pub(crate) fn add_progress(&mut self, starter: usize, events: Vec<String>) {
+        self.events.extend(events);
+        if let Some((by, last)) = &mut self.retention.deletion
+            && starter <= *by
+            && self.state.is_empty()
+        {
+            *last = self.events.len();
+        }
     }
 }
 
@@ -60,9 +74,6 @@ impl History {
             let published = retention.published.get(&events.len()).copied();
             unsettled.or(published).unwrap_or(1)
         };
-        let trimmed = events.len().saturating_sub(fitting.count().max(newest));
-        let mut deletions = retention.deletions.iter();
-        let expired = deletions.rfind(|(at, _)| at + LINGER <= self.clock());
-        expired.map_or(trimmed, |(_, last)| trimmed.max(*last))
+        events.len().saturating_sub(fitting.count().max(newest))
     }
 }

@@ -13,6 +13,8 @@ pub(crate) struct Version {
     pub(crate) maps: Rc<Maps>,
     /// The number of its events in the model.
     pub(crate) events: usize,
+    /// How many of them precede its last deletion, if it has had one. No handler reads those.
+    pub(crate) deleted_events: Option<usize>,
     /// The delivery that has made it, and when the model learnt of that.
     pub(crate) made_by: Option<usize>,
     pub(crate) settled_at: u64,
@@ -67,19 +69,29 @@ impl History {
         let Some(entity) = self.entities.get(task.entity()) else {
             return read.data(&Maps::new(), &[]);
         };
-        let data = |maps: &Maps, events: &[String], unsettled: Option<usize>| {
-            let dropped = match read {
-                Read::Items { .. } => 0,
-                Read::Events { .. } => self.dropped_events(task.entity(), events, unsettled),
+        let data =
+            |maps: &Maps, events: &[String], deleted: Option<usize>, unsettled: Option<usize>| {
+                let dropped = match read {
+                    Read::Items { .. } => 0,
+                    Read::Events { .. } => self.dropped_events(task.entity(), events, unsettled),
+                };
+                read.retained_data(maps, events, dropped.max(deleted.unwrap_or(0)))
             };
-            read.retained_data(maps, events, dropped)
+        let data_of = |version: &Version| {
+            let events = &entity.events[..version.events];
+            data(&version.maps, events, version.deleted_events, None)
         };
+        let mut deleted = entity.deleted_events();
         if task.place == Place::Early {
-            return data(&entity.versions.latest().maps, &entity.events, None);
+            return data(
+                &entity.versions.latest().maps,
+                &entity.events,
+                deleted,
+                None,
+            );
         }
         if task.origin != Origin::Query {
-            let version = &self.deliveries[self.ids[&task.id]].version;
-            return data(&version.maps, &entity.events[..version.events], None);
+            return data_of(&self.deliveries[self.ids[&task.id]].version);
         }
         // A query may see calls that the model has not settled yet.
         let ahead = self.runs_behind(task.entity(), &task.state, None);
@@ -91,7 +103,7 @@ impl History {
         if runs.is_empty() && entity.state != task.state {
             let mut versions = entity.versions.0.iter();
             if let Some(version) = versions.rfind(|version| version.state == task.state) {
-                return data(&version.maps, &entity.events[..version.events], None);
+                return data_of(version);
             }
         }
         let mut events = entity.events.clone();
@@ -103,8 +115,11 @@ impl History {
                     events.push(event.clone());
                 }
             }
+            if effects.contains(&Effect::Delete) {
+                deleted = Some(events.len());
+            }
         }
         let mut published = runs.iter().map(|run| count_events(run.answer.effects()));
-        data(&maps, &events, published.rfind(|count| *count > 0))
+        data(&maps, &events, deleted, published.rfind(|count| *count > 0))
     }
 }

@@ -509,7 +509,7 @@ impl Application for Worker {
             let state = run.answer.state_after(&run.state).to_owned();
             self.settle(history, &owner, &state)?;
         }
-        history.entity(&owner).events.extend(events);
+        history.entity(&owner).add_progress(starter, events);
         Ok(())
     }
 

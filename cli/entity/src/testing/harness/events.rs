@@ -1,15 +1,10 @@
 //! The events of an entity in a harness.
 
 use chatroom_entity_protocol::read::History;
-use std::collections::VecDeque;
-use std::time::Duration;
 
 /// How many bytes of events servers retain by default, and how many each counts beside its text.
 const HISTORY: usize = 1 << 20;
 const OVERHEAD: usize = 32;
-/// How many minutes the events of a deleted entity remain.
-const LINGER: u128 = 60;
-const MINUTE: Duration = Duration::from_secs(60);
 
 /// A test sees all that were published. Handlers see those that servers would retain.
 #[derive(Clone, Default)]
@@ -18,8 +13,6 @@ pub(super) struct Events {
     /// How many of them are no longer retained.
     trimmed: usize,
     bytes: usize,
-    /// The minutes at which events expire, each with the number of the last one.
-    expiries: VecDeque<(u128, usize)>,
 }
 
 impl Events {
@@ -40,21 +33,10 @@ impl Events {
         self.trimmed += 1;
     }
 
-    /// Lets the present events expire, because their entity is deleted.
-    pub(super) fn close(&mut self, now: Duration) {
-        let minute = now.as_nanos().div_ceil(MINUTE.as_nanos()) + LINGER;
-        self.expiries.push_back((minute, self.published.len()));
-    }
-
-    pub(super) fn expire(&mut self, now: Duration) {
-        while let Some(&(minute, last)) = self.expiries.front()
-            && minute * MINUTE.as_nanos() <= now.as_nanos()
-        {
-            self.expiries.pop_front();
-            while self.trimmed < last {
-                self.trim_oldest();
-            }
-        }
+    /// Hides the present events from handlers, because their entity is deleted.
+    pub(super) fn close(&mut self) {
+        self.trimmed = self.published.len();
+        self.bytes = 0;
     }
 
     pub(super) fn read(&self, after: u64, limit: u64) -> History<'_> {

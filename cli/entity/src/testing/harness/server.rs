@@ -270,7 +270,7 @@ impl Server {
         for event in emitted.0.take() {
             events.publish(vec![event]);
             if job.deletions < self.deletions && self.state.is_empty() {
-                events.close(self.now);
+                events.close();
             }
         }
         result
@@ -284,7 +284,6 @@ impl Server {
         date: Option<u64>,
         is_heard: bool,
     ) -> Result<Value> {
-        Arc::make_mut(&mut self.store).events.expire(self.now);
         let id = format!("call-{}", self.finished_calls + 1);
         let task = &Task {
             entity_type: self.entity_type,
@@ -548,7 +547,7 @@ impl Server {
         let tokens = self.deferred.drain(..).chain(self.unheard.drain(..));
         self.replies.extend(tokens.map(failure));
         self.deletions += 1;
-        Arc::make_mut(&mut self.store).events.close(self.now);
+        Arc::make_mut(&mut self.store).events.close();
     }
 }
 

@@ -159,6 +159,9 @@ impl Generator {
                 }
                 self.call(1, "repeat 30 publish #; delete");
                 self.wait(HOUR + MINUTE);
+                if opening == 6 {
+                    self.lines.push(Line::Subscribe(20));
+                }
             }
             5 => {
                 self.lines.push(Line::Outage(true));

@@ -16,6 +16,8 @@ class Events:
         self.published: list[str] = []
         # How many of them are no longer retained.
         self.trimmed = 0
+        # How many of them are a deleted entity's, and hidden from handlers.
+        self.deleted = 0
         self._bytes = 0
 
     @property
@@ -37,7 +39,7 @@ class Events:
         self.trimmed = max(self.trimmed, last)
 
     def read(self, after: int, limit: int) -> list[str]:
-        after = max(after, self.trimmed)
+        after = max(after, self.trimmed, self.deleted)
         return [str(self.newest), str(after + 1), *self.published[after : after + limit]]
 
 

@@ -350,7 +350,8 @@ class Servers(Host):
         self._expire_events(entity)
 
     def _expire_events(self, entity: Entity) -> None:
-        trim = functools.partial(entity.events.trim, len(entity.events.published))
+        entity.events.deleted = len(entity.events.published)
+        trim = functools.partial(entity.events.trim, entity.events.deleted)
         self._agenda.after(_LINGER + -self._agenda.now % _MINUTE, trim)
 
 

@@ -6,7 +6,7 @@ use super::{
 use crate::entities::mailbox::{self, Caller};
 use crate::entities::ports::Port;
 use crate::entities::post_record::{Post, Stage, Target};
-use crate::entities::records::{Kind, name_of, text};
+use crate::entities::records::{Kind, name_of, number_of, text};
 use crate::entities::{dated, timers};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::job::Policy;
@@ -64,6 +64,14 @@ impl<'a> SavedEntity<'a> {
     /// Returns its retained events, oldest first.
     pub fn events(self) -> impl Iterator<Item = &'a str> {
         self.records(Kind::Event).map(|record| text(record.value))
+    }
+
+    /// Returns those of them that its handlers can read, which are none from before a deletion.
+    pub fn history(self) -> impl Iterator<Item = &'a str> {
+        let deleted = self.bucket.entities.last_deleted_event(self.key);
+        self.records(Kind::Event)
+            .filter(move |record| Some(number_of(record.key)) > deleted)
+            .map(|record| text(record.value))
     }
 
     /// Returns what it has still to do.

@@ -3,6 +3,7 @@
 use super::{ask, report};
 use crate::entities::Entities;
 use crate::entities::timers::MINUTE;
+use crate::format::Format;
 use crate::harness::Alone;
 use alloc::format;
 use alloc::string::String;
@@ -15,7 +16,9 @@ fn run_early(host: &Alone<Entities>, time: u64) -> String {
         handler: "add",
         arguments: "{}",
     };
-    let basis = host.agent.basis(1, "ann", invocation, Lineage::default());
+    let basis = host
+        .agent
+        .basis(Format::LATEST, 1, "ann", invocation, Lineage::default());
     format!("early|ann|{basis}|e1|{time}|return|ok|7")
 }
 
@@ -67,4 +70,14 @@ fn the_calls_of_a_batch_do_not_exceed_a_limit_together() {
     let effects = format!("return|ok|1{timers}|then|{second}|return|ok|2|timer|more|9|h|{{}}");
     assert_eq!(report(host, "done", &effects), "ok|1 ok");
     assert_eq!(host.agent.task("A", "ann").unwrap().id, second);
+}
+
+#[test]
+fn an_early_run_does_not_apply_if_its_events_were_deleted() {
+    let host = &mut Alone::default();
+    super::jobs::commit(host, "event|1");
+    let early = run_early(host, 0);
+    super::jobs::commit(host, "delete");
+    ask(host, "call|ann|add|{}|c|1|1");
+    assert_eq!(ask(host, &early), "ok");
 }

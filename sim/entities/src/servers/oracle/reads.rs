@@ -117,15 +117,21 @@ fn has_events(
     if !stream.iter().any(|event| is_progress(event)) {
         stream = Vec::from_iter(&entity.events);
     }
-    let own = stream.iter().take(last).filter(|event| !is_progress(event));
-    let expected = stream.iter().skip(first.saturating_sub(1));
-    let is_whole = page.len() == limit.min(last.saturating_sub(after));
-    own.count() == version.events
+    let own_among = |count| {
+        let events = stream.iter().take(count);
+        events.filter(|event| !is_progress(event)).count()
+    };
+    let skipped = first.saturating_sub(1);
+    let expected = stream.iter().skip(skipped);
+    let is_whole = page.len() == limit.min(last.saturating_sub(skipped))
+        && (skipped == after.min(last) || Some(own_among(skipped)) == version.deleted_events);
+    own_among(last) == version.events
+        && Some(own_among(skipped)) >= version.deleted_events
         && expected
             .zip(&page)
             .all(|(expected, event)| expected == event)
         && (page.is_empty() || (first > after && first + page.len() <= last + 1))
-        && (!retains_all || (is_whole && (page.is_empty() || first == after + 1)))
+        && (!retains_all || is_whole)
 }
 
 /// Checks that a job's callback sees all events of that job.

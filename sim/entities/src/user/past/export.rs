@@ -16,7 +16,7 @@ pub(super) fn lines(entity: SavedEntity<'_>, date: u64) -> Vec<String> {
         let items = items.map(|(key, value)| format!("{key}\t{value}"));
         pack(&mut lines, &format!("items\t{map}"), items);
     }
-    pack(&mut lines, "events", entity.events());
+    pack(&mut lines, "events", entity.history());
     let mut work = entity.work();
     let counts = [
         work.calls.len(),

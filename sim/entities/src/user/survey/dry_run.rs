@@ -370,7 +370,7 @@ impl Surveyor<'_> {
         let stored = LazyCell::new(|| {
             let events = entity
                 .into_iter()
-                .flat_map(SavedEntity::events)
+                .flat_map(SavedEntity::history)
                 .map(String::from);
             (
                 entity.map(version_of).unwrap_or_default().maps,
