@@ -17,6 +17,8 @@ pub(crate) struct Schedule {
     pub(crate) zone: String,
     /// The date at which it was set.
     pub(crate) from: u64,
+    /// Whether the application has not named it, so that an errand may have its name too.
+    pub(crate) is_unnamed: bool,
 }
 
 impl Schedule {
@@ -25,6 +27,7 @@ impl Schedule {
             rule: rule.into(),
             zone: zone.into(),
             from,
+            is_unnamed: false,
         }
     }
 

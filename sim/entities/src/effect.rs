@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 
 /// Begins the name of the type that has the jobs of a function.
 pub(crate) const JOB_TYPE: &str = "task-";
+/// A `cancel` of this name marks the schedule after it as unnamed.
+pub(crate) const UNNAMED: &str = "$unnamed";
 
 /// Servers take no `full` from a worker, so that of a lowered quota travels as a refusal with this mark.
 const FULL_MARK: &str = "$full ";
@@ -90,6 +92,12 @@ pub(crate) enum Due {
     After(u64),
     At(u64),
     Every(Schedule),
+}
+
+impl Due {
+    pub(crate) const fn is_unnamed(&self) -> bool {
+        matches!(self, Self::Every(schedule) if schedule.is_unnamed)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -233,8 +241,18 @@ impl Effect {
                 let timer = match due {
                     Due::After(delay) => format!("timer\t{name}\t{}", delay / MS),
                     Due::At(date) => format!("at\t{name}\t{}", date / MS),
-                    Due::Every(Schedule { rule, zone, from }) => {
-                        format!("every\t{name}\t{rule}\t{zone}\t{}", from / MS)
+                    Due::Every(Schedule {
+                        rule,
+                        zone,
+                        from,
+                        is_unnamed,
+                    }) => {
+                        let mark = if *is_unnamed {
+                            &format!("cancel\t{UNNAMED}\t")
+                        } else {
+                            ""
+                        };
+                        format!("{mark}every\t{name}\t{rule}\t{zone}\t{}", from / MS)
                     }
                 };
                 let arguments = tagged(timer_tag(name), arguments);
@@ -309,7 +327,17 @@ impl Answer {
                 loop {
                     let mut effects = Vec::new();
                     while let Some(name) = rest.next_if(|name| *name != "then") {
-                        effects.push(Effect::parse(name, || rest.next().unwrap_or_default())?);
+                        let mut effect = Effect::parse(name, || rest.next().unwrap_or_default())?;
+                        if let Effect::Timer {
+                            due: Due::Every(schedule),
+                            ..
+                        } = &mut effect
+                        {
+                            let mark =
+                                effects.pop_if(|last| *last == Effect::Cancel(UNNAMED.into()));
+                            schedule.is_unnamed = mark.is_some();
+                        }
+                        effects.push(effect);
                     }
                     calls.push_back((id.into(), Self::Done(effects)));
                     if rest.next().is_none() {

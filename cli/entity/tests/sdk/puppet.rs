@@ -2,6 +2,7 @@
 
 use chatroom_entity::{App, Context, Entity, Error, LazyMap, Reply, Request, Result};
 use chatroom_entity::{Schedule, Task, TaskContext, Value, json, reply};
+use chatroom_entity_protocol::dates::UNNAMED;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::{Duration, UNIX_EPOCH};
@@ -155,7 +156,11 @@ impl<const IS_OTHER: bool> Puppet<IS_OTHER> {
                     Ok(millis) => Duration::from_millis(millis).into(),
                     Err(_) => Schedule::cron(&rule.replace('_', " "), zone),
                 };
-                ctx.every(first, schedule, run(step));
+                // Only Python has unnamed schedules, so this writes what its worker does.
+                if given(first).is_none() {
+                    ctx.cancel(UNNAMED);
+                }
+                ctx.every(given(first).unwrap_or("run"), schedule, run(step));
             }
             "post" => post(ctx, rest)?,
             "start" => start(ctx, rest)?,

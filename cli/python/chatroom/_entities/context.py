@@ -197,7 +197,8 @@ class Context:
     def every(self, rule: str | float | timedelta, zone: str = "UTC", name: str | None = None) -> Sender[Any]:
         """Calls a handler at each date of a cron expression, or at an interval: `ctx.every("0 9 * * *").report()`.
 
-        Its `name` is the handler's unless another is given. Setting the same schedule again changes nothing.
+        Without a `name`, it has the handler's for `cancel` and for timers, but not for sends and tasks. Setting the
+        same schedule again changes nothing.
         """
         wire.name(zone, "ctx.every: zone")
         try:
@@ -217,6 +218,9 @@ class Context:
             if name is None and self._schedules.setdefault(effect.handler, effect) != effect:
                 problem = f"expected a `name` for a second schedule of {effect.handler}, which would replace the first"
                 raise wire.Mismatch(problem, "ctx.every")
+            if name is None:
+                self._check_allowed(protocol.Every)
+                self._add(protocol.Cancel(protocol.UNNAMED))
             return effect
 
         return self._timer("ctx.every", every)

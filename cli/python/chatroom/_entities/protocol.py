@@ -65,6 +65,8 @@ TYPED = " {"
 
 # The handler that only stores a state in the worker's version.
 UPGRADE = "$upgrade"
+# A `cancel` of this name marks the `every` after it as a schedule that the application has not named.
+UNNAMED = "$unnamed"
 # With a function's name, the type that has its jobs.
 JOB_TYPE_PREFIX = "task-"
 

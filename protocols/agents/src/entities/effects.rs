@@ -12,6 +12,7 @@ use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::dates::UNNAMED;
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::limits::MAX_PENDING;
 use chatroom_entity_protocol::{AgentCall, CallEffects, Code, Effect, Failure, Outcome};
@@ -100,8 +101,10 @@ impl Entities {
             Effect::Timer { name, .. } | Effect::At { name, .. } | Effect::Every { name, .. } => {
                 Some((Kind::Timer.with(key, name), true))
             }
-            Effect::Cancel(name) | Effect::Post { name, .. } | Effect::Start { name, .. } => {
-                Some((Kind::Timer.with(key, name), false))
+            Effect::Cancel(name) => Some((Kind::Timer.with(key, name), false)),
+            Effect::Post { name, .. } | Effect::Start { name, .. } => {
+                let record = Kind::Timer.with(key, name);
+                (!self.is_unnamed(&record)).then_some((record, false))
             }
             Effect::Defer => Some((Kind::Deferred.with(key, call.id), true)),
             Effect::Reply { id, .. } => Some((Kind::Deferred.with(key, id), false)),
@@ -152,10 +155,10 @@ impl Entities {
         if self.injected_bug == Some(Bug::CallerNotInherited) {
             lineage.caller = "";
         }
-        for effect in effects {
-            if let Some(name) = self.freed_name(key, effect) {
-                self.cancel(turn, key, name);
-            }
+        for (index, effect) in effects.iter().enumerate() {
+            let is_unnamed =
+                turn.format >= Format::V4 && effects[..index].ends_with(&[Effect::Cancel(UNNAMED)]);
+            self.free_name(turn, key, effect, is_unnamed);
             match *effect {
                 Effect::Return(result) => self.answer(turn, &call.caller, result),
                 Effect::Defer | Effect::Cancel(_) | Effect::Trace(_) => {}
@@ -217,6 +220,7 @@ impl Entities {
                     if !self.repeats(&record, schedule, invocation) {
                         self.set_dated(&record, schedule.from, Some(schedule), invocation, lineage);
                     }
+                    self.set_unnamed(&record, is_unnamed);
                 }
                 Effect::Post {
                     name,
@@ -283,21 +287,37 @@ impl Entities {
         }
     }
 
-    /// Returns the name whose present holder an effect cancels.
-    fn freed_name<'a>(&self, key: &str, effect: &Effect<'a>) -> Option<&'a str> {
+    /// Cancels what an effect replaces. The application has not chosen the name of an unnamed
+    /// schedule, so that and a post don't replace each other.
+    fn free_name(&mut self, turn: &mut Turn<'_>, key: &str, effect: &Effect<'_>, is_unnamed: bool) {
+        let timer = |name: &str| Kind::Timer.with(key, name);
         match *effect {
             Effect::Every {
                 name,
                 schedule,
                 invocation,
-            } => {
-                (!self.repeats(&Kind::Timer.with(key, name), schedule, invocation)).then_some(name)
+            } if self.repeats(&timer(name), schedule, invocation) => {}
+            Effect::Every { name, .. } if is_unnamed => self.cancel_timer(&timer(name)),
+            Effect::Post { name, .. } | Effect::Start { name, .. }
+                if self.is_unnamed(&timer(name)) =>
+            {
+                self.cancel_post(turn, key, name);
+            }
+            // This may be meant, as to pause the schedule.
+            Effect::Timer { name, .. } | Effect::At { name, .. }
+                if self.is_unnamed(&timer(name)) =>
+            {
+                turn.warning = Some(format!(
+                    "the timer {name:?} of the key {key:?} has ended the schedule of the handler {name}: expected another name, or a `cancel` first"
+                ));
+                self.cancel(turn, key, name);
             }
             Effect::Cancel(name)
             | Effect::Timer { name, .. }
             | Effect::At { name, .. }
+            | Effect::Every { name, .. }
             | Effect::Post { name, .. }
-            | Effect::Start { name, .. } => Some(name),
+            | Effect::Start { name, .. } => self.cancel(turn, key, name),
             Effect::Return(_)
             | Effect::Defer
             | Effect::Reply { .. }
@@ -309,7 +329,7 @@ impl Entities {
             | Effect::Put { .. }
             | Effect::Remove { .. }
             | Effect::Clear(_)
-            | Effect::Trace(_) => None,
+            | Effect::Trace(_) => {}
         }
     }
 

@@ -227,9 +227,13 @@ impl Entities {
         self.set_name(key, post.held_name(), call);
     }
 
-    /// Cancels the timer or the post that has a name, if any.
+    /// Cancels the timer and the post that has a name, if any.
     pub(super) fn cancel(&mut self, turn: &mut Turn<'_>, key: &str, name: &str) {
         self.cancel_timer(&Kind::Timer.with(key, name));
+        self.cancel_post(turn, key, name);
+    }
+
+    pub(super) fn cancel_post(&mut self, turn: &mut Turn<'_>, key: &str, name: &str) {
         let named = Kind::Name.with(key, name);
         let Some(number) = self.records.read(&named, Read::number) else {
             return;

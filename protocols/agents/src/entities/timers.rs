@@ -61,6 +61,8 @@ pub(super) struct Timer<'a> {
     pub(super) invocation: Invocation<'a>,
     pub(super) lineage: Lineage<'a>,
     pub(super) dated: Option<Dated<'a>>,
+    /// Whether it is an [unnamed](chatroom_entity_protocol::dates::UNNAMED) schedule.
+    pub(super) is_unnamed: bool,
 }
 
 impl<'a> Timer<'a> {
@@ -74,6 +76,7 @@ impl<'a> Timer<'a> {
             invocation,
             lineage,
             dated,
+            is_unnamed: false,
         }
     }
 
@@ -90,6 +93,7 @@ impl<'a> Timer<'a> {
         }
         if let Some(dated) = self.dated {
             dated.write(&mut out);
+            out.extend(self.is_unnamed.then_some(1));
         }
         out
     }
@@ -101,6 +105,7 @@ impl<'a> Timer<'a> {
             invocation: read_invocation(&mut from)?,
             lineage: read_lineage(&mut from).unwrap_or_default(),
             dated: Dated::read(&mut from),
+            is_unnamed: from.flag().unwrap_or(false),
         })
     }
 }
@@ -113,6 +118,18 @@ impl Entities {
     pub(super) fn is_schedule(&self, record: &[u8]) -> bool {
         self.timer(record)
             .is_some_and(|timer| timer.schedule().is_some())
+    }
+
+    pub(super) fn is_unnamed(&self, record: &[u8]) -> bool {
+        self.timer(record).is_some_and(|timer| timer.is_unnamed)
+    }
+
+    pub(super) fn set_unnamed(&mut self, record: &[u8], is_unnamed: bool) {
+        let mut timer = self.timer(record).expect("the schedule exists");
+        if timer.is_unnamed != is_unnamed {
+            timer.is_unnamed = is_unnamed;
+            self.records.replace(record, &timer.encode());
+        }
     }
 
     /// Returns what a timer will call, unless it has fired for the last time.

@@ -32,18 +32,22 @@ impl History {
     /// Ends what `effect` cancels.
     fn cancel(&mut self, address: &Address, index: usize, effect: &Effect, ran_at: u64) {
         let entity = self.entities.entry(address.clone()).or_default();
+        let ends_timer = !entity.spares_timer(effect);
         entity
             .held
-            .take_if(|held| effect.cancels(&self.deliveries[*held].task.origin));
+            .take_if(|held| ends_timer && effect.cancels(&self.deliveries[*held].task.origin));
         let Some(name) = effect.takes_name() else {
             return;
         };
-        if let Some(timer) = entity.timers.remove(name)
+        if ends_timer
+            && let Some(timer) = entity.timers.remove(name)
             && matches!(timer.due, Due::After(delay) if timer.set_at + delay < ran_at)
         {
             self.counts.hit("cancelled a timer that was due");
         }
-        self.cancel_errand(address, name, index);
+        if !matches!(effect, Effect::Timer { due, .. } if due.is_unnamed()) {
+            self.cancel_errand(address, name, index);
+        }
     }
 
     fn apply_effect(
@@ -63,8 +67,12 @@ impl History {
         {
             let call = Call::new(&address.kind, &address.key, handler, arguments);
             let timer = Timer::new(call, due.clone(), index, ran_at);
-            let old = self.entities[address].timers.get(name);
-            if !old.is_some_and(|old| timer.repeats(old)) {
+            if let Some(old) = self.entity(address).timers.get_mut(name)
+                && timer.repeats(old)
+                && let Due::Every(schedule) = &mut old.due
+            {
+                schedule.is_unnamed = due.is_unnamed();
+            } else {
                 self.cancel(address, index, &effect, ran_at);
                 self.entity(address).timers.insert(name.clone(), timer);
             }

@@ -1,7 +1,8 @@
 //! The model of a timer, which may be one for a date or for a schedule.
 
+use super::Entity;
 use crate::calendar::Schedule;
-use crate::effect::Due;
+use crate::effect::{Due, Effect};
 use crate::message::Call;
 
 #[derive(Clone)]
@@ -50,5 +51,16 @@ impl Timer {
         let schedules = self.schedule().zip(other.schedule());
         self.call == other.call
             && schedules.is_some_and(|(new, old)| new.rule == old.rule && new.zone == old.zone)
+    }
+}
+
+impl Entity {
+    /// Returns whether `effect` is an errand that shares its name with an unnamed schedule.
+    pub(crate) fn spares_timer(&self, effect: &Effect) -> bool {
+        let Effect::Errand(errand) = effect else {
+            return false;
+        };
+        let timer = self.timers.get(&errand.name);
+        timer.is_some_and(|timer| timer.due.is_unnamed())
     }
 }

@@ -1,6 +1,6 @@
 //! Reads what the directive `past` says of an entity. docs/internals/PLANS.md has the fields.
 
-use crate::effect::{Answer, Effect, Errand, millis};
+use crate::effect::{Answer, Effect, Errand, UNNAMED, millis};
 use crate::history::Version;
 use crate::message::{Address, Call, Reply, fields};
 use crate::read::Maps;
@@ -108,6 +108,7 @@ impl Item {
             "timer" | "at" | "every" | "post" => {
                 Self::Planned(parse_effect(&format!("{verb}\t{text}"))?)
             }
+            "unnamed" => Self::Planned(parse_effect(&format!("cancel\t{UNNAMED}\tevery\t{text}"))?),
             "start" => {
                 let Effect::Errand(errand) = parse_effect(&format!("start\t{rest}"))? else {
                     return None;

@@ -120,7 +120,12 @@ fn any_job(choice: Choice, concurrency: u64) -> Effect {
 }
 
 fn any_date(task: &Task, choice: Choice, date: u64) -> Effect {
-    let every = |rule| Due::Every(Schedule::new(rule, "UTC", date));
+    let every = |rule| {
+        Due::Every(Schedule {
+            is_unnamed: choice.on("unnamed").chance(500),
+            ..Schedule::new(rule, "UTC", date)
+        })
+    };
     let due = match choice.below(12) {
         0 => Due::At(date - SECOND),
         1..=2 => Due::At(date + 180 * SECOND),

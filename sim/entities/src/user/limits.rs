@@ -158,7 +158,9 @@ fn excess(entity: &Entity, task: &Task, answer: &Answer) -> Option<String> {
     for effect in answer.effects() {
         if let Effect::Timer { name, .. } = effect {
             timers.insert(name);
-        } else if let Some(name) = effect.takes_name() {
+        } else if let Some(name) = effect.takes_name()
+            && !entity.spares_timer(effect)
+        {
             timers.remove(name);
         }
     }

@@ -238,6 +238,13 @@ impl Generator {
                 let caller = self.choose(&["", "eve", "bob"]);
                 self.lines.push(Line::Caller(caller));
             }
+            // It has the name of its handler, `run`.
+            12 | 13
+                if self.is_for_python
+                    && matches!(self.topic, Topic::Schedules | Topic::Sends | Topic::Tasks) =>
+            {
+                self.call(1, "every - 4000 UTC tick unnamed");
+            }
             9..=11 if self.is_for_python => self.add_python_lines(),
             _ => {
                 let steps = self.steps(0);
@@ -374,7 +381,7 @@ impl Generator {
         } else {
             self.choose(&TOPICS)
         };
-        let name = self.choose(&["a", "b", "c"]);
+        let name = self.choose(&["a", "b", "run"]);
         let optional_name = self.choose(&[name, name, "-"]);
         let label = self.label();
         let delay = self.delay();

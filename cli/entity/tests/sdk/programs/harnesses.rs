@@ -45,7 +45,7 @@ impl Imitation for InRust {
                     times,
                     key: "",
                     arguments,
-                } => {
+                } if !arguments.contains("every - ") => {
                     let arguments = self.bug.map_or(arguments.clone(), |(right, wrong)| {
                         arguments.replace(right, wrong)
                     });

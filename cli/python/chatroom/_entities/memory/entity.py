@@ -41,6 +41,8 @@ class Timer:
     effect: protocol.Timer | protocol.At | protocol.Every
     # The call that has set it.
     cause: protocol.Task
+    # Whether it is a schedule whose name an errand may have too.
+    is_unnamed: bool
     stop: Action = nothing
     call: Call | None = None
 
@@ -97,7 +99,9 @@ class Entity:
     unheard: dict[str, Listener] = field(default_factory=dict)
     events: Events = field(default_factory=Events)
     deletions: int = 0
-    names: dict[str, Timer | Errand] = field(default_factory=dict)
+    timers: dict[str, Timer] = field(default_factory=dict)
+    # Those that have a name.
+    errands: dict[str, Errand] = field(default_factory=dict)
 
     def read(self, request: Sequence[str]) -> list[str]:
         """Returns the data for the fields of a `read`."""
@@ -112,18 +116,20 @@ class Entity:
 
     def excess(self, call: Call, effects: Sequence[protocol.Effect]) -> str:
         """Returns why a call's effects would leave too many timers or deferred replies, or else nothing."""
-        if len(self.names) + len(self.deferred) + len(effects) <= protocol.MAX_PENDING:
+        if len(self.timers) + len(self.deferred) + len(effects) <= protocol.MAX_PENDING:
             return ""
         # A timer ends with its call, unless it is a schedule.
         timers = {
             name
-            for name, holder in self.names.items()
-            if isinstance(holder, Timer) and (holder.call is not call or isinstance(holder.effect, protocol.Every))
+            for name, timer in self.timers.items()
+            if timer.call is not call or isinstance(timer.effect, protocol.Every)
         }
         deferred = set(self.deferred)
         for effect in effects:
             if isinstance(effect, (protocol.Timer, protocol.At, protocol.Every)):
                 timers.add(effect.name)
+            elif isinstance(effect, (protocol.Post, protocol.Start)) and self.has_unnamed(effect.name):
+                continue
             elif isinstance(effect, (protocol.Cancel, protocol.Post, protocol.Start)):
                 timers.discard(effect.name)
             elif isinstance(effect, protocol.Defer):
@@ -135,7 +141,12 @@ class Entity:
                 return f"the entity would have {count} {what}: expected at most {protocol.MAX_PENDING}"
         return ""
 
+    def has_unnamed(self, handler: str) -> bool:
+        """Returns whether a handler has a schedule that was given no name."""
+        return handler in self.timers and self.timers[handler].is_unnamed
+
     def release(self, name: str, holder: Timer | Errand) -> None:
         """Frees a name, unless it has a new holder."""
-        if self.names.get(name) is holder:
-            del self.names[name]
+        names = self.timers if isinstance(holder, Timer) else self.errands
+        if names.get(name) is holder:
+            del names[name]

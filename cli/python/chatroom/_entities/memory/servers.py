@@ -161,7 +161,7 @@ class Servers(Host):
     def _commit(self, entity: Entity, call: Call, effects: list[protocol.Effect]) -> None:
         cause, starts = call.task, itertools.count(1)
         entity.events.publish([effect.event for effect in effects if isinstance(effect, protocol.Event)])
-        for effect in effects:
+        for previous, effect in zip([None, *effects], effects):
             if isinstance(effect, protocol.Return):
                 call.listener(effect.code, effect.result)
             elif isinstance(effect, protocol.Trace):
@@ -185,7 +185,8 @@ class Servers(Host):
                 errand = self._errand(entity, effect.name, effect, cause)
                 self._start(entity, errand, effect, f"{cause.id}.{next(starts)}")
             elif isinstance(effect, (protocol.Timer, protocol.At, protocol.Every)):
-                self._set_timer(entity, Timer(effect, cause))
+                is_unnamed = isinstance(previous, protocol.Cancel) and previous.name == protocol.UNNAMED
+                self._set_timer(entity, Timer(effect, cause, is_unnamed))
             elif isinstance(effect, protocol.Cancel):
                 self._cancel(entity, effect.name)
             elif isinstance(effect, protocol.Put):
@@ -216,8 +217,10 @@ class Servers(Host):
     ) -> Errand:
         errand = Errand(name, effect.callback, effect.context, cause)
         if name:
-            self._cancel(entity, name)
-            entity.names[name] = errand
+            if not entity.has_unnamed(name):
+                self._cancel_timer(entity, name)
+            self._cancel_errand(entity, name)
+            entity.errands[name] = errand
         return errand
 
     def _finish(self, entity: Entity, errand: Errand, code: str, result: str) -> None:
@@ -281,16 +284,19 @@ class Servers(Host):
         return self.query(task)
 
     def _set_timer(self, entity: Entity, timer: Timer) -> None:
-        effect, earlier = timer.effect, entity.names.get(timer.effect.name)
+        effect, earlier = timer.effect, entity.timers.get(timer.effect.name)
         if (
             isinstance(effect, protocol.Every)
-            and isinstance(earlier, Timer)
+            and earlier is not None
             and isinstance(earlier.effect, protocol.Every)
             and earlier.effect._replace(date=effect.date) == effect
         ):
+            earlier.is_unnamed = timer.is_unnamed
             return
-        self._cancel(entity, effect.name)
-        entity.names[effect.name] = timer
+        self._cancel_timer(entity, effect.name)
+        if not timer.is_unnamed:
+            self._cancel_errand(entity, effect.name)
+        entity.timers[effect.name] = timer
         if isinstance(effect, protocol.Every):
             # Each run of a schedule begins a trace.
             timer.cause = timer.cause._replace(trace="")
@@ -312,7 +318,7 @@ class Servers(Host):
 
         def plan_next(after: int) -> None:
             timer.call = None
-            if isinstance(effect, protocol.Every) and entity.names.get(effect.name) is timer:
+            if isinstance(effect, protocol.Every) and entity.timers.get(effect.name) is timer:
                 self._plan(entity, timer, schedule.next_date(effect.rule, effect.zone, int(effect.date), after))
             else:
                 entity.release(effect.name, timer)
@@ -320,13 +326,19 @@ class Servers(Host):
         timer.stop = self._agenda.after(date - self._agenda.date, fire)
 
     def _cancel(self, entity: Entity, name: str) -> None:
-        holder = entity.names.pop(name, None)
-        if isinstance(holder, Timer):
-            holder.stop()
+        self._cancel_timer(entity, name)
+        self._cancel_errand(entity, name)
+
+    def _cancel_timer(self, entity: Entity, name: str) -> None:
+        if timer := entity.timers.pop(name, None):
+            timer.stop()
             # The oldest call is the one that commits now.
-            if holder.call is not None and holder.call is not entity.mailbox[0]:
-                entity.mailbox.remove(holder.call)
-        elif holder is not None and holder.call is not None:
+            if timer.call is not None and timer.call is not entity.mailbox[0]:
+                entity.mailbox.remove(timer.call)
+
+    def _cancel_errand(self, entity: Entity, name: str) -> None:
+        holder = entity.errands.pop(name, None)
+        if holder is not None and holder.call is not None:
             reason = f"cancelled after it had ended with {holder.call.task.code}"
             holder.call.task = holder.call.task._replace(code=protocol.CANCELLED, result=reason)
         elif holder is not None:
@@ -340,8 +352,8 @@ class Servers(Host):
     def _delete(self, entity: Entity) -> None:
         entity.state = ""
         entity.maps.clear()
-        for name in [name for name, holder in entity.names.items() if isinstance(holder, Timer)]:
-            self._cancel(entity, name)
+        for name in list(entity.timers):
+            self._cancel_timer(entity, name)
         for listener in [*entity.deferred.values(), *entity.unheard.values()]:
             listener(protocol.FAILED, "the entity was deleted")
         entity.deferred.clear()

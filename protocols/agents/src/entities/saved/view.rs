@@ -165,6 +165,7 @@ impl<'a> SavedEntity<'a> {
         };
         Some(Timer {
             name: name_of(record.key),
+            is_unnamed: timer.is_unnamed,
             due,
             invocation: timer.invocation,
             lineage: timer.lineage,

@@ -118,6 +118,8 @@ pub struct Callback<'a> {
 pub struct Timer<'a> {
     /// Its name.
     pub name: &'a str,
+    /// Whether it is a schedule whose name the application has not chosen.
+    pub is_unnamed: bool,
     /// When it fires.
     pub due: Due<'a>,
     /// The handler.

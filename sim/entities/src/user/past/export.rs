@@ -111,10 +111,11 @@ fn timer_line(timer: &Timer<'_>, work: &Work<'_>, date: u64) -> String {
         Due::At(due) => ("at", due.to_string()),
         Due::Every(schedule, next) => {
             let mut calls = work.calls.iter();
-            let fired = calls.find(|call| call.name == timer.name);
+            let fired = calls.find(|call| call.origin == Origin::Timer && call.name == timer.name);
             let next = fired.and_then(|call| call.date).or(next);
             let after = next.map_or(date, |next| next.saturating_sub(1));
-            ("every", resumed(schedule, after).to_string())
+            let verb = if timer.is_unnamed { "unnamed" } else { "every" };
+            (verb, resumed(schedule, after).to_string())
         }
         _ => return "incomplete".into(),
     };
