@@ -136,7 +136,16 @@ enum Action {
     /// Run a stuck call again at once. With TLS, this needs the role `admin`.
     Retry(Target),
     /// Fail a stuck call, so that the next one runs. With TLS, this needs the role `admin`.
+    ///
+    /// A schedule goes on, and its next call may get stuck too: `cancel` ends it.
     Skip(Target),
+    /// Cancel a timer, schedule, send or task. With TLS, this needs the role `admin`.
+    Cancel {
+        #[command(flatten)]
+        target: Target,
+        /// Its name, as `pending` prints it.
+        name: String,
+    },
     /// Fail all calls in a mailbox, and print their number. With TLS, this needs the role `admin`.
     ///
     /// Clients and callbacks get an error, and the other calls become dead letters.
@@ -196,6 +205,7 @@ impl Action {
             | Self::Call { target, .. }
             | Self::Result { target, .. }
             | Self::Events { target, .. }
+            | Self::Cancel { target, .. }
             | Self::Pending(target)
             | Self::Retry(target)
             | Self::Skip(target)
@@ -272,6 +282,9 @@ impl Action {
             } => print_events(client, target, after.unwrap_or(0), *follow),
             Self::Retry(target) => Ok(client.retry(&target.entity_type, &target.key)?),
             Self::Skip(target) => Ok(client.skip(&target.entity_type, &target.key)?),
+            Self::Cancel { target, name } => {
+                Ok(client.cancel(&target.entity_type, &target.key, name)?)
+            }
             Self::Purge(target) => {
                 print(&[&client.purge(&target.entity_type, &target.key)?.to_string()])
             }
@@ -321,6 +334,7 @@ impl Action {
             (Code::Rejected, Self::Retry(_) | Self::Skip(_)) => {
                 "`chatroom entity keys --stuck` lists the keys to retry or skip"
             }
+            (Code::Rejected, Self::Cancel { .. }) => "`chatroom entity pending` lists the names",
             (Code::Rejected, Self::Redrive(_) | Self::Drop(_)) => {
                 "`chatroom entity dead-letters` lists the numbers"
             }

@@ -24,6 +24,9 @@ class Counter:
     def postpone(self, ctx: chatroom.Context) -> None:
         raise chatroom.Retry("the supplier is closed")
 
+    def poll(self, ctx: chatroom.Context) -> None:
+        ctx.every(1).postpone()
+
     def refuse_later(self, ctx: chatroom.Context) -> None:
         ctx.after(0).add(-1)
 

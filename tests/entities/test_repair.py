@@ -106,6 +106,14 @@ class Command(unittest.TestCase):
         self.entity("skip", "Counter", "late")
         self.assertIn("skipped", self.entity(*words, status=1))
 
+    def test_cancelling_a_stuck_schedule_frees_its_key_for_good(self):
+        self.entity("call", "Counter", "polled", "poll")
+        until(lambda: self.show("polled")["status"] == "retrying", "the schedule is stuck")
+        self.assertIn("entity pending", self.entity("cancel", "Counter", "polled", "poll", status=1))
+        self.entity("cancel", "Counter", "polled", "postpone")
+        self.assertEqual(self.entity("call", "Counter", "polled", "add"), "1\n")
+        self.assertEqual(self.show("polled")["timers"], "0")
+
     def test_an_exception_is_logged_once_and_blocks_nothing(self):
         self.assertIn("ZeroDivisionError", self.entity("call", "Counter", "divided", "divide", '{"by": 0}', status=1))
         self.assertEqual(self.entity("call", "Counter", "divided", "add"), "1\n")

@@ -281,6 +281,19 @@ impl Entities {
         self.operate(entity_type, key, Operation::Skip).map(drop)
     }
 
+    /// Cancels an entity's timer, schedule, send or task, as its handlers can. Needs the role `admin`.
+    ///
+    /// # Errors
+    /// [`Code::Rejected`] if it has nothing of that name.
+    pub fn cancel(&self, entity_type: &str, key: &str, name: &str) -> Result<(), Error> {
+        let reply = self.ask(Request::cancel(entity_type, key, name)?)?;
+        if reply::parse_batch(&reply)?.count == 0 {
+            let message = "the grid is starting, or not all of its servers support `cancel`";
+            return Err(Error::new(Code::Unavailable, message));
+        }
+        Ok(())
+    }
+
     /// Fails all calls in an entity's mailbox, and returns their number. Clients and callbacks get
     /// an error, and the other calls become dead letters. Needs the role `admin`.
     pub fn purge(&self, entity_type: &str, key: &str) -> Result<u64, Error> {

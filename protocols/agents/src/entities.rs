@@ -72,7 +72,8 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::job::Ending;
 use chatroom_entity_protocol::job_messages::JobRequest;
 use chatroom_entity_protocol::{
-    AgentCall, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup, reply,
+    AgentCall, Cancellation, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup,
+    reply,
 };
 use injected_bugs::Bug;
 use mailbox::Setback;
@@ -134,6 +135,11 @@ impl Entities {
     fn receive(&mut self, turn: &mut Turn<'_>, message: &[u8]) -> Result<(), Failure> {
         match &turn.sender.0 {
             Origin::Client { .. } => {
+                if turn.format >= Format::V4
+                    && let Some(request) = Cancellation::parse(message)
+                {
+                    return self.cancel_for_operator(turn, request.key, request.name);
+                }
                 let command = Command::parse(message, turn.format.into())?;
                 self.handle_command(turn, command)?;
             }

@@ -54,7 +54,7 @@ mod words;
 mod worker;
 
 pub use batch::{Batch, CallEffects, EarlyRun, THEN};
-pub use command::{AgentCall, Command, Ticket};
+pub use command::{AgentCall, Cancellation, Command, Ticket};
 pub use effect::{Effect, EffectKind};
 pub use fields::{Fields, Invocation, is_name};
 pub use inbound::{Inbound, RawRequest};

@@ -5,7 +5,8 @@ use super::numbering::{Numbering, Slot};
 use super::{Code, Error, Position};
 use chatroom_entity_protocol::limits::{self, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{
-    self as protocol, After, CallId, ClientCall, Invocation, Lineage, Numbers, Operation,
+    self as protocol, After, CallId, Cancellation, ClientCall, Invocation, Lineage, Numbers,
+    Operation,
 };
 use std::time::Duration;
 
@@ -131,6 +132,9 @@ enum OwnedOperation {
         after: After,
         history: Option<String>,
     },
+    Cancel {
+        name: String,
+    },
     WithoutText(Operation<'static>),
 }
 
@@ -194,6 +198,16 @@ impl Request {
             entity_type,
             key,
             OwnedOperation::Pending { after },
+        )
+    }
+
+    pub(super) fn cancel(entity_type: &str, key: &str, work: &str) -> Result<Self, Error> {
+        let name = name("name", work)?;
+        Self::entity(
+            Kind::Repair,
+            entity_type,
+            key,
+            OwnedOperation::Cancel { name },
         )
     }
 
@@ -318,12 +332,15 @@ impl Request {
                     caller: &self.caller,
                     trace: &self.traceparent,
                 };
-                let (operation, slot) = operation.borrow(lineage, numbering);
+                let (borrowed, slot) = operation.borrow(lineage, numbering);
                 let request = protocol::Request::Entity {
                     entity_type,
                     key,
-                    operation,
+                    operation: borrowed,
                 };
+                if let OwnedOperation::Cancel { name } = operation {
+                    return (format!("{}\t{name}", request.encode(tag)), slot);
+                }
                 (request, slot)
             }
             Body::Find { entity_type, find } => {
@@ -420,6 +437,7 @@ impl OwnedOperation {
                 };
                 (Operation::Events(position), None)
             }
+            Self::Cancel { .. } => (Cancellation::OPERATION, None),
             Self::WithoutText(operation) => (*operation, None),
         }
     }

@@ -275,8 +275,8 @@ impl Entities {
         }
     }
 
-    /// Replaces the result of a callback that waits in the mailbox. Only a call of the same entity
-    /// cancels it, so it can have run only in that call's batch, which then ends before it.
+    /// Replaces the result of a callback that waits in the mailbox. A batch in which it has run
+    /// then ends before it. If it is the oldest call, the caller must start it anew.
     fn cancel_result(&mut self, record: &[u8]) {
         let Some(encoded) = self.records.get(record).map(Vec::from) else {
             return;

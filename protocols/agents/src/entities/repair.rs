@@ -68,6 +68,30 @@ impl Entities {
         Ok(())
     }
 
+    /// Does what the entity's own `cancel` would. Unlike that, it may hit the oldest call, whose run
+    /// must then not commit.
+    pub(super) fn cancel_for_operator(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &str,
+        name: &str,
+    ) -> Result<(), Failure> {
+        let has = |kind: Kind| self.records.get(&kind.with(key, name)).is_some();
+        if !has(Kind::Timer) && !has(Kind::Name) {
+            let reason = format!(
+                "the key {key:?} has nothing named {name:?}: expected a timer, send or task"
+            );
+            return Err(Failure::new(Code::Rejected, reason));
+        }
+        let oldest = self.oldest_call(key).map(|call| call.encode());
+        self.cancel(turn, key, name);
+        if self.oldest_call(key).map(|call| call.encode()) != oldest {
+            self.start_oldest(key);
+        }
+        turn.reply(Batch { count: 1, last: 0 }.encode());
+        Ok(())
+    }
+
     /// Handles the first records whose numbers are in a range. Returns the reply, which has their
     /// count and the range's end, with which the client repeats the request until none is left. So
     /// a letter that fails again is not run twice, and a purge ends although calls arrive.

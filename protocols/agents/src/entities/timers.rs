@@ -165,8 +165,8 @@ impl Entities {
         }
     }
 
-    /// Removes a timer, and its call if it has fired. That call can't be running, because only a
-    /// call of the same entity cancels a timer.
+    /// Removes a timer, and its call if it has fired. If that is the oldest call, the caller must
+    /// [start the next](Self::start_oldest).
     pub(super) fn cancel_timer(&mut self, record: &[u8]) {
         if let Some(call) = self.records.read(record, Read::number) {
             self.remove_timer(record);

@@ -101,3 +101,27 @@ fn a_late_plan_is_ignored_and_one_without_a_date_is_asked_for_again() {
     host.wait(MINUTE);
     assert_eq!(plan(host, 0, 7), Some(7));
 }
+
+#[test]
+fn an_operator_cancels_a_schedule_at_any_stage() {
+    let stages: [fn(&mut Alone<Entities>); 3] = [
+        |host| assert_eq!(plan(host, 0, 1_000), Some(1_000)),
+        |host| drop(ask(host, "date|1000")),
+        |host| drop(report(host, "again", "no such handler")),
+    ];
+    for count in 0..=stages.len() {
+        let host = &mut Alone::default();
+        commit(host, "every|s|1000|UTC|0|tick|{}");
+        for stage in &stages[..count] {
+            stage(host);
+        }
+        let ticket = host.agent.ticket_of("ann").unwrap_or(1);
+        ask(host, "call|ann|next|{}|c|1|1");
+        assert_eq!(ask(host, "purge|ann|0|0|s"), "ok|1|0");
+        assert!(ask(host, "purge|ann|0|0|s").starts_with("rejected|"));
+        assert_eq!(ask(host, &format!("done|ann|1|{ticket}|return|ok|1")), "ok");
+        assert_eq!(report(host, "done", "return|ok|2"), "ok|2 ok");
+        ask(host, "forget|c");
+        assert_eq!(host.agent.used(), 0);
+    }
+}
