@@ -227,9 +227,9 @@ async def talk(client):
         await room.say(size, count)
         assert await room.peek() == await room.read() == retained
     await room.close()
-    assert await room.read() == retained
-    await client.sleep(2 * 3600)
-    assert await room.read() == []
+    assert await room.peek() == await room.read() == []
+    await room.say(1, 1)
+    assert await room.peek() == await room.read() == [retained[-1] + 1]
 
 FIRST = []
 

@@ -25,6 +25,12 @@ async def charge(task, amount: Decimal, failures: int = 0) -> Decimal:
     return 2 * amount
 
 
+@chatroom.task
+def mistype(task) -> int:
+    task.emit("done")
+    return "seven"
+
+
 @chatroom.entity
 class Desk:
     results: list[str] = field(default_factory=list)
@@ -65,6 +71,13 @@ class Tasks(Work):
             self.harness.advance(seconds)
             self.assertEqual(self.harness.events(Desk, "a"), attempts)
         self.assertEqual(self.results(), ["ok: 2"])
+
+    def test_a_wrong_result_does_not_repeat_the_work(self):
+        with self.assertRaisesRegex(ValueError, "the result of mistype"):
+            self.act(lambda desk, ctx: ctx.start(mistype, then=desk.ended)())
+        self.harness.advance(60)
+        self.assertEqual(self.harness.events(Desk, "a"), ["done"])
+        self.assertRegex(self.results()[0], "^failed: the task has had its effect: .*the result of mistype")
 
     def test_only_a_task_without_a_callback_that_fails_is_a_dead_letter(self):
         self.start(failures=3)
