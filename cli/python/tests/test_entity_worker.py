@@ -71,6 +71,20 @@ class T:
     async def fork_async(self, ctx, how: str) -> int:
         return self.fork(ctx, how)
 
+    def process(self, ctx, status: int) -> int:
+        import multiprocessing
+        threading.current_thread()  # As each line of `logging` does.
+        child = multiprocessing.get_context("fork").Process(target=sys.exit, args=[status])
+        child.start()
+        child.join()
+        return child.exitcode
+
+    async def process_async(self, ctx, status: int) -> int:
+        return self.process(ctx, status)
+
+    async def process_in_executor(self, ctx, status: int) -> int:
+        return await asyncio.to_thread(self.process, ctx, status)
+
     def hold(self, ctx):
         gate.read(1)
 
@@ -331,6 +345,13 @@ class T:
         for handler in ("fork", "fork_async"):
             for how, status in [("9", 0), ("sys.exit()", 0), ("sys.exit(5)", 5), ("sys.exit('no')", 1), ("1 / 0", 1)]:
                 self.assertEqual(self.ask(task(handler, f'{{"how":"{how}"}}')), f"done 1 return ok {status}")
+
+    def test_a_child_of_multiprocessing_has_its_own_exit_code(self):
+        self.start()
+        for handler in ("process", "process_async", "process_in_executor"):
+            for status in (0, 5):
+                with self.subTest(handler):
+                    self.assertEqual(self.ask(task(handler, f'{{"status":{status}}}')), f"done 1 return ok {status}")
 
     def test_the_worker_ends_as_a_program_does(self):
         self.start(APPLICATION + "import atexit; atexit.register(print, 'the end', file=sys.stderr)")

@@ -12,10 +12,25 @@ from typing import NoReturn
 
 # It has an element in a forked child. Asking for the process's id would be a system call in each task.
 _FORKED: list[bool] = []
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=lambda: _FORKED.append(True))
 # For how many seconds a worker that ends waits for the application's threads.
 _GRACE = 1.0
+
+
+def _begin_child() -> None:
+    """Makes the thread that has forked an ordinary main thread.
+
+    `multiprocessing` ends a child by joining its threads, and reports a failure if that raises. Before Python 3.13 it
+    does so on a thread that `threading` has not started, as ours are, and on one of an executor, which joins itself.
+    """
+    _FORKED.append(True)
+    internals = vars(threading)
+    if isinstance(threading.current_thread(), internals["_DummyThread"]):
+        internals["_main_thread"] = internals["_MainThread"]()
+    getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", {}).clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_begin_child)
 
 
 def exit_now(status: int) -> NoReturn:
