@@ -265,6 +265,18 @@ class Hosts(Case):
     def start_server(self, number):
         self.grid.start(number, "--state", ".", "--log", "error")
 
+    def test_all_hosts_share_the_tasks_of_a_function(self):
+        supervisors = []
+
+        def take_turns():
+            supervisors.append(self.begin("cling", str(len(supervisors)))[1])
+            # A new leader alone would change the host once or twice.
+            return sum(a != b for a, b in zip(supervisors, supervisors[1:])) >= 5
+
+        until(take_turns, "the hosts take turns")
+        for key in range(len(supervisors)):
+            self.release(key)
+
     def test_an_attempt_outlives_the_loss_of_each_server(self):
         self.begin("wait", "a")
         # One of them leads its shard, and one is its supervisor's own.

@@ -45,7 +45,7 @@ pub(crate) type ConnectionId = u64;
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) address: String,
-    /// Whether its tasks run here. Another one only takes the requests of jobs.
+    /// Whether its calls run here. Another one only offers jobs, and takes their requests.
     pub(crate) is_own: bool,
 }
 
@@ -134,18 +134,25 @@ impl Connection {
 
     /// Tells the server what the code declares, and whether to hand out tasks, if either has changed.
     pub(crate) fn offer(&mut self, manifest: &Arc<Manifest>, takes_tasks: bool) {
-        // The largest window lets slow calls leave room for others.
-        let window = if takes_tasks { MAX_WINDOW } else { 0 };
+        let is_own = self.target.is_own;
+        let window = match (takes_tasks, is_own) {
+            // The largest window lets slow calls leave room for others.
+            (true, true) => MAX_WINDOW,
+            // The offers of jobs take no room.
+            (true, false) => 1,
+            (false, _) => 0,
+        };
         let known = (self.offer.as_ref()).filter(|(_, known)| Arc::ptr_eq(known, manifest));
         let known_window = known.map(|(window, _)| *window);
-        if !self.target.is_own || known_window == Some(window) {
+        if known_window == Some(window) {
             return;
         }
         self.offer = Some((window, Arc::clone(manifest)));
-        if known_window.is_none() {
+        if is_own && known_window.is_none() {
             self.declare();
         }
-        let types = all_types(manifest);
+        let mut types = all_types(manifest);
+        types.retain(|name| is_own || !manifest.types.contains_key(name));
         let types = types.iter().map(String::as_str).collect();
         self.unanswered += 1;
         self.send(&Request::Work { window, types }.encode(WORK_TAG));

@@ -15,7 +15,7 @@ const TLS_HINT: &str = "set --tls-cert, --tls-key and --tls-ca to a certificate 
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) grid: PathBuf,
-    /// The client addresses of the servers whose tasks run here.
+    /// The client addresses of the servers whose calls run here.
     pub(crate) servers: Vec<SocketAddr>,
     /// Those of the other servers, until they are dialled.
     pub(crate) others: Vec<String>,

@@ -193,7 +193,8 @@ impl Supervisor {
                 next_check = Instant::now() + TICK;
             }
             if !self.manifest.tasks.is_empty() {
-                // Through these, leases outlast the loss of this host's server.
+                // One server offers all jobs of a function. Through the others, leases also outlast
+                // the loss of this host's server.
                 let others = mem::take(&mut self.site.others);
                 self.dial_all(others, false)?;
             }
@@ -219,7 +220,8 @@ impl Supervisor {
 
     /// Starts a registration on another thread, if one is due.
     fn register_types(&mut self) -> Result<(), Failure> {
-        let is_attached = self.relay.connections.values().any(|each| each.is_attached);
+        let mut connections = self.relay.connections.values();
+        let is_attached = connections.any(|each| each.target.is_own && each.is_attached);
         if !is_attached || self.register_at.is_none_or(|time| Instant::now() < time) {
             return Ok(());
         }

@@ -20,6 +20,8 @@ pub(super) struct Supervisors {
     types: BTreeSet<String>,
     have_changed: bool,
     last_task: TaskId,
+    /// Selects the supervisor for the next offer of a job.
+    next_offer: u64,
     /// The queries of supervisors that have gone or fallen silent.
     lost_queries: Vec<TaskId>,
 }
@@ -144,8 +146,7 @@ impl Supervisors {
         dates.min_by_key(|(_, date)| *date)
     }
 
-    /// Returns where to send the offer of a job, and under which id. The choice varies, so that
-    /// another supervisor gets what one does not take.
+    /// Returns where to send the offer of a job, and under which id. Supervisors take turns.
     pub(super) fn choose_for_offer(
         &mut self,
         cx: &Cx<'_>,
@@ -153,7 +154,8 @@ impl Supervisors {
     ) -> Option<(Conn, TaskId)> {
         let clients = self.active_for(entity_type).map(|(client, _)| client);
         let clients = Vec::from_iter(clients.filter(|client| !cx.is_backpressured(*client)));
-        let index = mix(self.last_task.0, 0).checked_rem(clients.len() as u64)?;
+        let index = self.next_offer.checked_rem(clients.len() as u64)?;
+        self.next_offer = self.next_offer.wrapping_add(1);
         self.last_task.0 += 1;
         Some((clients[index as usize], self.last_task))
     }
@@ -254,6 +256,8 @@ impl Supervisors {
 
     /// Takes and returns the runs of the supervisors that have been silent for too long.
     pub(super) fn sweep(&mut self) -> Vec<Run> {
+        // Offers are repeated now, and another supervisor should get what one has not taken.
+        self.next_offer = mix(self.next_offer, 0);
         let mut runs = Vec::new();
         for supervisor in self.by_client.values_mut() {
             supervisor.silence = supervisor.silence.saturating_add(1);
