@@ -1,16 +1,21 @@
 //! Runs the attempts of *jobs*, which applications call tasks. Does no I/O.
 //!
 //! A server offers an attempt, and it begins once [`leases`] holds its ticket. Each function has a
-//! worker of its own, so that a job harms no handler. That worker gets no pings, since a job may
-//! keep it busy for hours. A deploy *retires* it: it finishes its attempts, and gets no more.
+//! worker of its own, so that a job harms no handler. A deploy *retires* that worker: it finishes its
+//! attempts, and gets no more.
 //!
 //! An attempt is *stopped* when it is cancelled, exceeds its timeout, or is about to lose its lease.
 //! Its worker is asked first, but only the end of a process stops code that won't listen. So such a
-//! worker is retired, and killed once its other attempts are over. The end of an attempt is reported
-//! only when it no longer runs, and no worker outlasts a lease, so attempts of a job never overlap.
+//! worker is killed once its other attempts are over. The end of an attempt is reported only when it
+//! no longer runs, and no worker outlasts a lease, so attempts of a job never overlap.
 //!
-//! A crash counts against all attempts in the worker. Their jobs run alone from then on, so that the
-//! one at fault costs each of the others one attempt at most.
+//! One job must not take its neighbours down:
+//!
+//! - An attempt begins only when its worker has answered a ping. While a worker is not
+//!   [healthy](Health), further attempts go to another, of which there are [a few](MAX_SHARED).
+//!   Silence kills no worker, since a job may keep it busy for hours.
+//! - Nobody knows which attempt has crashed or blocked a worker. So the jobs that fail there run
+//!   alone from then on, and the one at fault costs each of the others one attempt at most.
 
 mod leases;
 
@@ -27,7 +32,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::warn;
 
-/// How long an attempt gets to stop by itself.
+/// How long an attempt gets to stop by itself, and a worker to answer a ping.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// How long before the end of a lease its worker is killed.
 const LEASE_MARGIN: Duration = Duration::from_secs(1);
@@ -37,6 +42,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// How many attempts of one function run alone at a time. Further offers come again.
 const MAX_ALONE: usize = 8;
+/// How many workers of one function are open to further attempts.
+const MAX_SHARED: usize = 4;
 /// The pool's workers have the ids below this one.
 pub(crate) const FIRST_WORKER: WorkerId = 1 << 63;
 const SHUTDOWN: &str = "its supervisor has stopped";
@@ -71,8 +78,12 @@ struct Attempt {
     /// The encoded [`Task`].
     fields: String,
     function: Rc<str>,
+    /// Its number among its job's attempts, from 1.
+    number: u64,
     timeout: Duration,
     is_alone: bool,
+    /// Whether its worker was silent for long enough to have caused its failure.
+    was_blocked: bool,
     /// When its lease ends at the earliest.
     expires: Duration,
     worker: Option<WorkerId>,
@@ -80,6 +91,10 @@ struct Attempt {
 }
 
 impl Attempt {
+    const fn has_begun(&self) -> bool {
+        !matches!(self.phase, Phase::Waiting)
+    }
+
     fn is_losing_lease(&self, now: Duration) -> bool {
         now + GRACE + LEASE_MARGIN >= self.expires
     }
@@ -101,6 +116,16 @@ impl Attempt {
     }
 }
 
+/// How fit a worker is for a further attempt, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    /// It does not answer its ping, as when a coroutine blocks its event loop.
+    Blocked,
+    /// It has an attempt that ignores its cancel, and each further one puts off the kill.
+    Draining,
+    Healthy,
+}
+
 #[derive(Debug)]
 struct Worker {
     function: Rc<str>,
@@ -108,11 +133,24 @@ struct Worker {
     is_ready: bool,
     /// Whether it gets no further attempts.
     is_retired: bool,
+    /// As of the last scan.
+    health: Health,
+    /// When the ping was sent that it has not answered.
+    pinged: Option<Duration>,
     /// When it was started, or last ended an attempt.
     since: Duration,
     attempts: BTreeSet<AttemptId>,
     /// What [`Io::set_deadline`] was last told.
     deadline: Option<Duration>,
+}
+
+impl Worker {
+    fn ping(&mut self, io: &mut impl Io, id: WorkerId, now: Duration) {
+        if self.is_ready && self.pinged.is_none() {
+            self.pinged = Some(now);
+            io.tell_worker(id, ToWorker::Ping);
+        }
+    }
 }
 
 /// The attempts at this supervisor, and their workers. Each function's concurrency bounds both.
@@ -182,7 +220,7 @@ impl Jobs {
     pub(crate) fn close(&mut self, io: &mut impl Io) {
         self.is_closed = true;
         self.stop_where(io, |attempt| {
-            attempt.worker.is_some() && matches!(attempt.phase, Phase::Waiting)
+            attempt.worker.is_some() && !attempt.has_begun()
         });
     }
 
@@ -217,8 +255,10 @@ impl Jobs {
             let attempt = Attempt {
                 fields: fields.to_owned(),
                 function,
+                number: offer.number,
                 timeout: Duration::from_millis(offer.timeout),
                 is_alone,
+                was_blocked: false,
                 expires: Duration::ZERO,
                 worker: None,
                 phase: Phase::Waiting,
@@ -247,16 +287,24 @@ impl Jobs {
         }
     }
 
+    /// Returns the worker for an attempt, or `None` if it needs a new one.
+    fn choose_worker(&self, attempt: &Attempt) -> Option<WorkerId> {
+        let shared = self.workers.iter().filter(|(_, worker)| {
+            !attempt.is_alone && !worker.is_retired && worker.function == attempt.function
+        });
+        // Among equals this is the newest, so the older ones run empty.
+        let (id, best) = shared.clone().max_by_key(|(_, worker)| worker.health)?;
+        (best.health == Health::Healthy || shared.count() >= MAX_SHARED).then_some(*id)
+    }
+
     /// Gives an attempt that has its lease to a worker.
     fn place(&mut self, io: &mut impl Io, id: AttemptId) {
+        let chosen = self.choose_worker(&self.attempts[&id]);
+        let worker_id = chosen.unwrap_or(self.last_worker + 1);
         let attempt = self.attempts.get_mut(&id).expect("it has a lease");
         if let Some(policy) = self.leases.policies.get(&*attempt.function) {
             attempt.timeout = Duration::from_millis(policy.timeout);
         }
-        let shared = self.workers.iter().find(|(_, worker)| {
-            !attempt.is_alone && !worker.is_retired && worker.function == attempt.function
-        });
-        let worker_id = shared.map_or(self.last_worker + 1, |(id, _)| *id);
         let worker = self.workers.entry(worker_id).or_insert_with(|| {
             self.last_worker = worker_id;
             io.start(worker_id, self.source);
@@ -265,6 +313,8 @@ impl Jobs {
                 source: self.source,
                 is_ready: false,
                 is_retired: attempt.is_alone,
+                health: Health::Healthy,
+                pinged: None,
                 since: self.now,
                 attempts: BTreeSet::new(),
                 deadline: None,
@@ -272,8 +322,28 @@ impl Jobs {
         });
         worker.attempts.insert(id);
         attempt.worker = Some(worker_id);
-        if worker.is_ready {
-            self.begin(io, worker_id, id);
+        worker.ping(io, worker_id, self.now);
+    }
+
+    /// Returns a worker's attempts that have not begun.
+    fn waiting(&self, worker: WorkerId) -> Vec<AttemptId> {
+        let attempts = self.workers[&worker].attempts.iter().copied();
+        attempts
+            .filter(|id| !self.attempts[id].has_begun())
+            .collect()
+    }
+
+    fn begin_waiting(&mut self, io: &mut impl Io, worker: WorkerId) {
+        for attempt in self.waiting(worker) {
+            self.begin(io, worker, attempt);
+        }
+    }
+
+    fn move_waiting(&mut self, io: &mut impl Io, from: WorkerId) {
+        for attempt in self.waiting(from) {
+            let worker = self.workers.get_mut(&from).expect("it is alive");
+            worker.attempts.remove(&attempt);
+            self.place(io, attempt);
         }
     }
 
@@ -324,9 +394,20 @@ impl Jobs {
                 worker.since = self.now;
             }
         }
-        match attempt.phase {
-            Phase::Stopping { end, .. } => self.leases.end(id, end),
-            Phase::Waiting | Phase::Running { .. } => self.leases.end(id, end),
+        let end = match attempt.phase {
+            Phase::Stopping { end, .. } => end,
+            Phase::Waiting | Phase::Running { .. } => end,
+        };
+        let policy = self.leases.policies.get(&*attempt.function);
+        let is_last = policy.is_none_or(|policy| attempt.number >= policy.attempts);
+        // Servers remember a crash, so every host runs the job alone. The last code is its result.
+        if let End::Error(Code::Timeout | Code::Failed, why) = &end
+            && attempt.was_blocked
+            && !is_last
+        {
+            self.leases.end(id, End::Crashed(why.clone()));
+        } else {
+            self.leases.end(id, end);
         }
     }
 
@@ -346,9 +427,7 @@ impl Jobs {
             if !line.starts_with(MANIFEST) {
                 Hello::parse(line)?;
                 worker.is_ready = true;
-                for attempt in worker.attempts.clone() {
-                    self.begin(io, id, attempt);
-                }
+                self.begin_waiting(io, id);
             }
             return Ok(());
         }
@@ -363,8 +442,13 @@ impl Jobs {
                 }
                 return Ok(());
             }
-            Some(FromWorker::Read { .. } | FromWorker::Pong) | None => {
-                return Err("`done TASK`, `again TASK` or `emit TASK`".into());
+            Some(FromWorker::Pong) => {
+                worker.pinged = None;
+                self.begin_waiting(io, id);
+                return Ok(());
+            }
+            Some(FromWorker::Read { .. }) | None => {
+                return Err("`done TASK`, `again TASK`, `emit TASK` or `pong`".into());
             }
         };
         if worker.attempts.contains(&attempt) {
@@ -402,7 +486,12 @@ impl Jobs {
 
     fn kill(&mut self, io: &mut impl Io, id: WorkerId, end: &End) {
         io.kill(id);
-        for attempt in self.workers.remove(&id).expect("it is alive").attempts {
+        let worker = self.workers.remove(&id).expect("it is alive");
+        for attempt in worker.attempts {
+            if worker.is_ready && !self.attempts[&attempt].has_begun() {
+                self.place(io, attempt);
+                continue;
+            }
             if let End::Crashed(why) | End::Error(_, why) = end {
                 self.attempts[&attempt].warn(why);
             }
@@ -417,6 +506,7 @@ impl Jobs {
             self.next_scan = self.now + SCAN_INTERVAL;
             for id in Vec::from_iter(self.workers.keys().copied()) {
                 self.stop_overdue(io, id);
+                self.check_health(io, id);
                 self.review(io, id);
             }
         }
@@ -435,6 +525,32 @@ impl Jobs {
         }
     }
 
+    /// Judges a worker, and spares the waiting attempts one that is blocked.
+    fn check_health(&mut self, io: &mut impl Io, id: WorkerId) {
+        let worker = self.workers.get_mut(&id).expect("it is alive");
+        let silence = self.now.saturating_sub(worker.pinged.unwrap_or(self.now));
+        let mut is_busy = false;
+        worker.health = Health::Healthy;
+        for attempt in &worker.attempts {
+            let attempt = self.attempts.get_mut(attempt).expect("its worker has it");
+            if attempt.has_begun() {
+                is_busy = true;
+                attempt.was_blocked |= silence >= GRACE.min(attempt.timeout / 4);
+            }
+            if attempt.ignores_cancel(self.now) {
+                worker.health = Health::Draining;
+            }
+        }
+        if silence >= GRACE {
+            worker.health = Health::Blocked;
+            // No timeout would end a block that an earlier attempt has left behind.
+            worker.is_retired |= !is_busy;
+            self.move_waiting(io, id);
+        } else if is_busy {
+            worker.ping(io, id, self.now);
+        }
+    }
+
     /// Ends a worker that is no longer needed, or must not go on.
     fn review(&mut self, io: &mut impl Io, id: WorkerId) {
         let now = self.now;
@@ -449,12 +565,12 @@ impl Jobs {
         let attempts = || worker.attempts.iter().map(|id| &self.attempts[id]);
         let deadline = attempts().map(|attempt| attempt.expires).min();
         let ignoring = attempts().filter(|each| each.ignores_cancel(now)).count();
-        worker.is_retired |= ignoring > 0;
+        let begun = attempts().filter(|each| each.has_begun()).count();
         if deadline.is_some_and(|time| now + LEASE_MARGIN >= time) {
             let why = "its worker was killed, because a lease was about to end";
             return self.kill(io, id, &End::Error(Code::Failed, why.into()));
         }
-        if ignoring > 0 && ignoring == worker.attempts.len() {
+        if ignoring > 0 && ignoring == begun {
             let why = format!("its worker was killed, because it did not stop within {GRACE:?}");
             return self.kill(io, id, &End::Error(Code::Failed, why));
         }

@@ -25,12 +25,13 @@ struct Process {
     deadline: Option<Duration>,
     runs: BTreeMap<TaskId, Run>,
     lines: VecDeque<String>,
+    owes_pong: bool,
 }
 
 #[derive(Default)]
 struct Job {
     function: &'static str,
-    script: &'static str,
+    script: String,
     attempts: u64,
     crashes: u64,
     ticket: u64,
@@ -74,7 +75,8 @@ impl Workers for Model {
     }
 
     fn tell_worker(&mut self, worker: WorkerId, message: ToWorker<'_>) {
-        let runs = &mut self.processes.get_mut(&worker).unwrap().runs;
+        let process = self.processes.get_mut(&worker).unwrap();
+        let runs = &mut process.runs;
         match message {
             ToWorker::Task(Assignment { id, task }) => {
                 let script = Task::parse(task).unwrap().invocation.arguments;
@@ -84,11 +86,15 @@ impl Workers for Model {
                 runs.insert(id, Run { action, ends });
             }
             ToWorker::Cancel(id) => {
-                if let Some(run) = runs.get_mut(&id).filter(|run| run.action != "cling") {
+                if let Some(run) = runs
+                    .get_mut(&id)
+                    .filter(|run| !["cling", "block"].contains(&&*run.action))
+                {
                     run.ends = self.now;
                 }
             }
-            ToWorker::Ping | ToWorker::Data(_) => panic!("{message}"),
+            ToWorker::Ping => process.owes_pong = true,
+            ToWorker::Data(_) => panic!("{message}"),
         }
     }
 }
@@ -184,6 +190,13 @@ impl Model {
                     process.lines.extend(greeting.map(str::to_owned));
                 }
             }
+            let blocks = |run: &Run| run.action == "block" && run.ends > self.now;
+            if process.runs.values().any(blocks) {
+                continue;
+            }
+            if mem::take(&mut process.owes_pong) {
+                process.lines.push_back("pong".into());
+            }
             let runs = mem::take(&mut process.runs).into_iter();
             let (ended, running) = runs.partition(|(_, run)| run.ends <= self.now);
             process.runs = running;
@@ -232,15 +245,24 @@ impl World {
         }
     }
 
-    fn start(&mut self, function: &'static str, attempts: u64, script: &'static str) {
+    fn start(&mut self, function: &'static str, attempts: u64, script: &str) {
         self.model.last_ticket += 1;
         self.model.jobs.push(Job {
             function,
-            script,
+            script: script.into(),
             attempts,
             ticket: self.model.last_ticket,
             ..Job::default()
         });
+    }
+
+    /// Declares the function `f`.
+    fn deploy(&mut self, attempts: u64) {
+        let timeout = TIMEOUT_SECONDS * 1_000;
+        let options =
+            format!(r#""attempts":{attempts},"timeout":{timeout},"backoff":0,"concurrency":100"#);
+        let manifest = Manifest::parse(&format!(r#"{{"tasks":{{"f":{{{options}}}}}}}"#));
+        self.jobs.deploy(&manifest.unwrap(), false);
     }
 
     fn run(&mut self, seconds: u64) {
@@ -248,9 +270,10 @@ impl World {
             // A server may repeat an offer that is already held.
             for job in self.model.jobs.iter().filter(|job| !job.is_over) {
                 let (name, timeout) = (job.function, TIMEOUT_SECONDS * 1_000);
+                let number = 1 + job.ends.iter().filter(|code| *code != "again").count();
                 let call = format!("task\t{name}\t{}\t\t\t\t\t\t", job.script);
                 self.jobs.handle_offer(&format!(
-                    "task-{name}\t{name}\tid\t0\t{}\t{call}\t1\t{}\t1\t{timeout}\tann",
+                    "task-{name}\t{name}\tid\t0\t{}\t{call}\t1\t{}\t{number}\t{timeout}\tann",
                     job.crashes, job.ticket
                 ));
             }
@@ -393,6 +416,53 @@ fn a_poisonous_job_costs_its_neighbours_one_attempt() {
 }
 
 #[test]
+fn a_job_that_misbehaves_costs_those_beside_it_one_attempt_and_later_ones_nothing() {
+    for (action, last_code) in [
+        ("block", "timeout"),
+        ("cling", "timeout"),
+        ("exit", "crashed"),
+    ] {
+        // These end within the grace after their timeout, just after it, and never.
+        for seconds in [TIMEOUT_SECONDS + 1, TIMEOUT_SECONDS + 3, 999] {
+            let mut world = World::new();
+            world.deploy(2);
+            let seconds = if action == "exit" { 1 } else { seconds };
+            world.start("f", 2, &format!("{action} {seconds}"));
+            world.start("f", 2, "wait 3");
+            world.run(2);
+            world.start("f", 2, "wait 1");
+            world.run(GRACE.as_secs() + 2);
+            assert_eq!(world.ends()[2], "ok", "{action} {seconds}");
+            world.run(2 * TIMEOUT_SECONDS + 10);
+            let ends = world.ends();
+            assert!(ends[0].ends_with(last_code), "{action} {seconds}: {ends:?}");
+            assert!(ends[1].ends_with("ok"), "{action} {seconds}: {ends:?}");
+        }
+    }
+}
+
+#[test]
+fn workers_stay_few_however_long_cancelled_attempts_go_on() {
+    for action in ["cling", "block"] {
+        for seconds in [4, 7, 30, 999] {
+            let mut world = World::new();
+            for _ in 0..2 * MAX_SHARED {
+                world.start("f", 1, "wait 60");
+                world.start("f", 1, &format!("{action} {seconds}"));
+                world.run(1);
+                world.model.jobs.last_mut().unwrap().is_cancelled = true;
+                world.run(4);
+                let limit = if seconds < 5 { 1 } else { MAX_SHARED };
+                assert!(world.model.processes.len() <= limit, "{action} {seconds}");
+            }
+            world.run(2 * TIMEOUT_SECONDS);
+            assert!(world.jobs.is_idle(), "{action} {seconds}");
+            assert!(world.model.processes.is_empty(), "{action} {seconds}");
+        }
+    }
+}
+
+#[test]
 fn a_deploy_lets_attempts_finish_in_their_worker() {
     let mut world = World::new();
     world.start("f", 1, "wait 10");
@@ -425,7 +495,8 @@ fn events_arrive_once_and_in_order_and_their_backlog_is_bounded() {
     world.run(1);
     world.model.mute = (0..SERVERS).collect();
     world.run(5);
-    let unread = world.model.processes[&(FIRST_WORKER + 1)].lines.len();
+    let lines = &world.model.processes[&(FIRST_WORKER + 1)].lines;
+    let unread = lines.iter().filter(|line| *line != "pong").count();
     assert_eq!(300 - unread, MAX_BACKLOG / 10_000);
     world.model.mute.clear();
     world.run(5);
