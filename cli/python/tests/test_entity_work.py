@@ -105,13 +105,13 @@ class Tasks(Work):
         self.harness.release(charge)
         self.assertEqual(self.results(), ["refused: no", "ok: 7", "ok: 2", "ok: 2"])
 
-    def test_after_its_pause_a_task_has_its_old_place(self):
+    def test_after_its_pause_a_task_goes_to_the_back(self):
         self.harness.hold(charge)
         ids = [self.start() for _ in range(4)]
         self.harness.held(charge)[0].fail("busy")
         self.harness.advance(2)
         self.harness.held(charge)[0].reply()
-        self.assertEqual([attempt.id for attempt in self.harness.held(charge)], [ids[2], ids[0]])
+        self.assertEqual([attempt.id for attempt in self.harness.held(charge)], ids[2:])
 
     def test_each_held_attempt_times_out(self):
         self.harness.hold(charge)

@@ -202,7 +202,7 @@ impl Entities {
             Operation::Events(position) => return self.poll_events(turn, key, position),
             Operation::Show => self.show(turn.epoch, key),
             Operation::Dead { after } => self.list_dead_letters(turn, key, after),
-            Operation::Retry => self.retry(key).map(|()| reply::OK.into())?,
+            Operation::Retry => self.retry(turn, key).map(|()| reply::OK.into())?,
             Operation::Skip => self.skip(turn, key).map(|()| reply::OK.into())?,
             Operation::Redrive(numbers) => self.repair_in_bulk(turn, key, Bulk::Redrive, numbers),
             Operation::Drop(numbers) => self.repair_in_bulk(turn, key, Bulk::Drop, numbers),

@@ -185,6 +185,12 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
+    /// Returns whether its ticket was issued before that of another offer of its function.
+    pub(crate) fn precedes(&self, other: &Self) -> bool {
+        let ticket = |offer: &Self| offer.ticket.parse::<u64>().ok();
+        self.epoch == other.epoch && ticket(self) < ticket(other)
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let [epoch, ticket, number, timeout, owner, _] = fields(text);
         Some(Self {

@@ -66,6 +66,22 @@ fn held_attempts_take_their_turns_and_time_out() -> Result<()> {
 }
 
 #[test]
+fn after_its_pause_a_task_goes_to_the_back() -> Result<()> {
+    let mut puppet = Harness::<Puppet>::new("ann");
+    puppet.hold_tasks(true);
+    for number in 1..=7 {
+        puppet.call(run(&format!("start - - emit {number}")))?;
+    }
+    // The first three have timed out and paused, the next three run, and the last still waits.
+    puppet.advance(SECOND * 70)?;
+    puppet.take_events();
+    puppet.hold_tasks(false);
+    puppet.advance(Duration::ZERO)?;
+    assert_eq!(puppet.take_events(), [4, 5, 6, 7, 1, 2, 3]);
+    Ok(())
+}
+
+#[test]
 fn a_held_attempt_is_cancelled_or_released() -> Result<()> {
     let mut puppet = Harness::<Puppet>::new("ann");
     puppet.hold_tasks(true);

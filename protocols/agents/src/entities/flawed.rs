@@ -63,6 +63,10 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         created_by(|| with(Bug::ExceedsConcurrency)),
     ),
     (
+        "retry-jumps-queue",
+        created_by(|| with(Bug::RetryJumpsQueue)),
+    ),
+    (
         "lease-not-awaited",
         created_by(|| with(Bug::LeaseNotAwaited)),
     ),

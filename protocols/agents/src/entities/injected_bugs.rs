@@ -29,6 +29,8 @@ pub(super) enum Bug {
     CallsBackTwice,
     /// A function has one slot more than its limit.
     ExceedsConcurrency,
+    /// After its pause, a job passes those that came later and still wait.
+    RetryJumpsQueue,
     /// A lease lapses while its holder may still run the attempt.
     LeaseNotAwaited,
     /// A cancelled post keeps its result if that was already in the mailbox.

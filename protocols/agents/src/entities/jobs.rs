@@ -3,7 +3,8 @@
 //!
 //! A job waits in a queue until fewer than the function's limit have a *slot*. A slot has a ticket,
 //! and is offered until a supervisor takes a lease on it. It is freed when its attempt ends or its
-//! lease lapses. The job then ends, or pauses and returns to its old place in the queue.
+//! lease lapses. The job then ends, or pauses and goes to the back of the queue, so that jobs which
+//! keep failing can't starve the others.
 
 use super::mailbox::MAX_KEPT_REASON;
 use super::post_record::{read_policy, write_policy};
@@ -14,6 +15,7 @@ use super::traces::{read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -46,6 +48,8 @@ pub(super) struct Job<'a> {
     postponements: u64,
     /// Why the last attempt has had no result.
     pub(super) reason: &'a str,
+    /// Its place in the queue, once it has gone to the back. Until then, that is its number.
+    place: Option<u64>,
 }
 
 impl<'a> Job<'a> {
@@ -61,6 +65,9 @@ impl<'a> Job<'a> {
         self.reply_to.write(&mut out);
         write_policy(&mut out, self.policy);
         write_lineage(&mut out, self.lineage);
+        if let Some(place) = self.place {
+            out.number(place);
+        }
         out
     }
 
@@ -79,6 +86,7 @@ impl<'a> Job<'a> {
                 reply_to: Address::read(&mut from)?,
                 policy: read_policy(&mut from)?,
                 lineage: read_lineage(&mut from)?,
+                place: from.number(),
             })
         };
         read().expect("the job was encoded here")
@@ -199,6 +207,7 @@ impl Entities {
                     crashes: 0,
                     postponements: 0,
                     reason: "",
+                    place: None,
                 };
                 self.add_job(function, &job);
             }
@@ -213,6 +222,7 @@ impl Entities {
             .put_number(&Kind::JobId.with(function, job.id), number);
         self.set_limit(function, job.policy.concurrency);
         self.queue_job(function, number);
+        self.fill_slots(function);
     }
 
     /// Returns `None` if the function has no jobs.
@@ -261,15 +271,27 @@ impl Entities {
         }
     }
 
-    /// Lets a job without a slot wait for one. This ends its pause.
-    pub(super) fn queue_job(&mut self, function: &str, number: u64) {
-        let record = Kind::Job.numbered(function, number);
-        if self.records.deadline(&record).is_some() {
-            self.records.put(&record, &self.copy_job(function, number));
+    /// Ends a job's pause.
+    pub(super) fn resume_job(&mut self, turn: &Turn<'_>, function: &str, number: u64) {
+        let encoded = self.copy_job(function, number);
+        let mut job = Job::decode(&encoded);
+        if turn.format >= Format::V4 && self.injected_bug != Some(Bug::RetryJumpsQueue) {
+            job.place = Some(self.next_number());
         }
         self.records
-            .put(&Kind::Queued.numbered(function, number), &[]);
+            .put(&Kind::Job.numbered(function, number), &job.encode());
+        self.queue_job(function, number);
         self.fill_slots(function);
+    }
+
+    /// Lets a job without a slot wait for one, at its place.
+    fn queue_job(&mut self, function: &str, number: u64) {
+        let place = self.job(function, number).expect("the job exists").place;
+        let record = Kind::Queued.numbered(function, place.unwrap_or(number));
+        match place {
+            Some(_) => self.records.put_number(&record, number),
+            None => self.records.put(&record, &[]),
+        }
     }
 
     fn fill_slots(&mut self, function: &str) {
@@ -278,10 +300,10 @@ impl Entities {
             .read(&limit_key(function), Read::small::<usize>);
         let excess = usize::from(self.injected_bug == Some(Bug::ExceedsConcurrency));
         while self.records.count(Kind::Slot.key(function)) < limit.unwrap_or(0) + excess
-            && let Some((queued, _)) = self.records.pop_first(&Kind::Queued.key(function))
+            && let Some((queued, job)) = self.records.pop_first(&Kind::Queued.key(function))
         {
             let slot = Slot {
-                job: number_of(&queued),
+                job: Read::number(&mut job.as_slice()).unwrap_or(number_of(&queued)),
                 ..Slot::default()
             };
             let ticket = self.next_number();
@@ -315,8 +337,7 @@ impl Entities {
                 .job;
             self.free_slot(function, ticket);
             self.set_ticket(function, number, None);
-            self.records
-                .put(&Kind::Queued.numbered(function, number), &[]);
+            self.queue_job(function, number);
         }
     }
 
@@ -325,11 +346,13 @@ impl Entities {
         let job = self.job(function, number).expect("the job exists");
         job.tell(turn, News::Ended(result));
         let ticket = job.ticket;
+        let place = job.place.unwrap_or(number);
         self.records.remove(&Kind::JobId.with(function, job.id));
         if let Some(ticket) = ticket {
             self.free_slot(function, ticket);
         }
-        for kind in [Kind::Job, Kind::Queued, Kind::Stuck] {
+        self.records.remove(&Kind::Queued.numbered(function, place));
+        for kind in [Kind::Job, Kind::Stuck] {
             self.records.remove(&kind.numbered(function, number));
         }
         if self.records.first(&Kind::Job.key(function)).is_none() {

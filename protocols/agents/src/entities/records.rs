@@ -49,7 +49,7 @@ pub(super) enum Kind {
     Job = b'J',
     /// The number of such a job, by its id.
     JobId = b'K',
-    /// Marks such a job that waits for a slot, by its number.
+    /// The number of such a job that waits for a slot, by its place. Empty if the two are equal.
     Queued = b'Q',
     /// The slot of such a job, by its ticket. The deadline ends its lease.
     Slot = b'S',

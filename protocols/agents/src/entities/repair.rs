@@ -37,7 +37,7 @@ impl Entities {
         self.waiting_jobs(Kind::Stuck, function, 0..=u64::MAX)
     }
 
-    pub(super) fn retry(&mut self, key: &str) -> Result<(), Failure> {
+    pub(super) fn retry(&mut self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
         if self.stuck_jobs(key).next().is_some() {
             let is_paused = |job: &u64| {
                 self.records
@@ -45,7 +45,7 @@ impl Entities {
                     .is_some()
             };
             for job in Vec::from_iter(self.stuck_jobs(key).filter(is_paused).take(MAX_BATCH)) {
-                self.queue_job(key, job);
+                self.resume_job(turn, key, job);
             }
             return Ok(());
         }

@@ -213,7 +213,7 @@ impl Entities {
             } else if Kind::Post.is_kind_of(&record) {
                 self.advance_post(turn, &record);
             } else if Kind::Job.is_kind_of(&record) {
-                self.queue_job(owner, number_of(&record));
+                self.resume_job(turn, owner, number_of(&record));
             } else if Kind::Slot.is_kind_of(&record) {
                 self.lapse(turn, &record);
             } else if Kind::Head.is_kind_of(&record) {

@@ -63,7 +63,7 @@ pub(super) struct Job {
     pub(super) id: String,
     pub(super) function: Function,
     pub(super) call: Call,
-    /// Its place in the queue, which it gets after its delay, and to which it returns after a pause.
+    /// Its place in the queue, which it gets after its delay, and anew after each pause.
     pub(super) place: Option<u64>,
     /// How often its entity had been deleted when it started the job.
     pub(super) deletions: u64,
@@ -81,6 +81,7 @@ impl Job {
     pub(super) fn back_off(&mut self, error: Error) -> Result<Duration> {
         let doubled =
             |first: Duration, count: u32| first.saturating_mul(2_u32.saturating_pow(count - 1));
+        self.place = None;
         let policy = self.function.policy;
         let kind = match error.kind() {
             ErrorKind::Refused => return Err(error),
@@ -198,7 +199,9 @@ impl Agenda {
         };
         self.wake_jobs(now);
         if entry.callback.is_some() {
-            let is_queued = entry.job().is_some_and(|job| job.place.is_some());
+            let is_queued = entry
+                .job()
+                .is_some_and(|job| job.place.is_some() || job.failures + job.retries > 0);
             let callback = Entry {
                 name: String::new(),
                 due: Some(now),
@@ -244,11 +247,14 @@ impl Agenda {
         )
     }
 
-    /// Returns whether the function of a job that is not in the agenda may run once more.
+    /// Returns whether the jobs ahead of one that is not in the agenda leave it room to run.
     pub(super) fn has_room_for(&self, job: &Job) -> bool {
-        let jobs = self.entries().filter_map(Entry::job);
-        let running = jobs.filter(|it| it.is_running && it.function.id == job.function.id);
-        (running.count() as u64) < job.function.policy.concurrency
+        let ahead = self
+            .entries()
+            .filter_map(Entry::job)
+            .filter(|other| other.function.id == job.function.id)
+            .filter(|other| other.is_running || other.place.is_some() && other.place < job.place);
+        (ahead.count() as u64) < job.function.policy.concurrency
     }
 
     /// Lets the jobs that wait for room try again.

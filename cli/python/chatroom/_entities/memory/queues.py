@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import functools
-import heapq
-import itertools
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -22,8 +21,6 @@ class Job:
     start: protocol.Start
     errand: Errand
     listener: Listener
-    # Its place in the queue, which it gets after its delay, and to which it returns after a pause.
-    number: int = 0
     attempt: int = 1
     # After an `AGAIN`.
     pause: int = protocol.MIN_BACKOFF
@@ -37,10 +34,7 @@ class Queue:
     def __init__(self, agenda: Agenda, run: Callable[[Job], tuple[str, str]]) -> None:
         self._agenda, self._run = agenda, run
         self._concurrency = 1
-        self._numbers = itertools.count(1)
-        # A heap of numbers. That of a cancelled job has no entry in `_waiting`.
-        self._order: list[int] = []
-        self._waiting: dict[int, Job] = {}
+        self._waiting: OrderedDict[Job, None] = OrderedDict()
         # Each attempt's own token tells it from a later one of its job.
         self.running: dict[Job, object] = {}
         # Whether the test ends the attempts, in place of their function.
@@ -52,7 +46,7 @@ class Queue:
 
     def remove(self, job: Job) -> None:
         job.stop_alarm()
-        self._waiting.pop(job.number, None)
+        self._waiting.pop(job, None)
         self.running.pop(job, None)
         self._admit()
 
@@ -85,16 +79,12 @@ class Queue:
             job.stop_alarm = self._agenda.after(delay, lambda: self._wait(job, 0))
         else:
             job.errand.is_queued = True
-            job.number = job.number or next(self._numbers)
-            self._waiting[job.number] = job
-            heapq.heappush(self._order, job.number)
+            self._waiting[job] = None
             self._admit()
 
     def _admit(self) -> None:
         while self._waiting and len(self.running) < self._concurrency:
-            job = self._waiting.pop(heapq.heappop(self._order), None)
-            if job is None:
-                continue
+            job, _ = self._waiting.popitem(last=False)
             token = self.running[job] = object()
             time_out = functools.partial(self.end, job, protocol.TIMEOUT, f"no result within {job.start.timeout} ms")
             job.stop_alarm = self._agenda.after(int(job.start.timeout), time_out)

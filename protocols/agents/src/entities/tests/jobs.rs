@@ -3,6 +3,7 @@
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
 use crate::harness::Alone;
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -213,6 +214,37 @@ fn a_result_that_waits_for_a_replaced_job_can_be_cancelled() {
     grid.wait(MINUTE);
     assert_eq!(callbacks(&mut grid.0).len(), 1);
     grid.assert_empty();
+}
+
+proptest::proptest! {
+    #[test]
+    fn jobs_take_turns_however_their_attempts_end(steps: Vec<u8>) {
+        let mut grid = Loop::default();
+        let mut queue = VecDeque::new();
+        for (new, step) in steps.into_iter().take(20).enumerate() {
+            let first = queue.front().copied();
+            match (first, usize::from(step % 7)) {
+                (Some(job), index @ 0..=3) => {
+                    let number = grid.offers()[0];
+                    let ticket = chatroom_entity_protocol::Ticket { epoch: 1, number };
+                    let task = grid.0.agent.job_task("task-f", "f", ticket).unwrap();
+                    assert_eq!(task.invocation.arguments, format!("[{job}]"));
+                    grid.attempt(["again|no", "failed|no", "timeout|no", "crashed|no"][index]);
+                    grid.wait(SECOND.times(10));
+                    queue.rotate_left(1);
+                }
+                (Some(_), 4) => grid.commit(&format!("cancel|{}", queue.pop_back().unwrap())),
+                _ => {
+                    grid.commit(&format!("start|{new}|0|99|9|0|1|f|[{new}]||"));
+                    queue.push_back(new);
+                }
+            }
+        }
+        for _ in queue {
+            grid.attempt("ok|1");
+        }
+        grid.assert_empty();
+    }
 }
 
 #[test]

@@ -4,9 +4,12 @@ use super::{Tolerance, posts};
 use crate::effect::{ErrandKind, Policy};
 use crate::history::{Attempt, Begun, DeadLetter, History, LEASE};
 use crate::message::Reply;
-use crate::{Checked, violated};
+use crate::{Checked, MS, violated};
 use chatroom_sim::sometimes::Sometimes;
 use std::ops::Range;
+
+/// The shortest pause after an attempt that has asked for a retry.
+const MIN_PAUSE: u64 = 100 * MS;
 
 /// A job that a committed run has started.
 pub(super) struct Job<'a> {
@@ -65,6 +68,7 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
     }
     for job in &jobs {
         job.check_attempts()?;
+        job.check_takes_turns(&jobs, counts)?;
         job.check_result()?;
         job.check_dead_letter(counts)?;
     }
@@ -143,6 +147,35 @@ impl Job<'_> {
                 } else if !attempt.has_code("again") {
                     let pause = attempt.backoff(self.policy);
                     earliest = self.tolerance.earliest(stopped_at + pause, pause);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no further attempt passes a job which came before its pause had ended.
+    ///
+    /// Faults delay and reorder offers at will. So this goes by their tickets and by the log times
+    /// at which their jobs came, which no fault changes.
+    fn check_takes_turns(&self, jobs: &[Self], counts: &mut Sometimes) -> Checked {
+        let mut paused = 0;
+        for (previous, retry) in self.attempts.iter().zip(self.attempts.iter().skip(1)) {
+            // A lease that lapses turns a request for a retry into a failure.
+            paused += if retry.offer.number > previous.offer.number {
+                previous.backoff(self.policy)
+            } else {
+                MIN_PAUSE
+            };
+            let firsts = jobs
+                .iter()
+                .filter_map(|job| self.history.attempts_of(job.begun).next());
+            for first in firsts.filter(|first| first.task.time < retry.task.time + paused) {
+                if retry.offer.precedes(&first.offer) {
+                    let text = format!("{retry} passed {first}, which had waited for longer");
+                    return violated("fairness", text);
+                }
+                if previous.offer.precedes(&first.offer) {
+                    counts.hit("ran a job between the attempts of another");
                 }
             }
         }
