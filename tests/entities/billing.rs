@@ -1,7 +1,7 @@
 //! The versions of a billing application, for test_verdicts.py.
 
-use chatroom_entity::{App, Context, Entity, Error, LazyMap, Reply, Result};
-use chatroom_entity::{Task, TaskContext, reply};
+use chatroom_entity::{App, Context, Entity, Error, LazyMap, Reply, Result, Value};
+use chatroom_entity::{Task, TaskContext, json, reply};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -10,7 +10,8 @@ use std::time::Duration;
 pub(crate) fn serve(name: &str) {
     match name {
         "billing" => run::<Line, false>(),
-        "billing-renamed" => run::<Renamed, false>(),
+        "billing-renamed" => run::<Renamed<1>, false>(),
+        "billing-upgraded" => run::<Renamed<2>, false>(),
         "billing-aliased" => run::<Aliased, false>(),
         "billing-broken" => run::<Line, true>(),
         _ => {}
@@ -21,11 +22,17 @@ fn run<L: Item, const IS_BROKEN: bool>() {
     App::new()
         .entity::<Account<L, IS_BROKEN>>()
         .task::<Mail<IS_BROKEN>>()
+        .invariant("upgraded", |_, account: &Account<L, IS_BROKEN>| {
+            for line in account.lines.iter().filter(|_| L::VERSION > 1) {
+                assert_eq!(json!(line.unwrap().1), json!(L::FEE));
+            }
+        })
         .run()
 }
 
 trait Item: Default + Serialize + DeserializeOwned + 'static {
     const FEE: Self;
+    const VERSION: u32 = 1;
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -38,12 +45,13 @@ impl Item for Line {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Renamed {
+struct Renamed<const VERSION: u32> {
     #[serde(default)]
     amount: u32,
 }
 
-impl Item for Renamed {
+impl<const VERSION: u32> Item for Renamed<VERSION> {
+    const VERSION: u32 = VERSION;
     const FEE: Self = Self { amount: 900 };
 }
 
@@ -72,6 +80,7 @@ enum Call {
 
 impl<L: Item, const IS_BROKEN: bool> Entity for Account<L, IS_BROKEN> {
     const NAME: &'static str = "Account";
+    const ITEM_VERSIONS: &'static [(&'static str, u32)] = &[("lines", L::VERSION)];
     type Call = Call;
 
     fn handle(&mut self, ctx: &mut Context<Self>, Call::Subscribe: Call) -> Result<Reply> {
@@ -80,6 +89,11 @@ impl<L: Item, const IS_BROKEN: bool> Entity for Account<L, IS_BROKEN> {
         ctx.start(Mail::<IS_BROKEN> {})
             .delay(Duration::from_secs(3600));
         reply(())
+    }
+
+    fn upgrade_item(_: &str, line: &mut Value, _: u32) -> Result<()> {
+        *line = json!({"amount": line["cents"]});
+        Ok(())
     }
 }
 

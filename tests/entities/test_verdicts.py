@@ -225,7 +225,7 @@ class Rust(Rehearsals):
     def setUpClass(cls):
         cls.programs = Path(tempfile.mkdtemp(prefix="chatroom-"))
         cls.addClassCleanup(shutil.rmtree, cls.programs)
-        for name in ("billing", "billing-renamed", "billing-aliased", "billing-broken"):
+        for name in ("billing", "billing-renamed", "billing-aliased", "billing-upgraded", "billing-broken"):
             shutil.copy(ROOT / "target/debug/examples/studio", cls.programs / name)
         cls.back_up(cls.programs / "billing")
 
@@ -236,11 +236,11 @@ class Rust(Rehearsals):
     def test_harmful_edits_fail(self):
         for options in (OLD, FROM):
             with self.subTest(options):
-                self.assertRegex(self.rehearse("billing-renamed", options, 1), "warning: .*lines has data in cents")
+                self.assertRegex(self.rehearse("billing-renamed", options, 1), "warning: .*in cents.*upgrade_item")
                 self.assertRegex(self.rehearse("billing-broken", options, 1), "violates no-exception: .*template")
 
     def test_harmless_edits_pass(self):
-        for name in ("billing", "billing-aliased"):
+        for name in ("billing", "billing-aliased", "billing-upgraded"):
             with self.subTest(name):
                 self.rehearse(name, BOTH, 0)
 

@@ -197,6 +197,22 @@ pub(crate) fn check_declaration<E: Entity>() {
         panic!("{name}::QUERIES has {query:?}: expected a name without spaces");
     }
     check_indexes::<E>();
+    check_item_versions::<E>();
+}
+
+#[track_caller]
+fn check_item_versions<E: Entity>() {
+    if E::ITEM_VERSIONS.is_empty() {
+        return;
+    }
+    let (_, mut maps) = state::split(&E::default()).expect("it has been written before");
+    for &(map, version) in E::ITEM_VERSIONS {
+        assert!(
+            maps.remove(map).is_some() && version > 0,
+            "{}::ITEM_VERSIONS has ({map:?}, {version}): expected a `LazyMap` field, once, with a version of at least 1",
+            E::NAME
+        );
+    }
 }
 
 #[track_caller]

@@ -1,6 +1,7 @@
 //! Converts between an entity's enum of calls and a handler's name with JSON arguments.
 
 use crate::guard::Guard;
+use crate::json::loss::{self, Kind};
 use crate::json::{Json, Object, to_json};
 use crate::{Entity, Error, ErrorKind, Result, Value, names};
 use chatroom_entity_protocol::Invocation;
@@ -35,30 +36,36 @@ impl Call {
 
     /// Encodes a call, and checks that none of its arguments turns into another value.
     pub(crate) fn encode<E: Entity>(call: &E::Call, guard: Guard<'_>) -> Result<Self> {
-        let call = Self::of::<E>(call)?;
-        if !call.arguments.may_lose() {
-            return Ok(call);
-        }
-        let read_back = call.decode::<E>().and_then(|call| Self::of::<E>(&call));
-        let read_back = read_back.as_ref().map(|call| &call.arguments);
-        if let Some(loss) = call.arguments.loss(read_back.ok()) {
-            guard.check_loss(
-                format_args!("can't call {}.{}", E::NAME, call.handler),
-                &loss,
-            )?;
-        }
+        Self::encode_with::<E>(call, guard, Json::plain)
+    }
+
+    /// Like [`Call::encode`], with a choice of what replaces [`Json::plain`].
+    pub(crate) fn encode_with<E: Entity>(
+        call: &E::Call,
+        guard: Guard<'_>,
+        plain: fn(Json) -> Json,
+    ) -> Result<Self> {
+        let mut call = Self::typed::<E>(call)?;
+        let read_back = call.decode::<E>().and_then(|call| Self::typed::<E>(&call));
+        let mut losses = loss::of_arguments(&call.arguments, read_back.map(|call| call.arguments));
+        // The receiver decides that, since it may have other code.
+        losses.retain(|loss| !matches!(loss.kind, Kind::Unreadable(_)));
+        let handler = format!("{}.{}", E::NAME, call.handler);
+        guard.check_losses(&handler, format_args!("can't call {handler}"), &losses)?;
+        call.arguments = plain(call.arguments);
         Ok(call)
     }
 
-    fn of<E: Entity>(call: &E::Call) -> Result<Self> {
-        let mut json = Json::of("the call", call)?;
+    fn typed<E: Entity>(call: &E::Call) -> Result<Self> {
+        let json = Json::typed("the call", call)?.into_content();
         let variant = if let Json::Scalar(Value::String(handler)) = &json {
             Some((handler.clone(), Json::Object(Object::new())))
-        } else if let Json::Object(variants) = &mut json
+        } else if let Json::Object(variants) = &json
             && variants.len() == 1
-            && variants[0].as_object().is_some()
+            && let Some((handler, arguments)) = variants.first()
+            && let arguments @ Json::Object(_) = arguments.clone().into_content()
         {
-            variants.pop()
+            Some((handler.clone(), arguments))
         } else {
             None
         };
@@ -97,7 +104,7 @@ impl Call {
         }
         let call = self.decode::<E>()?;
         // The client may have named an internal handler by a `serde(alias)`.
-        if !E::INTERNAL.is_empty() && Self::of::<E>(&call)?.is_internal::<E>() {
+        if !E::INTERNAL.is_empty() && Self::typed::<E>(&call)?.is_internal::<E>() {
             return Err(self.not_found::<E>());
         }
         Ok(call)

@@ -8,6 +8,7 @@ pub use search::Search;
 
 use crate::call::Call;
 use crate::guard::Guard;
+use crate::json::Json;
 use crate::reader::{Reader, Source};
 use crate::{Entity, state};
 use chatroom_client::entities as untyped;
@@ -235,7 +236,9 @@ fn encode<E: Entity>(call: &E::Call) -> Result<Call, Error> {
     let guard = Guard::Client {
         entity_type: E::NAME,
     };
-    Call::encode::<E>(call, guard).map_err(|error| Error::new(Code::Invalid, error.reason()))
+    // A server must recognize the retry of a call that an older client has made.
+    Call::encode_with::<E>(call, guard, Json::widened)
+        .map_err(|error| Error::new(Code::Invalid, error.reason()))
 }
 
 fn parse_reply<T: DeserializeOwned>(reply: &str) -> Result<T, Error> {

@@ -5,6 +5,7 @@ use crate::deletion::Rerun;
 use crate::effect::{self, Due, Effects};
 use crate::guard::Guard;
 use crate::job::{self, Function};
+use crate::json::loss::{self, Kind};
 use crate::json::{Json, NULL};
 use crate::reader::Reader;
 use crate::state::{Changes, Original};
@@ -316,34 +317,36 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     fn output(&self, what: &'static str, value: impl Serialize) -> Result<Json> {
-        let output = Json::of(what, value)?;
-        self.check_output(what, &output)?;
-        Ok(output)
+        self.checked_output(what, Json::typed(what, value)?)
     }
 
     /// The reader of a reply or an event is unknown, and may well expect `null` for a NaN.
-    fn check_output(&self, what: &'static str, output: &Json) -> Result<()> {
-        let Some(loss) = output.loss(None) else {
-            return Ok(());
-        };
-        self.guard()
-            .doubt(what, format_args!("{what} has no JSON form: {loss}"))
+    fn checked_output(&self, what: &'static str, output: Json) -> Result<Json> {
+        for loss in loss::of_output(&output) {
+            if loss.kind == Kind::Changed {
+                self.guard().check_losses(E::NAME, what, &[loss])?;
+            } else {
+                self.guard()
+                    .doubt(what, format_args!("{what} has no JSON form: {loss}"))?;
+            }
+        }
+        Ok(output.plain())
     }
 
     /// Returns the reply of a query as its only effect, or fails if it has done more.
     pub(crate) fn finish_query(
         self,
-        reply: &Reply,
+        reply: Reply,
         original: &Original,
         entity: &E,
     ) -> Result<Effects> {
-        self.check_output("the reply", &reply.0)?;
+        let reply = self.checked_output("the reply", reply.0)?;
         let done = if !self.effects.is_empty() || self.deferred || self.deletions > 0 {
             "has an effect".to_owned()
         } else if let Some(field) = original.changed_field(entity)? {
             format!("has changed `{field}`")
         } else {
-            return Effects::of_value(&reply.0);
+            return Effects::of_value(&reply);
         };
         Err(Error::failed(format!(
             "the query {}.{} {done}: expected it only to read",
@@ -353,11 +356,11 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Returns all effects of a successful handler.
-    pub(crate) fn finish(self, reply: &Reply, original: Original, entity: &E) -> Result<Effects> {
-        self.check_output("the reply", &reply.0)?;
+    pub(crate) fn finish(self, reply: Reply, original: Original, entity: &E) -> Result<Effects> {
+        let reply = self.checked_output("the reply", reply.0)?;
         let ending = if !self.deferred {
-            effect::ending(&reply.0)
-        } else if reply.0 == NULL || reply.0 == Json::SomeNull {
+            effect::ending(&reply)
+        } else if reply == NULL || reply == Json::SomeNull {
             Ok(Effect::Defer.to_string())
         } else {
             return Err(Error::failed(

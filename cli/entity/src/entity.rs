@@ -35,6 +35,11 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// code would misread the state. Calls wait while only older code is running.
     const VERSION: u32 = 1;
 
+    /// The version of the items of each [`LazyMap`](crate::LazyMap) whose version is above 1, under
+    /// its serialized name. Raise it and implement [`Entity::upgrade_item`] when older code would
+    /// misread an item. A call of older code waits if it reads such an item.
+    const ITEM_VERSIONS: &'static [(&'static str, u32)] = &[];
+
     /// An enum in serde's default representation. Each variant is a *handler*, and its named
     /// fields are the handler's arguments.
     type Call: Serialize + DeserializeOwned;
@@ -58,6 +63,16 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
         let _ = (state, version);
         Ok(())
     }
+
+    /// Converts an item of `map` from `version` to `version + 1`. It runs whenever a call reads an
+    /// older item, until one inserts it again. By default it changes nothing.
+    ///
+    /// # Errors
+    /// After an error or a panic, the call is retried until corrected code is deployed.
+    fn upgrade_item(map: &str, item: &mut Value, version: u32) -> Result<()> {
+        let _ = (map, item, version);
+        Ok(())
+    }
 }
 
 /// The value that a handler returns to its caller. [`reply`] makes one.
@@ -70,5 +85,5 @@ pub struct Reply(pub(crate) Json);
 /// # Errors
 /// Fails if `value` has no JSON form, such as a map with tuples as keys.
 pub fn reply(value: impl Serialize) -> Result<Reply> {
-    Json::of("the reply", value).map(Reply)
+    Json::typed("the reply", value).map(Reply)
 }

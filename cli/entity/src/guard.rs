@@ -1,6 +1,6 @@
 //! Reports what is probably a mistake, but also occurs in correct programs.
 
-use crate::json::Loss;
+use crate::json::loss::{Kind, Loss};
 use crate::{Error, Result};
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -43,14 +43,28 @@ impl Guard<'_> {
         Ok(())
     }
 
-    /// Judges a part of a state or an argument that is read back as another value. A program need
-    /// not tell `Some(None)` from `None`, but a number that disappears is wrong.
-    pub(crate) fn check_loss(self, what: impl Display, loss: &Loss) -> Result<()> {
-        let problem = format_args!("{what}: {loss}");
-        if loss.is_number {
-            return Err(Error::failed(problem));
+    /// Judges the parts of a value that are not read back. A program need not tell `Some(None)`
+    /// from `None`, and may normalize what it reads: of that, each `owner` is only warned once.
+    pub(crate) fn check_losses(
+        self,
+        owner: &str,
+        what: impl Display,
+        losses: &[Loss],
+    ) -> Result<()> {
+        for loss in losses {
+            let problem = format_args!("{what}: {loss}");
+            match loss.kind {
+                Kind::Changed => warn_once(owner, "values", format_args!("{owner}: {loss}")),
+                Kind::SomeNull => self.doubt("Some", problem)?,
+                Kind::NotFinite(_)
+                | Kind::Unreadable(_)
+                | Kind::Shadowed
+                | Kind::OtherType { .. }
+                | Kind::Omitted
+                | Kind::Drifts => return Err(Error::failed(problem)),
+            }
         }
-        self.doubt("Some", problem)
+        Ok(())
     }
 }
 

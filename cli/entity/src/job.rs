@@ -1,7 +1,8 @@
 //! Outside work that runs beside its entity. Applications call it a task, and the protocol a job.
 
 use crate::call::Call;
-use crate::json::{Json, NULL, Object, to_json};
+use crate::guard::Guard;
+use crate::json::{Json, NULL, Object, loss, to_json};
 use crate::testing::mocks::Mocks;
 use crate::{Error, ErrorKind, Result, Service, effect};
 use chatroom_entity_protocol as protocol;
@@ -191,8 +192,14 @@ impl Function {
 /// Encodes a task's arguments, and checks that they can be read back.
 pub(crate) fn encode<T: Task>(task: &T) -> Result<Call> {
     let what = format!("the task {}", T::NAME);
-    let mut arguments = Json::of(&what, task)?;
-    arguments.check_readable::<T>(&what)?;
+    let typed = Json::typed(&what, task)?;
+    let losses = loss::of_arguments(&typed, loss::round_trip::<T>(&typed));
+    Guard::Test.check_losses(
+        &what,
+        format_args!("{what} could not be read back"),
+        &losses,
+    )?;
+    let mut arguments = typed.plain();
     if arguments == NULL {
         arguments = Json::Object(Object::new());
     }

@@ -1,10 +1,12 @@
-//! JSON that keeps what [`Value`] loses: the order of a map, and why something is written as `null`.
+//! JSON that keeps what [`Value`] loses: the order of a map, and what [`loss`] needs to know.
 //!
 //! serde_json's feature `preserve_order` would keep the order too, but it would also change every
 //! other `Value` in the user's program.
 
+pub(crate) mod loss;
 mod serializer;
 
+use crate::guard::Guard;
 use crate::{Error, Result, Value};
 use indexmap::IndexMap;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess};
@@ -35,27 +37,64 @@ pub(crate) enum Json {
     SomeNull,
     /// The place of the n-th `LazyMap` in a state, until that is taken out.
     Map(usize),
+    /// Only from [`Json::typed`]: a finite `f32`.
+    F32(f32),
+    /// Only from [`Json::typed`]: a struct, which is written as its content.
+    Struct(Box<Struct>),
+    /// Only from [`Json::typed`]: different values of one name, of which the last is written.
+    Twice(Box<[Json; 2]>),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Struct {
+    shape: Shape,
+    content: Json,
+}
+
+/// Tells one struct from another. The variants of an untagged enum differ only in their fields.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Shape {
+    name: &'static str,
+    /// With those that are skipped. A newtype has none.
+    fields: Vec<&'static str>,
 }
 
 /// Encodes a value whose reader's type is unknown.
 pub(crate) fn to_json(what: &str, value: impl Serialize) -> Result<Json> {
-    let json = Json::of(what, value)?;
-    match json.loss(None) {
-        Some(loss) => Err(Error::failed(format!("{what} has no JSON form: {loss}"))),
-        None => Ok(json),
+    let json = Json::typed(what, value)?;
+    let losses = loss::of_output(&json);
+    Guard::Test.check_losses("a value", format_args!("{what} has no JSON form"), &losses)?;
+    Ok(json.plain())
+}
+
+/// Returns the number that people mean by an `f32`: 19.99, and not 19.989999771118164.
+fn shortest(float: f32) -> f64 {
+    let short = float.to_string().parse().ok();
+    // A reader may round twice, and arrive at a neighbour.
+    let short = short.filter(|short: &f64| *short as f32 == float);
+    short.unwrap_or(float.into())
+}
+
+/// Returns whether `stored` is `known`, also if an `f32` in it was stored with all its digits.
+pub(crate) fn is_spelling_of(stored: &Value, known: &Value) -> bool {
+    match (stored, known) {
+        (Value::Array(stored), Value::Array(known)) => {
+            let mut pairs = stored.iter().zip(known);
+            stored.len() == known.len() && pairs.all(|(left, right)| is_spelling_of(left, right))
+        }
+        (Value::Object(stored), Value::Object(known)) => {
+            let is_known = |(name, left)| {
+                known
+                    .get::<String>(name)
+                    .is_some_and(|right| is_spelling_of(left, right))
+            };
+            stored.len() == known.len() && stored.iter().all(is_known)
+        }
+        _ if stored.is_f64() && stored != known => {
+            stored.as_f64() == known.as_f64().map(|float| f64::from(float as f32))
+        }
+        _ => stored == known,
     }
-}
-
-/// Like [`Json::loss`], for an object.
-pub(crate) fn loss(fields: &Object, read_back: Option<&Object>) -> Option<Loss> {
-    gravest(fields.iter().filter_map(|(name, field)| {
-        let back = read_back.map(|fields| fields.get(name).unwrap_or(&NULL));
-        Some(field.loss(back)?.within(name))
-    }))
-}
-
-fn gravest(losses: impl Iterator<Item = Loss>) -> Option<Loss> {
-    losses.min_by_key(|loss| !loss.is_number)
 }
 
 /// Returns whether two objects are equal, and have the same order at every level.
@@ -65,8 +104,13 @@ pub(crate) fn are_identical(left: &Object, right: &Object) -> bool {
 }
 
 impl Json {
-    /// Encodes a value, which [`Json::loss`] has yet to check.
+    /// Encodes a value without any check.
     pub(crate) fn of(what: &str, value: impl Serialize) -> Result<Self> {
+        Self::typed(what, value).map(Self::plain)
+    }
+
+    /// Encodes a value for [`loss`] to check.
+    pub(crate) fn typed(what: &str, value: impl Serialize) -> Result<Self> {
         value
             .serialize(serializer::Serializer)
             .map_err(|error| Error::failed(format!("{what} has no JSON form: {error}")))
@@ -86,18 +130,36 @@ impl Json {
         })
     }
 
-    /// Fails unless a `T` is read from this, and no part turns into another value.
-    pub(crate) fn check_readable<T: Serialize + DeserializeOwned>(&self, what: &str) -> Result<()> {
-        let read_back = self.read::<T>(|_| {}).map_err(Error::failed);
-        let read_back = read_back.and_then(|value| Self::of(what, value));
-        let problem = match (self.loss(read_back.as_ref().ok()), read_back) {
-            (Some(loss), _) => loss.to_string(),
-            (None, Err(error)) => error.reason().to_owned(),
-            (None, Ok(_)) => return Ok(()),
-        };
-        Err(Error::failed(format!(
-            "{what} could not be read back: {problem}"
-        )))
+    /// Removes what only [`Json::typed`] has.
+    pub(crate) fn plain(self) -> Self {
+        self.plain_with(shortest)
+    }
+
+    /// Like [`Json::plain`], with all digits of each `f32`, as versions up to 0.1.1 wrote them.
+    #[cfg(feature = "client")]
+    pub(crate) fn widened(self) -> Self {
+        self.plain_with(f64::from)
+    }
+
+    fn plain_with(mut self, widen: fn(f32) -> f64) -> Self {
+        let plain = |json: &mut Self| mem::replace(json, NULL.clone()).plain_with(widen);
+        match &mut self {
+            Self::F32(float) => return Self::Scalar(widen(*float).into()),
+            Self::Struct(typed) => return plain(&mut typed.content),
+            Self::Twice(values) => return plain(&mut values[1]),
+            Self::Array(elements) => elements.iter_mut().for_each(|json| *json = plain(json)),
+            Self::Object(fields) => fields.values_mut().for_each(|json| *json = plain(json)),
+            Self::Scalar(_) | Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => {}
+        }
+        self
+    }
+
+    /// Removes the outermost structs, and leaves their content typed.
+    pub(crate) fn into_content(mut self) -> Self {
+        while let Self::Struct(typed) = self {
+            self = typed.content;
+        }
+        self
     }
 
     /// Turns each float without a fraction into an integer, unless parsing may have rounded it.
@@ -113,7 +175,12 @@ impl Json {
                     *value = (float as i64).into();
                 }
             }
-            Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => {}
+            Self::NotFinite(_)
+            | Self::SomeNull
+            | Self::Map(_)
+            | Self::F32(_)
+            | Self::Struct(_)
+            | Self::Twice(_) => {}
         }
         self
     }
@@ -146,43 +213,6 @@ impl Json {
     pub(crate) fn children(&self) -> impl Iterator<Item = &Self> {
         let values = self.as_object().into_iter().flat_map(Object::values);
         self.as_array().iter().chain(values)
-    }
-
-    /// Returns whether some part that is not null is written as `null`.
-    pub(crate) fn may_lose(&self) -> bool {
-        self.loss(Some(&NULL)).is_some()
-    }
-
-    /// Describes a part that `null` misrepresents, a number first. `read_back` is what the reader
-    /// makes of this JSON, if that is known: a type may have its own rule for `null`.
-    pub(crate) fn loss(&self, read_back: Option<&Self>) -> Option<Loss> {
-        let problem = match self {
-            Self::NotFinite(float) if read_back != Some(self) => {
-                format!("expected a finite number, got {float}")
-            }
-            Self::SomeNull if read_back.is_some_and(|json| json != self) => {
-                "expected a `Some` whose content is not null, since it becomes `None`".to_owned()
-            }
-            Self::Scalar(_) | Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => return None,
-            Self::Array(elements) => {
-                return gravest(elements.iter().enumerate().filter_map(|(index, element)| {
-                    let back = read_back.map(|json| json.as_array().get(index).unwrap_or(&NULL));
-                    Some(element.loss(back)?.within(index))
-                }));
-            }
-            Self::Object(fields) => {
-                let empty = Object::new();
-                return loss(
-                    fields,
-                    read_back.map(|json| json.as_object().unwrap_or(&empty)),
-                );
-            }
-        };
-        Some(Loss {
-            path: Vec::new(),
-            problem,
-            is_number: matches!(self, Self::NotFinite(_)),
-        })
     }
 
     fn is_identical(&self, other: &Self) -> bool {
@@ -236,26 +266,13 @@ impl Json {
     }
 }
 
-/// A part of a value that its JSON does not represent.
-pub(crate) struct Loss {
-    path: Vec<String>,
-    problem: String,
-    pub(crate) is_number: bool,
-}
-
-impl Loss {
-    fn within(mut self, step: impl ToString) -> Self {
-        self.path.insert(0, step.to_string());
-        self
-    }
-}
-
-impl fmt::Display for Loss {
+impl fmt::Display for Shape {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.path.is_empty() {
-            write!(formatter, "{}: ", self.path.join("."))?;
+        formatter.write_str(self.name)?;
+        if !self.fields.is_empty() {
+            write!(formatter, " {{ {} }}", self.fields.join(", "))?;
         }
-        formatter.write_str(&self.problem)
+        Ok(())
     }
 }
 
@@ -272,6 +289,9 @@ impl Serialize for Json {
             Self::Array(elements) => serializer.collect_seq(elements),
             Self::Object(fields) => serializer.collect_map(fields),
             Self::NotFinite(_) | Self::SomeNull | Self::Map(_) => serializer.serialize_unit(),
+            Self::F32(float) => serializer.serialize_f64(shortest(*float)),
+            Self::Struct(typed) => typed.content.serialize(serializer),
+            Self::Twice(values) => values[1].serialize(serializer),
         }
     }
 }

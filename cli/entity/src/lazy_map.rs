@@ -3,14 +3,17 @@
 pub(crate) mod field;
 pub(crate) mod items;
 mod range;
+pub(crate) mod versions;
 
-use crate::json::Json;
+use crate::guard::Guard;
+use crate::json::{Json, loss};
 use crate::testing::renames;
 use crate::{Error, Result, effect};
 use items::Items;
 use range::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
@@ -19,7 +22,8 @@ use std::ops::RangeBounds;
 /// the items that it asks for, sees its own changes, and commits them with its other effects.
 ///
 /// It must be a field of the entity itself, and its items are stored under that field's name. A
-/// key has 1 to 256 bytes without control characters. Keys are in the order of [`str`].
+/// key has 1 to 256 bytes without control characters. Keys are in the order of [`str`]. To
+/// change the type of its values, see [`Entity::ITEM_VERSIONS`](crate::Entity::ITEM_VERSIONS).
 ///
 /// A method that reads fails with [`Error::retry`] if the server does not answer, or if an item is
 /// not a `V`. Pass that on with `?`. Serializing the map, as in a reply, reads all of it.
@@ -44,9 +48,11 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
         self.note_use();
         let key = effect::name("the item's key", key)?;
         let what = format!("the item {key:?}");
-        let json = Json::of(&what, &value)?;
-        json.check_readable::<V>(&what)?;
-        let text = effect::payload(&what, &json)?;
+        let json = Json::typed(&what, &value)?;
+        let losses = loss::of_stored(&json, loss::round_trip::<V>);
+        let problem = format_args!("{what} could not be read back");
+        Guard::Test.check_losses(type_name::<V>(), problem, &losses)?;
+        let text = effect::payload(&what, &json.plain())?;
         self.items.changes.insert(key.to_owned(), Some(text));
         Ok(())
     }
@@ -93,8 +99,8 @@ impl<V: Serialize + DeserializeOwned> LazyMap<V> {
     }
 
     fn note_use(&self) {
-        if let Some(field) = self.items.field() {
-            renames::note_map::<V>(field);
+        if let Some(stored) = &self.items.stored {
+            renames::note_map::<V>(&stored.field, stored.versions);
         }
     }
 }

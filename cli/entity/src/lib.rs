@@ -73,6 +73,7 @@ mod sent;
 mod state;
 mod task;
 pub mod testing;
+mod upgrade;
 mod worker;
 
 pub use app::App;

@@ -52,3 +52,11 @@ pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {
         }
     })
 }
+
+/// Like [`catch`], for code whose panic counts as its error.
+pub(crate) fn as_error<T>(run: impl FnOnce() -> crate::Result<T>) -> crate::Result<T> {
+    catch(run).unwrap_or_else(|panic| {
+        let reason = format!("panic{}: {}", panic.location, panic.message);
+        Err(crate::Error::failed(reason))
+    })
+}

@@ -49,6 +49,12 @@ impl Reader {
         Err(failure.insert(error).clone())
     }
 
+    /// Counts a read as failed, because this code can't use its answer.
+    pub(crate) fn fail(&self, error: &Error) {
+        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        failure.get_or_insert_with(|| error.clone());
+    }
+
     /// Fails if a read has. The run must not commit then, even if its handler ignored the error.
     pub(crate) fn check(&self) -> Result<()> {
         let failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);

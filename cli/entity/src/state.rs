@@ -4,11 +4,14 @@
 //! Such fields are copied into the new state.
 
 use crate::guard::Guard;
+use crate::json::loss::{self, Kind};
 use crate::json::{self, Json, Object};
 use crate::lazy_map::field::{self, Maps};
+use crate::lazy_map::versions::Versions;
 use crate::reader::Reader;
-use crate::{Entity, Error, Map, Result, Value, aliases, defaults, names};
+use crate::{Entity, Error, Result, Value, aliases, defaults, names, upgrade};
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::Arc;
 
 const VERSION: &str = "$version";
@@ -19,6 +22,8 @@ pub(crate) struct Original {
     stored: Object,
     /// The part of `stored` that this code knows, with defaults.
     known: Object,
+    /// The same as [`Json::typed`] has it, which shows the changes that JSON would lose.
+    typed: Object,
     maps: Maps,
     is_new: bool,
     /// Whether it had an older version, or an object in the place of a map.
@@ -46,13 +51,14 @@ pub(crate) fn load<E: Entity>(text: &str, reader: Option<&Arc<Reader>>) -> Resul
         let upgraded = upgrade::<E>(&mut stored)?;
         (read(&stored, reader)?, stored, upgraded)
     };
-    let (known, maps) = split(&entity)?;
+    let (typed, maps) = split_typed(&entity)?;
     for name in maps.keys() {
         upgraded |= stored.shift_remove(name).is_some();
     }
     let original = Original {
         stored,
-        known,
+        known: plain(typed.clone()),
+        typed,
         maps,
         is_new: text.is_empty(),
         upgraded,
@@ -77,7 +83,8 @@ impl Original {
     }
 
     pub(crate) fn save<E: Entity>(self, entity: &E, guard: Guard<'_>) -> Result<Changes> {
-        let (new, maps) = split(entity)?;
+        let (typed, maps) = split_typed(entity)?;
+        let mut new = plain(typed.clone());
         if !maps.keys().eq(self.maps.keys()) {
             return Err(Error::failed(
                 "a `LazyMap` has come or gone: expected it in every state, and not in an `Option`",
@@ -86,6 +93,7 @@ impl Original {
         // Only a key with a state is listed, and has its maps read.
         let has_first_items = self.is_new && maps != self.maps;
         let is_same = json::are_identical(&new, &self.known)
+            && typed == self.typed
             && !self.upgraded
             && !has_first_items
             && self.is_repeatable::<E>()?;
@@ -94,17 +102,58 @@ impl Original {
             return Ok(changes);
         }
         for (name, items) in &maps {
-            changes.maps.extend(items.effects(name, self.is_new)?);
+            changes
+                .maps
+                .extend(items.effects(name, Versions::of::<E>(), self.is_new)?);
         }
         if !is_same {
-            changes.state = Some(self.merge::<E>(new, guard)?);
+            self.check::<E>(typed, &mut new, guard)?;
+            changes.state = Some(self.merge::<E>(new));
         }
         Ok(changes)
     }
 
+    /// Fails the call that makes a state unreadable, which would otherwise block all later calls,
+    /// or that leaves a state which they would read as another one.
+    fn check<E: Entity>(&self, typed: Object, new: &mut Object, guard: Guard<'_>) -> Result<()> {
+        const UNREADABLE: &str = "the new state could not be read back";
+        // Reading takes this field away, so only a constant that repeats the version survives.
+        if let Some(value) = new.get(VERSION)
+            && (value.to_value() != E::VERSION || self.known.get(VERSION) != Some(value))
+        {
+            return Err(Error::failed(format!(
+                "{UNREADABLE}: {VERSION}: expected another name, since this one holds its version"
+            )));
+        }
+        let mut losses = loss::of_stored(&Json::Object(typed), |json| {
+            let state = json.as_object().expect("a state is an object");
+            round_trip::<E>(state).map_err(|error| with_flattened_field::<E>(error, state))
+        });
+        let mut fields = losses.iter().filter_map(|loss| loss.field());
+        if let Some(name) = fields.find(|name| !new.contains_key(*name)) {
+            return Err(Error::failed(format!(
+                "the new state leaves out `{name}`, which would be read back as its default"
+            )));
+        }
+        // A field that this call has not changed stops drifting if it stays as it is stored.
+        let mut kept = Object::new();
+        losses.retain(|loss| {
+            if loss.kind == Kind::Drifts
+                && let Some(name) = loss.field()
+                && new.get(name) == self.known.get(name)
+                && let Some(stored) = self.stored.get(name)
+            {
+                kept.entry(name.clone()).or_insert_with(|| stored.clone());
+                return false;
+            }
+            true
+        });
+        new.extend(kept);
+        guard.check_losses(E::NAME, UNREADABLE, &losses)
+    }
+
     /// Adds the unknown fields to a new state.
-    fn merge<E: Entity>(mut self, mut new: Object, guard: Guard<'_>) -> Result<Json> {
-        check_readable::<E>(&new, guard)?;
+    fn merge<E: Entity>(mut self, mut new: Object) -> Json {
         // A field's alias looks unknown, but can't be stored beside the field's current name.
         let fields = names::of::<E>().fields;
         self.stored
@@ -115,12 +164,11 @@ impl Original {
             }
             let mut merged = new.clone();
             keep_field(name, stored, &self.known, &mut merged);
-            // The aliases of nested structs can only be found by trying.
-            if read::<E>(&merged, None).is_ok() {
+            if merged != new && are_read_alike::<E>(&new, &merged) {
                 new = merged;
             }
         }
-        Ok(with_version::<E>(new))
+        with_version::<E>(new)
     }
 
     /// Returns whether reading the state again gives the same value. It does not if a missing
@@ -164,6 +212,18 @@ fn with_put_items(mut object: Object, maps: &Maps) -> Object {
 }
 
 pub(crate) fn split<E: Entity>(entity: &E) -> Result<(Object, Maps)> {
+    let (typed, maps) = split_typed(entity)?;
+    Ok((plain(typed), maps))
+}
+
+fn plain(mut typed: Object) -> Object {
+    for field in typed.values_mut() {
+        *field = mem::replace(field, json::NULL.clone()).plain();
+    }
+    typed
+}
+
+fn split_typed<E: Entity>(entity: &E) -> Result<(Object, Maps)> {
     let (Json::Object(object), maps) = field::split(entity)? else {
         let name = E::NAME;
         return Err(Error::failed(format!(
@@ -175,38 +235,24 @@ pub(crate) fn split<E: Entity>(entity: &E) -> Result<(Object, Maps)> {
 
 /// Brings a state to the current version, and returns whether it was older.
 fn upgrade<E: Entity>(state: &mut Object) -> Result<bool> {
-    let stored = state
-        .shift_remove(VERSION)
-        .map_or(Value::from(1), |json| json.to_value());
-    let version = stored
-        .as_u64()
-        .and_then(|version| u32::try_from(version).ok())
-        .filter(|version| (1..=E::VERSION).contains(version))
-        .ok_or_else(|| {
-            Error::failed(format!(
-                "it has version {stored}, and this code has version {}",
-                E::VERSION
-            ))
-        })?;
-    if version == E::VERSION {
-        return Ok(false);
+    let stored = state.shift_remove(VERSION);
+    let stored = stored.unwrap_or(Json::Scalar(1.into()));
+    let step = |state: &mut Value, version| {
+        E::upgrade(state.as_object_mut().expect("it stays an object"), version)
+    };
+    let mut json = Json::Object(mem::take(state));
+    let was_older = upgrade::run(&mut json, &stored, E::VERSION, step)?;
+    if let Json::Object(upgraded) = json {
+        *state = upgraded;
     }
-    let mut edited = Map::from_iter(
-        state
-            .iter()
-            .map(|(name, json)| (name.clone(), json.to_value())),
-    );
-    (version..E::VERSION).try_for_each(|version| E::upgrade(&mut edited, version))?;
-    let original = Json::Object(std::mem::take(state));
-    let mut upgraded = Json::of("the upgraded state", edited)?;
-    upgraded.restore_order(Some(&original), &original);
-    *state = upgraded.as_object().cloned().unwrap_or_default();
-    Ok(true)
+    Ok(was_older)
 }
 
 pub(crate) fn read<E: Entity>(stored: &Object, reader: Option<&Arc<Reader>>) -> Result<E> {
     let (defaults, maps) = split(&E::default())?;
-    field::join(stored, &maps, reader, |stored| read_with(stored, defaults))
+    field::join(stored, &maps, Versions::of::<E>(), reader, |stored| {
+        read_with(stored, defaults)
+    })
 }
 
 fn read_with<E: Entity>(stored: &Object, mut defaults: Object) -> Result<E> {
@@ -228,22 +274,34 @@ fn read_with<E: Entity>(stored: &Object, mut defaults: Object) -> Result<E> {
     }
 }
 
-/// Fails the call that makes a state unreadable, which would otherwise block all later calls, or
-/// that leaves a state which they would read as another one.
-fn check_readable<E: Entity>(state: &Object, guard: Guard<'_>) -> Result<()> {
-    const UNREADABLE: &str = "the new state could not be read back";
-    let read_back = read::<E>(state, None).and_then(|entity| to_object(&entity));
-    if let Some(loss) = json::loss(state, read_back.as_ref().ok()) {
-        guard.check_loss(UNREADABLE, &loss)?;
+fn round_trip<E: Entity>(state: &Object) -> Result<Json> {
+    let (typed, _) = split_typed(&read::<E>(state, None)?)?;
+    Ok(Json::Object(typed))
+}
+
+/// serde knows no path below `serde(flatten)`, so this looks for a field that is unreadable alone.
+fn with_flattened_field<E: Entity>(error: Error, state: &Object) -> Error {
+    let culprit = state.iter().find(|&(name, json)| {
+        let alone = [(name.clone(), json.clone())].into();
+        read::<E>(&alone, None).is_err_and(|other| other == error)
+    });
+    match culprit {
+        Some((name, _)) if error.reason().split(['.', ':', '[']).next() != Some(name) => {
+            Error::failed(format!("{name}: {}", error.reason()))
+        }
+        _ => error,
     }
-    let read_back =
-        read_back.map_err(|error| Error::failed(format!("{UNREADABLE}: {}", error.reason())))?;
-    match read_back.keys().find(|name| !state.contains_key(*name)) {
-        None => Ok(()),
-        Some(name) => Err(Error::failed(format!(
-            "the new state leaves out `{name}`, which would be read back as its default"
-        ))),
-    }
+}
+
+/// Returns whether what `merged` adds to a state is really unknown. A nested alias is not, nor is
+/// a key that reading normalizes: either would bring back what the handler has removed.
+fn are_read_alike<E: Entity>(new: &Object, merged: &Object) -> bool {
+    let (Ok(without), Ok(with)) = (round_trip::<E>(new), round_trip::<E>(merged)) else {
+        return false;
+    };
+    // A state that differs from one reading to the next proves nothing.
+    let varies = |_| round_trip::<E>(new).is_ok_and(|again| !loss::is_none(&without, &again));
+    loss::is_none(&without, &with) || (0..loss::REPEATS).any(varies)
 }
 
 fn keep_field(name: String, stored: Json, known: &Object, new: &mut Object) {
@@ -298,6 +356,7 @@ fn agree(left: &Json, right: &Json) -> bool {
                     .zip(right)
                     .all(|(left, right)| agree(left, right))
         }
+        (Json::Scalar(stored), Json::Scalar(known)) => json::is_spelling_of(stored, known),
         _ => left == right,
     }
 }

@@ -224,12 +224,12 @@ fn run<E: Entity>(attempt: Attempt<'_>, mocks: Option<&mut Mocks>) -> Result<Eff
     let mut context = Context::new(attempt, mocks);
     let reply = entity.handle(&mut context, call)?;
     if is_query {
-        return context.finish_query(&reply, &original, &entity);
+        return context.finish_query(reply, &original, &entity);
     }
     if context.deletions > 0 {
         deletion::check(attempt, context.deletions, &original, &entity, is_test)?;
     }
-    context.finish(&reply, original, &entity)
+    context.finish(reply, original, &entity)
 }
 
 /// Stores a state in this code's version, unless it has been deleted meanwhile.
@@ -238,7 +238,7 @@ fn upgrade<E: Entity>(attempt: Attempt<'_>) -> Result<Effects> {
         return Effects::of_value(&NULL);
     }
     let (entity, original) = load::<E>(attempt)?;
-    Context::new(attempt, None).finish(&Reply(NULL.clone()), original, &entity)
+    Context::new(attempt, None).finish(Reply(NULL.clone()), original, &entity)
 }
 
 fn load<E: Entity>(attempt: Attempt<'_>) -> Result<(E, Original)> {
@@ -247,12 +247,6 @@ fn load<E: Entity>(attempt: Attempt<'_>) -> Result<(E, Original)> {
 
 /// Reads a state. After an error or a panic, its calls wait for code that can read it.
 pub(crate) fn try_to_load<T>(load: impl FnOnce() -> Result<T>) -> Result<T> {
-    panics::catch(load)
-        .unwrap_or_else(|panic| {
-            Err(Error::failed(format!(
-                "panic{}: {}",
-                panic.location, panic.message
-            )))
-        })
+    panics::as_error(load)
         .map_err(|error| Error::retry(format!("can't read the state: {}", error.reason())))
 }

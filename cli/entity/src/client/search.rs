@@ -1,11 +1,11 @@
 //! Finds keys, page by page.
 
 use super::{Code, Comparison, Error, Page};
-use crate::json::to_json;
+use crate::json::{Json, to_json};
 use chatroom_client::entities::{self as untyped, Find};
 use chatroom_entity_protocol::limits::MAX_PAGE;
 use serde::Serialize;
-use std::{iter, vec};
+use std::{iter, mem, vec};
 
 /// A search among the entities of one type, by their [indexes](crate::Entity::INDEXES).
 #[derive(Clone, Debug)]
@@ -29,8 +29,12 @@ impl Search {
 
     /// Adds a condition. All must hold, except that one `Equal` for each field is enough.
     pub fn filter(mut self, field: &str, comparison: Comparison, value: impl Serialize) -> Self {
-        self.find = match to_json(&format!("the value for `{field}`"), value) {
-            Ok(json) => (self.find).map(|find| find.filter(field, comparison, &json.to_string())),
+        self.find = match spellings(field, comparison, value) {
+            Ok(values) => self.find.map(|find| {
+                let add =
+                    |find: Find, json: &Json| find.filter(field, comparison, &json.to_string());
+                values.iter().fold(find, add)
+            }),
             Err(error) => Err(Error::new(Code::Invalid, error.reason())),
         };
         self
@@ -67,6 +71,26 @@ impl Search {
     }
 }
 
+/// Returns the values that stand for one in a condition. An `f32` is stored with its shortest
+/// digits, or by older workers with all of them, and a condition must treat both alike.
+fn spellings(
+    field: &str,
+    comparison: Comparison,
+    value: impl Serialize,
+) -> crate::Result<Vec<Json>> {
+    let what = format!("the value for `{field}`");
+    let mut low = to_json(&what, &value)?;
+    let mut high = Json::typed(&what, &value)?.widened();
+    if low.to_value().as_f64() > high.to_value().as_f64() {
+        mem::swap(&mut low, &mut high);
+    }
+    if comparison == Comparison::Equal && low != high {
+        return Ok(vec![low, high]);
+    }
+    let cuts_above = matches!(comparison, Comparison::Above | Comparison::AtMost);
+    Ok(vec![if cuts_above { high } else { low }])
+}
+
 /// `fetch` takes a cursor, which is empty at first, and returns some keys and the next cursor.
 pub(super) fn paged(
     fetch: impl Fn(&str) -> Result<(Vec<String>, Option<String>), Error>,
@@ -84,4 +108,30 @@ pub(super) fn paged(
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_treats_both_spellings_of_an_f32_alike() {
+        for cents in -300_i16..300 {
+            let price = f32::from(cents) / 100.0;
+            let bounds = |comparison| -> Vec<f64> {
+                let values = spellings("price", comparison, price).unwrap();
+                values
+                    .iter()
+                    .filter_map(|json| json.to_value().as_f64())
+                    .collect()
+            };
+            for stored in [f64::from(cents) / 100.0, f64::from(price)] {
+                assert!(bounds(Comparison::Equal).contains(&stored));
+                assert!(stored >= bounds(Comparison::AtLeast)[0]);
+                assert!(stored >= bounds(Comparison::Below)[0]);
+                assert!(stored <= bounds(Comparison::AtMost)[0]);
+                assert!(stored <= bounds(Comparison::Above)[0]);
+            }
+        }
+    }
 }

@@ -4,10 +4,10 @@
 //! collections are sorted, so that equal values have the same text in every process: that is how a
 //! server recognizes a repeated call.
 
-use super::{Json, MAP, NULL, NUMBER, Object};
+use super::{Json, MAP, NULL, NUMBER, Object, Shape, Struct};
 use crate::Value;
 use serde::Serialize;
-use serde::ser::{self, SerializeMap as _};
+use serde::ser::{self, Error as _, SerializeMap as _};
 use serde_json::value::Serializer as ToValue;
 use serde_json::{Error, Result};
 use std::any::type_name;
@@ -20,17 +20,6 @@ pub(super) struct Serializer;
 macro_rules! serialize_scalars {
     ($($method:ident($scalar:ty)),*) => {$(
         fn $method(self, value: $scalar) -> Result<Json> {
-            ToValue.$method(value).map(Json::Scalar)
-        }
-    )*};
-}
-
-macro_rules! serialize_floats {
-    ($($method:ident($float:ty)),*) => {$(
-        fn $method(self, value: $float) -> Result<Json> {
-            if !value.is_finite() {
-                return Ok(Json::NotFinite(value.to_string()));
-            }
             ToValue.$method(value).map(Json::Scalar)
         }
     )*};
@@ -54,7 +43,19 @@ impl ser::Serializer for Serializer {
         serialize_i128(i128), serialize_u128(u128)
     }
 
-    serialize_floats! { serialize_f32(f32), serialize_f64(f64) }
+    fn serialize_f32(self, value: f32) -> Result<Json> {
+        if !value.is_finite() {
+            return self.serialize_f64(value.into());
+        }
+        Ok(Json::F32(value))
+    }
+
+    fn serialize_f64(self, value: f64) -> Result<Json> {
+        if !value.is_finite() {
+            return Ok(Json::NotFinite(value.to_string()));
+        }
+        Ok(Json::Scalar(value.into()))
+    }
 
     fn serialize_bytes(self, bytes: &[u8]) -> Result<Json> {
         self.collect_seq(bytes)
@@ -83,13 +84,20 @@ impl ser::Serializer for Serializer {
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
-        name: &str,
+        name: &'static str,
         value: &T,
     ) -> Result<Json> {
         if name == MAP {
             return serde_json::from_value(value.serialize(ToValue)?).map(Json::Map);
         }
-        value.serialize(self)
+        let content = value.serialize(self)?;
+        // An `Option` and a state must still recognize these.
+        if content == NULL || matches!(content, Json::Map(_)) {
+            return Ok(content);
+        }
+        let fields = Vec::new();
+        let shape = Shape { name, fields };
+        Ok(Json::Struct(Box::new(Struct { shape, content })))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -131,8 +139,12 @@ impl ser::Serializer for Serializer {
         Ok(Fields::default())
     }
 
-    fn serialize_struct(self, _: &str, _: usize) -> Result<Fields> {
-        Ok(Fields::default())
+    fn serialize_struct(self, name: &'static str, length: usize) -> Result<Fields> {
+        let fields = Vec::with_capacity(length);
+        Ok(Fields {
+            shape: Shape { name, fields },
+            ..Fields::default()
+        })
     }
 
     fn serialize_struct_variant(
@@ -218,6 +230,7 @@ serialize_elements! {
 #[derive(Default)]
 pub(super) struct Fields {
     variant: Option<&'static str>,
+    shape: Shape,
     fields: Object,
     /// The key of a map's next value.
     key: String,
@@ -237,8 +250,7 @@ impl ser::SerializeMap for Fields {
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
         let key = std::mem::take(&mut self.key);
-        self.fields.insert(key, value.serialize(Serializer)?);
-        Ok(())
+        self.insert(key, value.serialize(Serializer))
     }
 
     fn end(self) -> Result<Json> {
@@ -252,8 +264,17 @@ macro_rules! serialize_fields {
             type Ok = Json;
             type Error = Error;
 
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<()> {
-                self.fields.insert(name.to_owned(), value.serialize(Serializer)?);
+            fn serialize_field<T: Serialize + ?Sized>(
+                &mut self,
+                name: &'static str,
+                value: &T,
+            ) -> Result<()> {
+                self.shape.fields.push(name);
+                self.insert(name.to_owned(), value.serialize(Serializer))
+            }
+
+            fn skip_field(&mut self, name: &'static str) -> Result<()> {
+                self.shape.fields.push(name);
                 Ok(())
             }
 
@@ -267,6 +288,22 @@ macro_rules! serialize_fields {
 serialize_fields! { SerializeStruct, SerializeStructVariant }
 
 impl Fields {
+    fn insert(&mut self, name: String, value: Result<Json>) -> Result<()> {
+        let value = value.map_err(|error| Error::custom(format_args!("{name}: {error}")))?;
+        let (index, first) = self.fields.insert_full(name, value);
+        let (name, last) = self.fields.get_index_mut(index).expect("it was inserted");
+        let Some(first) = first.filter(|first| first.to_value() != last.to_value()) else {
+            return Ok(());
+        };
+        if matches!((&first, &*last), (Json::Map(_), _) | (_, Json::Map(_))) {
+            return Err(Error::custom(format_args!(
+                "{name}: expected no other value with the name of a `LazyMap`"
+            )));
+        }
+        *last = Json::Twice(Box::new([first, last.clone()]));
+        Ok(())
+    }
+
     fn into_struct(mut self) -> Result<Json> {
         if let Some((name, Json::Scalar(Value::String(text)))) = self.fields.first()
             && (name == NUMBER || name == RAW_VALUE)
@@ -274,6 +311,10 @@ impl Fields {
             return serde_json::from_str(text);
         }
         self.fields.sort_keys();
-        Ok(tagged(self.variant, Json::Object(self.fields)))
+        let typed = Struct {
+            shape: self.shape,
+            content: Json::Object(self.fields),
+        };
+        Ok(tagged(self.variant, Json::Struct(Box::new(typed))))
     }
 }

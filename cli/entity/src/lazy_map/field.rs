@@ -7,6 +7,7 @@
 use super::LazyMap;
 use super::items::{Items, Stored};
 use super::range::Range;
+use super::versions::Versions;
 use crate::json::{Json, MAP, NULL, Object};
 use crate::reader::Reader;
 use crate::{Error, Result, Value};
@@ -24,7 +25,7 @@ pub(crate) type Maps = BTreeMap<String, Items>;
 
 thread_local! {
     static WRITTEN: RefCell<Option<Vec<Items>>> = const { RefCell::new(None) };
-    static READER: RefCell<Option<Arc<Reader>>> = const { RefCell::new(None) };
+    static READER: RefCell<Option<(Arc<Reader>, Versions)>> = const { RefCell::new(None) };
 }
 
 /// Sets a thread-local until it is dropped, also by a panic.
@@ -43,10 +44,10 @@ impl<T> Drop for Scope<T> {
     }
 }
 
-/// Encodes a state without its maps.
+/// Encodes a state without its maps, and with typed fields.
 pub(crate) fn split(entity: &impl Serialize) -> Result<(Json, Maps)> {
     let _scope = Scope::enter(&WRITTEN, Vec::new());
-    let mut json = Json::of("the state", entity)?;
+    let mut json = Json::typed("the state", entity)?.into_content();
     let mut written = WRITTEN.take().unwrap_or_default();
     let mut maps = Maps::new();
     if let Json::Object(fields) = &mut json {
@@ -71,9 +72,10 @@ pub(crate) fn split(entity: &impl Serialize) -> Result<(Json, Maps)> {
 pub(crate) fn join<T>(
     state: &Object,
     maps: &Maps,
+    versions: Versions,
     reader: Option<&Arc<Reader>>,
-    read: impl FnOnce(&Object) -> T,
-) -> T {
+    read: impl FnOnce(&Object) -> Result<T>,
+) -> Result<T> {
     if maps.is_empty() {
         return read(state);
     }
@@ -82,12 +84,17 @@ pub(crate) fn join<T>(
         let items = state.shift_remove(name);
         let items = items.filter(|items| *items != NULL);
         let mut field = items.unwrap_or_else(|| Json::Object(Object::new()));
+        if let Json::Object(items) = &mut field {
+            for (key, item) in items {
+                *item = versions.read(name, key, item)?;
+            }
+        }
         if reader.is_some() {
             field = Json::Array(vec![Json::Scalar(name.as_str().into()), field]);
         }
         state.insert(name.clone(), field);
     }
-    let _scope = reader.map(|reader| Scope::enter(&READER, Arc::clone(reader)));
+    let _scope = reader.map(|reader| Scope::enter(&READER, (Arc::clone(reader), versions)));
     read(&state)
 }
 
@@ -115,9 +122,10 @@ impl<'de, V> Deserialize<'de> for LazyMap<V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = Json::deserialize(deserializer)?;
         let (stored, json) = match (json.as_array(), READER.with_borrow(Clone::clone)) {
-            ([Json::Scalar(Value::String(field)), items], Some(reader)) => {
-                (Some(Arc::new(Stored::new(field.clone(), reader))), items)
-            }
+            ([Json::Scalar(Value::String(field)), items], Some((reader, versions))) => (
+                Some(Arc::new(Stored::new(field.clone(), versions, reader))),
+                items,
+            ),
             _ => (None, &json),
         };
         let object = json.as_object();

@@ -1,5 +1,6 @@
 //! The items of a map as JSON: a call's changes on top of what the server has.
 
+use super::versions::Versions;
 use crate::json::{Json, NULL};
 use crate::reader::Reader;
 use crate::{Error, Result, effect};
@@ -19,7 +20,8 @@ pub(crate) struct Items {
 
 /// The committed items of one map.
 pub(super) struct Stored {
-    field: String,
+    pub(super) field: String,
+    pub(super) versions: Versions,
     reader: Arc<Reader>,
     /// The keys that have been asked for one by one.
     known: Mutex<BTreeMap<String, Option<String>>>,
@@ -32,9 +34,10 @@ pub(super) struct Page {
 }
 
 impl Stored {
-    pub(super) fn new(field: String, reader: Arc<Reader>) -> Self {
+    pub(super) fn new(field: String, versions: Versions, reader: Arc<Reader>) -> Self {
         Self {
             field,
+            versions,
             reader,
             known: Mutex::default(),
         }
@@ -61,6 +64,12 @@ impl Stored {
         })
     }
 
+    /// Returns the value of an item that has been read, in the current version.
+    pub(super) fn value(&self, key: &str, item: String) -> Result<String> {
+        let value = self.versions.read_text(&self.field, key, item);
+        value.inspect_err(|error| self.reader.fail(error))
+    }
+
     fn get(&self, key: &str) -> Result<Option<String>> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(value) = known.get(key) {
@@ -78,7 +87,10 @@ impl Items {
     pub(super) fn get(&self, key: &str) -> Result<Option<String>> {
         match (self.changes.get(key), &self.stored) {
             (Some(value), _) => Ok(value.clone()),
-            (None, Some(stored)) if is_name(key) => stored.get(key),
+            (None, Some(stored)) if is_name(key) => stored
+                .get(key)?
+                .map(|item| stored.value(key, item))
+                .transpose(),
             (None, _) => Ok(None),
         }
     }
@@ -114,7 +126,12 @@ impl Items {
     }
 
     /// Returns the effects that make this the map of a field. A new entity has nothing to clear.
-    pub(crate) fn effects(&self, map: &str, is_new: bool) -> Result<Vec<String>> {
+    pub(crate) fn effects(
+        &self,
+        map: &str,
+        versions: Versions,
+        is_new: bool,
+    ) -> Result<Vec<String>> {
         let mut effects = Vec::new();
         match self.field() {
             Some(field) if field != map => {
@@ -128,7 +145,10 @@ impl Items {
         for (key, value) in &self.changes {
             let key = effect::name("the item's key", key)?;
             effects.push(match value {
-                Some(value) => Effect::Put { map, key, value }.to_string(),
+                Some(value) => {
+                    let value = &versions.write_text(map, key, value)?;
+                    Effect::Put { map, key, value }.to_string()
+                }
                 None => Effect::Remove { map, key }.to_string(),
             });
         }

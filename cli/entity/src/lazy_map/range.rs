@@ -66,9 +66,15 @@ impl<'a> Range<'a> {
                 Direction::Ascending => self.from = Excluded(key.clone()),
                 Direction::Descending => self.to = Excluded(key.clone()),
             }
-            if let Some(value) = value {
-                return Some(Ok((key, value)));
-            }
+            let value = match (value, &self.items.stored) {
+                (None, _) => continue,
+                (Some(item), Some(stored)) if !self.items.changes.contains_key(&key) => {
+                    stored.value(&key, item)
+                }
+                (Some(value), _) => Ok(value),
+            };
+            self.has_failed = value.is_err();
+            return Some(value.map(|value| (key, value)));
         }
         None
     }

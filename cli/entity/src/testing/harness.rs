@@ -9,6 +9,7 @@ use super::Random;
 use crate::call::Call;
 use crate::guard::Guard;
 use crate::json::{self, Json};
+use crate::lazy_map::versions::Versions;
 use crate::reader::Reader;
 use crate::{Entity, Result, Service, Value, app, schedule, state};
 use agenda::Entry;
@@ -67,16 +68,23 @@ impl<E: Entity> Harness<E> {
     #[must_use]
     pub fn with_state(self, state: E) -> Self {
         // Its maps are written as objects, which the next call moves into the store.
-        let Json::Object(state) = Json::of("the state", &state).expect("invalid state") else {
+        let (_, maps) = state::split(&state).unwrap_or_default();
+        let Json::Object(mut state) = json::to_json("the state", &state).expect("invalid state")
+        else {
             panic!("invalid state: expected a struct with named fields");
         };
-        if let Some(loss) = json::loss(&state, None) {
-            panic!("invalid state: {loss}");
+        for map in maps.keys() {
+            if let Some(Json::Object(items)) = state.get_mut(map) {
+                for item in items.values_mut() {
+                    *item = Versions::of::<E>().write(map, item.clone());
+                }
+            }
         }
         self.store(state::with_version::<E>(state).to_string())
     }
 
     /// Sets the state as other code has stored it. Without a field `$version`, it has version 1.
+    /// So have the items of a map, which is given as an object.
     #[must_use]
     pub fn with_stored(self, state: Value) -> Self {
         self.store(state.to_string())

@@ -4,28 +4,30 @@
 //! Only a map's methods know the type of its values, so a map is looked at from the first time in a
 //! run that a handler uses it.
 
-use crate::Value;
-use crate::json::Json;
+use crate::json::{self, Json};
+use crate::lazy_map::versions::Versions;
+use crate::{Result, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reads an item as its type, and writes it again.
-type RoundTrip = fn(&Json) -> Option<Json>;
+type RoundTrip = fn(&Json) -> Result<Json>;
+
+/// How the items of each map are read, by field.
+type Maps = BTreeMap<String, (Versions, RoundTrip)>;
 
 thread_local! {
-    /// The maps that the running handler has used, by field. `None` outside a simulation.
-    static USED: RefCell<Option<BTreeMap<String, RoundTrip>>> = const { RefCell::new(None) };
+    /// The maps that the running handler has used. `None` outside a simulation.
+    static USED: RefCell<Option<Maps>> = const { RefCell::new(None) };
 }
 
 /// Notes that a handler uses the map in `field`.
-pub(crate) fn note_map<V: Serialize + DeserializeOwned>(field: &str) {
+pub(crate) fn note_map<V: Serialize + DeserializeOwned>(field: &str, versions: Versions) {
     USED.with_borrow_mut(|used| {
         if let Some(used) = used {
-            used.insert(field.to_owned(), |item| {
-                Json::of("the item", item.read::<V>(|_| {}).ok()?).ok()
-            });
+            used.insert(field.to_owned(), (versions, json::loss::round_trip::<V>));
         }
     });
 }
@@ -33,8 +35,8 @@ pub(crate) fn note_map<V: Serialize + DeserializeOwned>(field: &str) {
 /// Finds the warnings of one run.
 #[derive(Default)]
 pub(super) struct Renames {
-    /// By entity type and field.
-    maps: BTreeMap<String, BTreeMap<String, RoundTrip>>,
+    /// By entity type.
+    maps: BTreeMap<String, Maps>,
 }
 
 impl Renames {
@@ -56,9 +58,10 @@ impl Renames {
     /// Returns the warnings for a state that has each of its maps as an object.
     pub(super) fn warnings(&self, entity_type: &str, state: &Json) -> BTreeSet<String> {
         let mut warnings = BTreeSet::new();
-        for (map, round_trip) in self.maps.get(entity_type).into_iter().flatten() {
-            for item in state.field(map).children() {
-                let Some(known) = round_trip(item) else {
+        for (map, (versions, round_trip)) in self.maps.get(entity_type).into_iter().flatten() {
+            for (key, item) in state.field(map).as_object().into_iter().flatten() {
+                let item = versions.read(map, key, item);
+                let Ok((known, item)) = item.and_then(|item| Ok((round_trip(&item)?, item))) else {
                     warnings.insert(format!(
                         "the code can't read a stored item of {entity_type}.{map}: a call that needs it would wait"
                     ));
@@ -69,7 +72,7 @@ impl Renames {
                     &known.to_value(),
                     &mut |field, missing| {
                         warnings.insert(format!(
-                        "an item of {entity_type}.{map} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, give it a serde alias"
+                        "an item of {entity_type}.{map} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, raise the map's version in `ITEM_VERSIONS` and write an `upgrade_item`"
                     ));
                     },
                 );
@@ -91,7 +94,9 @@ fn compare(stored: &Value, known: &Value, report: &mut dyn FnMut(&str, &str)) {
                     continue;
                 }
                 // An alias has moved it.
-                let is_moved = missing.iter().any(|name| known[*name] == *value);
+                let is_moved = missing
+                    .iter()
+                    .any(|name| json::is_spelling_of(value, &known[*name]));
                 if has_data(value) && !missing.is_empty() && !is_moved {
                     report(name, &missing.join(" and "));
                 }

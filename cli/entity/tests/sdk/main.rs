@@ -12,6 +12,7 @@ mod maps;
 mod programs;
 mod puppet;
 mod rehearsal;
+mod round_trips;
 mod server;
 mod serving;
 mod sessions;

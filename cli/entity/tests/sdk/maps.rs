@@ -1,9 +1,11 @@
 //! What tests/cases.txt can't say of maps: what they read, and how they fit into a Rust struct.
 
 use crate::cases::start_puppet;
-use crate::fixture::assert_contains;
+use crate::fixture::{Worker, assert_contains};
 use chatroom_entity::testing::Harness;
-use chatroom_entity::{Context, Entity, ErrorKind, LazyMap, Reply, Result, json, reply};
+use chatroom_entity::{
+    App, Context, Entity, ErrorKind, LazyMap, Reply, Result, Value, json, reply,
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -149,4 +151,106 @@ fn a_call_reads_only_what_it_asks_for() {
         );
     }
     worker.finish();
+}
+
+/// Each upgrade of a line appends the version that it leads to.
+#[derive(Default, Serialize, Deserialize)]
+struct Ledger {
+    lines: LazyMap<Vec<u32>>,
+    notes: LazyMap<Value>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum LedgerCall {
+    Rewrite,
+    Note { note: Value },
+    Restart,
+    Show,
+}
+
+impl Entity for Ledger {
+    const NAME: &str = "Ledger";
+    const ITEM_VERSIONS: &[(&str, u32)] = &[("lines", 3)];
+    type Call = LedgerCall;
+
+    fn handle(&mut self, _: &mut Context<Self>, call: LedgerCall) -> Result<Reply> {
+        match call {
+            LedgerCall::Rewrite => {
+                let line = self.lines.get("a").unwrap_or_default();
+                self.lines.insert("a", line.unwrap_or_default())?;
+            }
+            LedgerCall::Note { note } => self.notes.insert("a", note)?,
+            LedgerCall::Restart => {
+                *self = Self::default();
+                self.lines.insert("a", vec![0])?;
+            }
+            LedgerCall::Show => return reply(&self.lines),
+        }
+        reply(())
+    }
+
+    fn upgrade_item(map: &str, item: &mut Value, version: u32) -> Result<()> {
+        assert_eq!(map, "lines");
+        item.as_array_mut()
+            .expect("a list")
+            .push(json!(version + 1));
+        Ok(())
+    }
+}
+
+#[test]
+fn an_older_item_is_upgraded_and_a_newer_one_makes_the_call_wait() {
+    if std::env::var_os("CHATROOM_WORKER").is_some() {
+        App::new().entity::<Ledger>().run();
+    }
+    let test = "maps::an_older_item_is_upgraded_and_a_newer_one_makes_the_call_wait";
+    let mut worker = Worker::spawn_for(test, "serve", "2");
+    while !worker.receive().starts_with("hello") {}
+    for (item, expected) in [
+        ("[1]", Ok("[1,2,3]")),
+        (r#"["$item_version",2,[0]]"#, Ok("[0,3]")),
+        (r#"["$item_version",3,[0]]"#, Ok("[0]")),
+        (r#"["$item_version",4,[0]]"#, Err("it has version 4")),
+        ("7", Err("panic")),
+    ] {
+        let [rewritten, shown] = ["Rewrite", "Show"].map(|handler| {
+            worker.send(&format!(
+                "task|1|Ledger|a|id|0|0|client|{handler}|{{}}|{{}}"
+            ));
+            while !worker.receive().starts_with("read") {}
+            worker.ask(&format!("data|1|ok|1|a|{item}"))
+        });
+        match expected {
+            Ok(line) => {
+                assert_contains(
+                    rewritten,
+                    &format!(r#"put|lines|a|["$item_version",3,{line}]"#),
+                );
+                assert_eq!(shown, format!(r#"done|1|return|ok|{{"a":{line}}}"#));
+            }
+            Err(reason) => {
+                let answer = format!(r#"again|1|can't read the item "a" of `lines`: {reason}"#);
+                assert_contains(rewritten, &answer);
+                assert_contains(shown, &answer);
+            }
+        }
+    }
+    worker.finish();
+}
+
+#[test]
+fn no_item_is_upgraded_twice_or_mistaken_for_a_version() -> Result<()> {
+    let mut ledger = Harness::<Ledger>::new("a").with_stored(json!({"lines": {"a": [1]}}));
+    for _ in 0..2 {
+        assert_eq!(ledger.call(LedgerCall::Show)?, json!({"a": [1, 2, 3]}));
+    }
+    let mut copy = Harness::new("b").with_state(ledger.state());
+    assert_eq!(copy.call(LedgerCall::Show)?, json!({"a": [1, 2, 3]}));
+    ledger.call(LedgerCall::Restart)?;
+    assert_eq!(ledger.call(LedgerCall::Show)?, json!({"a": [0]}));
+    for note in [json!({"$version": 7}), json!(["$item_version", 7, 0])] {
+        ledger.call(LedgerCall::Note { note: note.clone() })?;
+        assert_eq!(ledger.state().notes.get("a")?, Some(note));
+    }
+    Ok(())
 }
