@@ -63,6 +63,19 @@ class Loading(unittest.TestCase):
         self.assertEqual(self.process.wait(TIMEOUT), 1)
         return (self.folder / "log").read_text()
 
+    def test_a_neighbour_that_imports_the_application_by_its_full_name_gets_the_same_classes(self):
+        main = "from shop import parts\nclass Coin: ...\ndef price(): return parts.coin() is Coin" + TILL
+        for package, parts in [
+            ("", "def coin():\n import shop.main\n return shop.main.Coin"),
+            ("", "from shop.main import Coin\ndef coin(): return Coin"),
+            ("from .main import Coin", "import shop\ndef coin(): return shop.Coin"),
+            ("from .main import Coin", "def coin():\n import main\n return main.Coin"),
+        ]:
+            with self.subTest(parts):
+                self.write({"shop/__init__.py": package, "shop/parts.py": parts, "shop/main.py": main})
+                self.start("shop/main.py")
+                self.assertTrue(self.get()[1])
+
     def test_a_file_with_relative_imports_is_part_of_its_package_from_any_folder(self):
         self.write({
             "shop/__init__.py": "from .web.main import Till",

@@ -8,10 +8,12 @@ import importlib.util
 import os
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import ModuleType
+from typing import cast
 
 from .._startup import restore_path
+from . import jobs
 from .definition import EntityType, is_entity, type_of
 from .loops import unbind_from_loop
 from .wire import Mismatch, describe
@@ -71,12 +73,47 @@ def _run_alone(path: str, root: str, tree: ast.Module) -> ModuleType:
         sys.path.append(root)
     code = compile(tree, path, "exec", dont_inherit=True)
     exec(code, vars(module))  # noqa: S102 (running this file is the purpose)
+    # A circular import has run it again under its full name. The neighbours have the classes of that run.
+    twin = sys.modules.get(_full_name(path, root), module)
+    is_twin = twin is not module and os.path.realpath(getattr(twin, "__file__", None) or "") == os.path.realpath(path)
+    # The first definition of a task is served, and must have the same classes as the handlers.
+    if is_twin and all(task.function.__module__ != name for task in jobs.defined().values()):
+        module = sys.modules[name] = twin
+    sys.meta_path.insert(0, _Alias(path, module))
     return module
+
+
+class _Alias:
+    """Gives an import of a file by its full name the module that it has. A second one would have other classes."""
+
+    def __init__(self, path: str, module: ModuleType) -> None:
+        self._folder, self._name = os.path.split(os.path.splitext(path)[0].removesuffix(os.sep + "__init__"))
+        self._module = module
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: object = None
+    ) -> importlib.machinery.ModuleSpec | None:
+        # A reload has a target. `chatroom test` takes a version's modules away while the other one runs.
+        if target or name.rpartition(".")[2] != self._name or self._module not in list(sys.modules.values()):
+            return None
+        if os.path.realpath(self._folder) not in map(os.path.realpath, sys.path if path is None else path):
+            return None
+        return importlib.machinery.ModuleSpec(name, cast("importlib.abc.Loader", self))
+
+    def create_module(self, spec: object) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = self._module
+
+
+def _full_name(path: str, root: str) -> str:
+    return os.path.splitext(os.path.relpath(path, root))[0].replace(os.sep, ".").removesuffix(".__init__")
 
 
 def _import_from_package(path: str, root: str) -> ModuleType:
     """Imports a file under its full name, as `python -m` would."""
-    name = os.path.splitext(os.path.relpath(path, root))[0].replace(os.sep, ".").removesuffix(".__init__")
+    name = _full_name(path, root)
     sys.path.insert(0, root)
     # Behind the libraries, which the modules of a package must not hide.
     sys.path.append(os.path.dirname(path))
