@@ -53,6 +53,54 @@ def amounts(world):
             assert (call.value == 7) == (call.key == "typed")
 """
 
+USERS = """
+from typing import Optional
+from pydantic import BaseModel, Field
+import chatroom
+from chatroom import testing
+
+class User(BaseModel, extra="forbid"):
+    city: Optional[str] = None
+    digest: str = Field("", exclude=True)
+
+@chatroom.task
+def work(task, user: User) -> User:
+    return user
+
+@chatroom.entity(index=["digest"])
+class Account:
+    user: User = User()
+    digest: str = ""
+
+    def put(self, ctx, user: User) -> None:
+        ctx.send(Account, "b", then=self.echoed, context={"token": ctx.defer()}).echo(user)
+
+    def echo(self, ctx, user: User) -> User:
+        return user
+
+    def echoed(self, ctx, result: chatroom.Result[User], token: str) -> None:
+        ctx.start(work, then=self.worked, context={"token": token})(result.value)
+
+    def worked(self, ctx, result: chatroom.Result[User], token: str) -> None:
+        if result.ok:
+            self.user = result.value
+            self.digest = self.user.digest
+        ctx.reply(token)
+
+    @chatroom.query
+    def get(self, ctx) -> User:
+        return self.user
+
+@testing.workload
+def typed(client):
+    client.get(Account, "a").put(User(digest="x"))
+
+@testing.at_rest
+def whole(world):
+    for account in world.states(Account).values():
+        assert (account.user.digest, account.user.model_fields_set) == ("x", {"digest"})
+"""
+
 
 @unittest.skipUnless(importlib.util.find_spec("pydantic"), "pydantic is not installed")
 class Validation(unittest.TestCase):
@@ -80,6 +128,18 @@ class Validation(unittest.TestCase):
         connection.request("POST", "/Till/a/pay", text, {"Content-Type": "application/json"})
         self.assertEqual(int(connection.getresponse().read()), 700)
         self.assertEqual(app.post("/Till/a/pay", {"amount": 7, "$typed": True})[0], 400)
+
+    def test_servers_and_the_simulator_pass_a_model_on_whole(self) -> None:
+        app = App(self, USERS, http=True)
+        module = runpy.run_path(str(app.file))
+        with chatroom.Entities(app.addresses, timeout=TIMEOUT) as client:
+            account = client.get(module["Account"], "a")
+            account.put(module["User"](digest="x"))
+            self.assertEqual(account.get().model_fields_set, set())
+            self.assertEqual(list(client.find(module["Account"], digest="x")), ["a"])
+        self.assertEqual(app.chatroom("entity", "call", "Account", "a", "get").stdout, '{"city":null}\n')
+        done = app.chatroom("test", "app.py", "--seeds", "2", "--jobs", "1")
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_a_workload_passes_values_and_a_generated_call_is_input(self) -> None:
         done = App(self, SHOP, start=False).chatroom("test", "app.py", "--seeds", "2", "--jobs", "1")

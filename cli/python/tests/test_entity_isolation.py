@@ -231,6 +231,17 @@ class ClassAttributes(unittest.TestCase):
         self.assertEqual(call(lambda entity, ctx: [entity.carts[0].items, Cart.cache], "b"), [["gift", "a"], [1]])
         self.assertIsNone(call.harness.state(cls, "b"))
 
+    def test_so_does_a_change_in_a_dataclass_of_a_map(self):
+        @dataclass
+        class Cart:
+            items = ["gift"]
+
+        def fill(entity, ctx):
+            entity.carts.setdefault("a", Cart()).items.append("a")
+
+        _, call = define({"carts": chatroom.Map[Cart]}, carts=chatroom.Map())
+        self.assertEqual(self.warned(call, fill), ["Cart.items"])
+
     def test_the_class_is_not_the_entity(self):
         base = type("Base", (), {"total": 0})
         cls, call = define({"items": list[int], "n": int}, base, items=[], n=0, token=None)

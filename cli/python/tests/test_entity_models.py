@@ -157,14 +157,14 @@ class Models(unittest.TestCase):
             blob: bytes = b""
             pets: dict[int, Union[Cat, Twin]] = {}
             ratio: Optional[float] = None
-            first: int = Field(0, validation_alias=pydantic.AliasPath("all", 0))
+            free: object = None
 
         for value, message in [
-            (Parcel(inner=Parcel(items=[Gift(note="x")])), "inner.items[0]: expected a value that is not read as Item"),
-            (Mixed(pets={1: Twin(kind="cat")}), "pets[1]: expected a value that is not read as Cat"),
+            (Parcel(inner=Parcel(items=[Gift(note="x")])), "inner.items[0]: expected an instance of Item"),
+            (Mixed(pets={1: Twin(kind="cat")}), "pets[1]: expected a value that the union can tell from a valid Cat"),
             (Mixed(ratio=float("inf")), "ratio: expected a finite number"),
-            (Mixed(blob=b"hi"), "blob: expected bytes that are read as they are written"),
-            (Mixed(all=[3]), "first: expected a field that Mixed reads as it writes it"),
+            (Mixed(blob=b"hi"), "blob: expected a value that is not read as b'aGk='"),
+            (Mixed(free=[date.min]), "free[0]: expected None, a bool"),
         ]:
             with self.subTest(message), self.assertRaisesRegex(ValueError, re.escape(message)):
                 codec_for(type(value)).encode(value, None)
@@ -183,9 +183,11 @@ class Models(unittest.TestCase):
             def register(self, ctx) -> None:
                 self.user.digest = "x"
 
-        account = chatroom.Harness(Account).get(Account, "a")
+        harness = chatroom.Harness(Account)
+        account = harness.get(Account, "a")
         self.assertEqual(account.show(), User())
-        self.assertRaisesRegex(ValueError, "user.digest: expected a field that User reads", account.register)
+        account.register()
+        self.assertEqual(harness.state(Account, "a").user.digest, "x")
 
     def test_a_model_may_convert_what_was_assigned(self):
         parcel = Parcel()

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from . import maps, protocol, schedule, wire
-from .codec import INFERRED, STRING
+from .codec import INFERRED, STRING, marks
 from .definition import E, EntityType, type_of
 from .events import EntityEvent
 from .jobs import Task, function_of
@@ -127,7 +127,10 @@ class Context:
             if call.signature is None and call.type in types:
                 # A call that the receiver does not understand would block its mailbox.
                 types[call.type].callable_handler(call.handler).check_passed(call.arguments)
-            plain = protocol.Send(call.type, call.key, call.handler, call.arguments, *callback)
+            arguments = call.arguments
+            if call.signature is not None and then is not None:
+                arguments = call.signature.for_callback(arguments, self._kind.handlers[callback[0]].result_hint)
+            plain = protocol.Send(call.type, call.key, call.handler, arguments, *callback)
             self._add(plain if options == ("", "0", "") else protocol.Post(*options, *plain))
 
         return Sender(entity, key, send)
@@ -158,6 +161,8 @@ class Context:
         def start(*args: P.args, **kwargs: P.kwargs) -> str:
             self._unstarted.pop(token, None)
             arguments = function.signature.dump_arguments(args, kwargs)
+            if then is not None:
+                arguments = function.signature.for_callback(arguments, self._kind.handlers[callback[0]].result_hint)
             with self._scope.lock:
                 self._add(protocol.Start._make([holder, *numbers, function.name, arguments, *callback]))
                 self._starts += 1
@@ -278,7 +283,7 @@ class Context:
     def reply(self, token: str, value: object = None) -> None:
         """Replies to a deferred call. Does nothing if that call has its reply."""
         token = wire.name(token, "token")
-        self._add(protocol.Reply(token, protocol.OK, wire.dumps(INFERRED.encode(value, None), "reply")))
+        self._add(protocol.Reply(token, protocol.OK, marks.dumps(INFERRED.encode(value, None), "reply")))
 
     def refuse(self, token: str, reason: str) -> None:
         """Answers a deferred call with `Refused`. The effects of the handler that deferred it remain."""

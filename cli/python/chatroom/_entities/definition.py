@@ -15,7 +15,7 @@ from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
 from . import maps, protocol, wire
-from .codec import ANY, INFERRED, NONE, Builder, Codec, Fields, Unknown, codec_for, default_of
+from .codec import ANY, INFERRED_WHOLE, NONE, Builder, Codec, Fields, Unknown, codec_for, default_of, marks, trust
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
 from .results import Result
@@ -122,6 +122,7 @@ class Handler(Signature):
             self.result = _result_codec(parameters[0].name, hints) if parameters else None
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
+        self.result_hint = next(iter(typing.get_args(hints.get(parameters[0].name))), Any) if self.result else None
         everything = list(inspect.signature(function).parameters.values())
         leading = 2 if self.result is None else 3
         super().__init__(place, everything[leading:], hints, everything[:leading])
@@ -188,7 +189,11 @@ def _members(cls: type) -> dict[str, Any]:
 
 def _data_attributes(cls: type) -> Iterator[tuple[type, str, object]]:
     """Yields the attributes of a class that are neither code nor shared on purpose."""
-    hints = of_class(cls)
+    try:
+        hints = of_class(cls)
+    except (NameError, TypeError):
+        # Within a model, pydantic may have found names that the module lacks.
+        return
     for name, member in _members(cls).items():
         hint = unalias(hints.get(name))
         is_declared = (typing.get_origin(hint) or hint) is ClassVar or name.isupper() or name.startswith("__")
@@ -227,9 +232,9 @@ class EntityType:
         self._import = getattr(module, "__spec__", None) or module
         # What makes the default of each field.
         self.factories: dict[str, Callable[[], Any]] = {}
-        # The dataclasses within the state. `fields` finds them.
+        # The dataclasses within the state and the maps. `fields` and `maps` find them.
         self.records: list[type] = []
-        # The class attributes that a call is not expected to change. `fields` finds them too.
+        # The class attributes that a call is not expected to change. They find those too.
         self.shared: list[tuple[type, str, object]] = []
         constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
         for name in (constructor, "__slots__"):
@@ -282,14 +287,18 @@ class EntityType:
             is_exempt = name in hints or name.isupper() or name.startswith("__")
             if not is_exempt and isinstance(member, (list, dict, set, maps.Map, dataclasses.Field)):
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
-        self.records = builder.dataclasses()
-        self.shared = [attribute for cls in (self.cls, *self.records) for attribute in _data_attributes(cls)]
+        self._add_records(builder)
         return fields
+
+    def _add_records(self, builder: Builder) -> None:
+        self.records = list(dict.fromkeys([*self.records, *builder.dataclasses()]))
+        self.shared = [attribute for cls in (self.cls, *self.records) for attribute in _data_attributes(cls)]
 
     @cached_property
     def maps(self) -> dict[str, maps.Versioned]:
         """The codec for the values of each `Map`. They are not among `fields`."""
         codecs = {}
+        builder = Builder()
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
         for name, hint in hints_of(self.cls, self.name).items():
             if (typing.get_origin(hint) or hint) is not maps.Map:
@@ -300,7 +309,8 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None or default() != {}:
                 raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
-            codecs[name] = maps.Versioned(Builder().field(arguments[0], place), default())
+            codecs[name] = maps.Versioned(builder.field(arguments[0], place), default())
+        self._add_records(builder)
         return codecs
 
     @cached_property
@@ -355,12 +365,13 @@ class EntityType:
     def load(self, state: str, unknown: Unknown = None) -> Any:
         """Returns an instance for a state's JSON, which is empty for a new entity."""
         instance = object.__new__(self.cls)
-        data = self.upgraded(wire.loads(state, self.name)) if state else {}
+        data = self.upgraded(marks.loads(state, self.name)) if state else {}
         items = {}
         for name, codec in self.maps.items():
             items[name] = maps.load(self.name, name, codec, data.pop(name, {}))
         try:
-            instance.__dict__ = self.fields.decode(data, {} if unknown is None else unknown, instance)
+            table = {} if unknown is None else unknown
+            instance.__dict__ = trust.run(trust.STORED, self.fields.decode, data, table, instance)
         except Mismatch as error:
             raise error.within(self.name) from None
         if items:
@@ -389,7 +400,7 @@ class EntityType:
             raise error.within(self.name) from None
         if self.version > 1:
             data[_VERSION] = self.version
-        return wire.dumps(data, f"the state of {self.name}")
+        return marks.dumps(data, f"the state of {self.name}")
 
     def upgraded(self, data: Any) -> Any:
         """Upgrades a stored state to this version."""
@@ -403,4 +414,4 @@ class EntityType:
         upgraded = self._upgrade(data, version)
         if not isinstance(upgraded, dict):
             raise wire.expected("a dict from `upgrade`", upgraded, self.name)
-        return INFERRED.encode(upgraded, None)
+        return INFERRED_WHOLE.encode(upgraded, None)

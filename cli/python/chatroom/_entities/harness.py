@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from .._errors import ForbiddenError, UncertainError
 from . import protocol, wire
-from .codec import INFERRED
+from .codec import INFERRED, INFERRED_WHOLE, marks
 from .definition import E, EntityType, type_of
 from .finding import Found
 from .hook import Hook
@@ -51,7 +51,7 @@ class Sent:
 
     def reply(self, value: object = None) -> None:
         """Runs the sender's callback, if it has one, with a value."""
-        self._answer(protocol.OK, wire.dumps(INFERRED.encode(value, None), "reply"))
+        self._answer(protocol.OK, marks.dumps(INFERRED.encode(value, None), "reply"))
 
     def refuse(self, reason: str) -> None:
         """Runs the sender's callback, if it has one, with the error `refused`."""
@@ -95,7 +95,7 @@ class Attempt:
 
     def reply(self, value: object = None) -> None:
         """Ends the task with a value."""
-        self._end(protocol.OK, wire.dumps(INFERRED.encode(value, None), "reply"))
+        self._end(protocol.OK, marks.dumps(INFERRED.encode(value, None), "reply"))
 
     def refuse(self, reason: str) -> None:
         """Ends the task with the error `refused`."""
@@ -259,11 +259,11 @@ class Harness:
             stored = self._servers.entities[self._address(entity, key)]
             if not stored.state:
                 return None
-            state = json.loads(stored.state)
+            state = marks.loads(stored.state, "state")
             for name, items in stored.maps.items():
-                values = {key: json.loads(value) for key, value in items.values.items()}
+                values = {key: marks.loads(value, name) for key, value in items.values.items()}
                 state[name] = {**values, **state.get(name, {})}
-        instance: E = type_of(entity).load(json.dumps(state))
+        instance: E = type_of(entity).load(marks.spell(state))
         return instance
 
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
@@ -271,13 +271,13 @@ class Harness:
 
         The items of its maps have their current version, or the first one if `version` is given.
         """
-        data = {**INFERRED.encode(state, None), "$version": version or type_of(entity).version}
+        data = {**INFERRED_WHOLE.encode(state, None), "$version": version or type_of(entity).version}
         for name, codec in type_of(entity).maps.items():
             if version is None and isinstance(data.get(name), dict):
                 data[name] = {item: codec.with_version(value) for item, value in data[name].items()}
         with self._agenda.turn():
             stored = self._servers.entities[self._address(entity, key)]
-            stored.state = wire.dumps(data, "state")
+            stored.state = marks.dumps(data, "state")
             stored.maps.clear()
 
     @overload

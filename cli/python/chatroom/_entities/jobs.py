@@ -277,7 +277,7 @@ class _Attempt(run.Run):
         if self._cancellation.is_set():
             return self._stopped()
         try:
-            text = wire.dumps(self._function.signature.returns.encode(value, None), "")
+            text = self._function.signature.dump_result(value, self._task)
         except Mismatch as error:
             raise error.within(f"the result of {self._function.name}()") from None
         self._span.end()

@@ -9,7 +9,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Mu
 from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
-from .codec import ANY, INFERRED, Codec, Schemas, Unknown
+from .codec import ANY, INFERRED_WHOLE, Codec, Schemas, Unknown, marks, trust
 from .wire import Mismatch
 
 V = TypeVar("V")
@@ -75,7 +75,7 @@ class Versioned(Codec):
             raise wire.expected(f"a version up to {self._version}", version)
         if version < self._version and self._upgrade is not None:
             try:
-                data = INFERRED.encode(self._upgrade(data, version), None)
+                data = INFERRED_WHOLE.encode(self._upgrade(data, version), None)
             except Exception as error:
                 raise Mismatch(f"the `upgrade` from version {version} failed: {wire.describe(error)}") from error
         return self._values.decode(data, unknown)
@@ -286,14 +286,14 @@ class Map(MutableMapping[str, V]):
     def _decode(self, key: str, unknown: Unknown) -> V:
         assert self._source is not None
         try:
-            value: V = self._codec.decode(wire.loads(self._stored[key] or "", ""), unknown)
+            value: V = trust.run(trust.STORED, self._codec.decode, marks.loads(self._stored[key] or "", ""), unknown)
         except Mismatch as error:
             self._source.give_up(error.within(f"{self._place}[{key!r}]"))
         return value
 
     def _encode(self, key: str, value: V, unknown: Unknown) -> str:
         try:
-            return wire.dumps(self._codec.encode(value, unknown), "")
+            return marks.dumps(self._codec.encode(value, unknown), "")
         except Mismatch as error:
             raise error.within(f"{self._place}[{key!r}]") from None
 
@@ -313,7 +313,7 @@ def load(owner: str, name: str, codec: Codec, data: object) -> Map[Any]:
         raise wire.expected("an object", data, items._place)
     for key, item in data.items():
         try:
-            value = codec.decode(item, items._unknown)
+            value = trust.run(trust.STORED, codec.decode, item, items._unknown)
         except Mismatch as error:
             raise error.within(f"{items._place}[{key!r}]") from None
         items[key] = value

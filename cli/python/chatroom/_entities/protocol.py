@@ -62,6 +62,8 @@ AUTHORIZE = "authorize"
 # How `ARGUMENTS` begin if a typed client has written them. Other readers of JSON skip the space. The gateway and the
 # shell remove it, so their callers can't pass for a typed client.
 TYPED = " {"
+# How they begin if a handler wants the result with all that serializers and `exclude` hide from clients.
+WHOLE = "  {"
 
 # The handler that only stores a state in the worker's version.
 UPGRADE = "$upgrade"

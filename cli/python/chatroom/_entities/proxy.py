@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._errors import InvalidError, UncertainError
 from . import wire
-from .codec import INFERRED
+from .codec import INFERRED, marks
 from .definition import E, Handler, type_of
 
 R_co = TypeVar("R_co", covariant=True)
@@ -67,7 +67,7 @@ class _Proxy(Generic[E]):
             elif args:
                 raise wire.expected("only keyword arguments for a type that is given by name", args, name)
             else:
-                arguments = wire.dumps(INFERRED.encode(kwargs, None), wire.name(name, "handler"))
+                arguments = marks.dumps(INFERRED.encode(kwargs, None), wire.name(name, "handler"))
             kind = type_name(self._target) if self._kind is None else self._kind.name
             return Invocation(kind, wire.name(self._key, "key"), name, arguments, signature)
         except wire.Mismatch as error:

@@ -1,4 +1,4 @@
-"""Notices a call that changes data in its class, or in the class of a dataclass in its state.
+"""Notices a call that changes data in its class, or in the class of a dataclass in its state or its maps.
 
 All keys share that data, and no server stores it. That is a mistake if it was meant as state, and right for a cache,
 a counter or a client's token. Nothing tells them apart, so the call goes on and its host is warned.
@@ -41,8 +41,9 @@ class Snapshot:
                 f"{cls.__name__}.{name} has changed in a call, but all keys share it and no server stores it: "
                 "use an annotated field of `self` for state, or annotate it as a ClassVar to share it"
             )
-            # A deque that keeps what callers pass serves as a list of the state, and an unannotated list is refused.
-            items = tuple(value) if isinstance(value, deque) and not name.startswith("_") else ()
+            # A collection that keeps what callers pass serves as state. A cache has that only in its keys.
+            kept = list(value.values()) if type(value) is dict else value
+            items = tuple(kept) if isinstance(kept, (list, set, deque)) and not name.startswith("_") else ()
             yield warning, any(item is argument for item in items for argument in arguments)
 
 

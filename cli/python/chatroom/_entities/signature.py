@@ -3,12 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import inspect
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from . import protocol, wire
-from .codec import ANY, INFERRED, NONE, STRING, Builder, Checks, Codec, Fields, Schemas, default_of, loads_exactly
+from .codec import (
+    ANY,
+    INFERRED,
+    NONE,
+    STRING,
+    Builder,
+    Checks,
+    Codec,
+    Fields,
+    Schemas,
+    default_of,
+    loads_exactly,
+    marks,
+    trust,
+)
 from .wire import Mismatch
 
 
@@ -38,7 +53,7 @@ class Signature:
     A function with `**rest` takes any further arguments, and ignores unknown fields within the others.
 
     Arguments are either input, which is JSON from outside, or values that typed code has passed. Only input is
-    converted by the validators in `Annotated`. A value that violates a constraint fails the code that passes it.
+    converted by validators. A value that violates a constraint fails the code that passes it.
     """
 
     def __init__(
@@ -50,7 +65,11 @@ class Signature:
     ) -> None:
         self.place = place
         returns = hints.get("return", Any)
-        self.returns = INFERRED if returns is Any else Builder().field(returns, place)
+        builder = Builder(is_shown=True)
+        self.returns = INFERRED if returns is Any else builder.field(returns, place)
+        self._result_hint = returns
+        # Only a result with models or checks may hold more than is shown.
+        self._whole_result = Builder().field(returns, place) if builder.has_checks else None
         self._positional = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
         # Python can't pass a further argument with one of these names.
         self._taken = {parameter.name for parameter in leading if parameter.kind is not parameter.POSITIONAL_ONLY}
@@ -84,33 +103,50 @@ class Signature:
                     raise Mismatch(f"missing, expected {codec.name}")
         except Mismatch as error:
             raise error.within(f"{self.place}.{name}") from None
-        return wire.dumps(data, self.place, limit)
+        return marks.dumps(data, self.place, limit)
 
     def as_typed(self, text: str) -> str:
         """Checks what `dump_arguments` has returned as a worker checks a client's call, and marks it as passed."""
-        if not self.has_checks:
-            return text
-        self._check(self.parameters, text)
-        return wire.bounded(protocol.TYPED + text[1:], protocol.MAX_PAYLOAD, self.place)
+        if self.has_checks:
+            self._check(self.parameters, text)
+        return self._begin(protocol.TYPED, text) if self.has_checks or self._whole_result else text
+
+    def for_callback(self, text: str, result_hint: object) -> str:
+        """Asks for the whole result if a callback takes it as the same type, which keeps hiding what it hides."""
+        return self._begin(protocol.WHOLE, text) if self._whole_result and result_hint == self._result_hint else text
+
+    def dump_result(self, value: object, task: protocol.Task) -> str:
+        """Checks what the function has returned, and returns its JSON."""
+        if task.origin in (protocol.CLIENT, protocol.QUERY):
+            # Whoever has the call's id can fetch this over HTTP, so even a typed client gets only what is shown.
+            dumps = marks.dumps if task.arguments.startswith(protocol.TYPED) else wire.dumps
+            return dumps(self.returns.encode(value, None), "")
+        if self._whole_result and task.arguments.startswith(protocol.WHOLE):
+            return marks.dumps(self._whole_result.encode(value, None), "")
+        return marks.dumps(self.returns.encode(value, None), "")
+
+    def _begin(self, opening: str, text: str) -> str:
+        return wire.bounded(opening + text[1:], protocol.MAX_PAYLOAD, self.place)
 
     def receive(self, text: str, origin: str) -> dict[str, Any]:
         """Returns the arguments of a call by their names, with the defaults."""
         if origin not in (protocol.CLIENT, protocol.QUERY):
-            return self.load_passed(text)
+            return self.load_passed(text, trust.ACCEPTED if origin == protocol.ENTITY else trust.STORED)
         # Whatever a client says of itself, its call must pass the checks of this code.
         arguments = self.load_arguments(text)
-        return self.load_passed(text) if text.startswith(protocol.TYPED) else arguments
+        return self.load_passed(text, trust.ACCEPTED) if text.startswith(protocol.TYPED) else arguments
 
     def load_arguments(self, text: str) -> dict[str, Any]:
         """Validates input."""
         return self._load(self.parameters, text)
 
-    def load_passed(self, text: str) -> dict[str, Any]:
+    def load_passed(self, text: str, level: trust.Trust = trust.STORED) -> dict[str, Any]:
         """Reads what typed code has passed. It may be older than a constraint, and nobody could pass it again."""
         if self.has_checks:
             # Constraints choose among the alternatives of a union, and some normalize, as `to_lower` does.
             with contextlib.suppress(Mismatch):
-                return self._load(self._constrained, text)
+                return trust.run(level, self._load, self._constrained, text)
+            return trust.run(level, self._load, self._plain, text)
         return self._load(self._plain, text)
 
     def _load(self, parameters: _Parameters, text: str) -> dict[str, Any]:
@@ -161,4 +197,6 @@ class Signature:
     def load_value(self, text: str) -> Any:
         """Parses the handler's reply, ignoring fields that newer code has added."""
         # A handler that returns None may have deferred a reply of any type.
-        return (ANY if self.returns is NONE else self.returns).decode(wire.loads(text, "result"), {})
+        codec = ANY if self.returns is NONE else self.returns
+        # A client's context outlives the call, and must not keep what is overruled.
+        return contextvars.copy_context().run(trust.run, trust.ACCEPTED, codec.decode, marks.loads(text, "result"), {})

@@ -12,7 +12,7 @@ from types import CoroutineType, coroutine
 from typing import Any
 
 from . import hook, jobs, maps, protocol, shared, wire
-from .codec import Codec, Unknown
+from .codec import Codec, Unknown, marks, trust
 from .context import LATER, Context
 from .definition import EntityType, Handler
 from .host import Host
@@ -128,7 +128,7 @@ def _result(host: Host, codec: Codec, task: Task) -> Result[Any]:
         return Result(None, code=task.code, error=task.result)
     unknown: Unknown = {}
     try:
-        value = codec.decode(wire.loads(task.result, ""), unknown)
+        value = trust.run(trust.ACCEPTED, codec.decode, marks.loads(task.result, ""), unknown)
     except Mismatch as error:
         raise error.within("result") from None
     for _, extra in unknown.values() if unknown and host.is_test else ():
@@ -291,7 +291,7 @@ class _Call(Run):
                 return protocol.Defer()
             if value is LATER:
                 raise Mismatch("expected a call of ctx.defer() before chatroom.LATER is returned")
-            return protocol.Return(protocol.OK, wire.dumps(self._handler.returns.encode(value, None), ""))
+            return protocol.Return(protocol.OK, self._handler.dump_result(value, self._task))
         except Mismatch as error:
             raise error.within(f"the result of {self._handler.place}()") from None
 
@@ -304,7 +304,10 @@ class _Call(Run):
         if (instance := self._released()) is not None and not is_deleted:
             report = functools.partial(self._host.report, self._task)
             outcome = self._outcome or (self._kind.dump(instance), self._kind.map_changes(instance))
-            weakref.finalize(instance, _check_unchanged, self._kind, vars(instance), *outcome, report)
+            # The collector may call this while a context variable is being set. Python before 3.12 crashes
+            # if a codec then sets another in the same context.
+            run: Callable[..., None] = contextvars.copy_context().run
+            weakref.finalize(instance, run, _check_unchanged, self._kind, vars(instance), *outcome, report)
 
     def _failed(self, error: BaseException) -> str:
         self._scope.end(has_succeeded=False)

@@ -19,17 +19,18 @@ _DECODER = json.JSONDecoder()
 _Encoder = Callable[[object, int], Iterable[str]]
 
 
-def _encoder() -> _Encoder:
+def encoder(quote: Callable[[str], str]) -> _Encoder:
     """Returns what writes JSON in parts. `json` makes this anew for each value, which costs more than a small value."""
     plain = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":"))
     try:
         make: Callable[..., _Encoder] = vars(json.encoder)["c_make_encoder"]
-        return make(None, plain.default, json.encoder.encode_basestring, None, ":", ",", False, False, False)
+        return make(None, plain.default, quote, None, ":", ",", False, False, False)
     except (KeyError, TypeError):
-        return lambda data, _: plain.iterencode(data)
+        make_slow: Callable[..., _Encoder] = vars(json.encoder)["_make_iterencode"]
+        return make_slow(None, plain.default, quote, None, plain.encode, ":", ",", False, False, False)
 
 
-_encode = _encoder()
+_encode = encoder(json.encoder.encode_basestring)
 
 
 class Mismatch(ValueError):
@@ -119,9 +120,14 @@ def bounded(text: str, limit: int, place: str) -> str:
     return text
 
 
-def dumps(data: object, place: str, limit: int = MAX_PAYLOAD) -> str:
+def spell(data: object) -> str:
+    """Returns compact JSON of any size."""
+    return "".join(_encode(data, 0))
+
+
+def dumps(data: object, place: str, limit: int = MAX_PAYLOAD, encode: _Encoder = _encode) -> str:
     """Returns compact JSON."""
-    text = str(data) if type(data) is int else "".join(_encode(data, 0))
+    text = str(data) if type(data) is int else "".join(encode(data, 0))
     if len(text) > MAX_DEPTH:
         _check_depth(bounded(text, limit, place), data, place)
     return text

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
 from typing import Any
 
 from .._entities import wire
-from .._entities.codec import Unknown
+from .._entities.codec import Unknown, marks
 from ._explain import explain
 from ._isolation import NetworkUse
 from ._outside import Outside
@@ -60,7 +60,7 @@ class Invariants:
     def check_world(self, text: str) -> str:
         """Checks the invariants over all entities, and sums up the run."""
         version = Version.active
-        rest = json.loads(text)
+        rest = marks.attach(json.loads(text), text)
         has_two_versions = TRAFFIC.has_two_versions or bool(rest.get("own_mocks"))
         set_aside = []
         for function in version.suite.at_rest:

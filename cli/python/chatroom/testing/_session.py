@@ -13,6 +13,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from .._entities import wire
+from .._entities.codec import marks
 from .._entities.definition import E, type_of
 from .._entities.finding import AsyncFound, Page, Query, parse_query
 from .._entities.host import Types
@@ -162,7 +163,7 @@ class Sessions:
                 self._judge(name, child.exception())
         steps, self._new_steps = self._new_steps, []
         verdict, self._verdict = self._verdict, None
-        return verdict or "steps\t" + json.dumps(steps, ensure_ascii=False, separators=(",", ":"))
+        return verdict or "steps\t" + marks.spell(steps)
 
     async def _supervise(self, number: int, name: str, workload: Callable[..., Any], client: Session) -> None:
         _OWNER.set(number)

@@ -17,6 +17,7 @@ from pathlib import Path
 from .._entities import batch, no_io, protocol, run, wire
 from .._entities import task as tasks
 from .._entities.application import format_failure
+from .._entities.codec import marks
 from .._entities.host import Code, Host
 from .._entities.jobs import Cancellation
 from .._entities.manifest import manifest
@@ -266,7 +267,7 @@ class _Run(Host):
             calls = author.run(make_calls, author.code.types, author.suite.workloads, int(fields[1]))
             if author is not self._version:
                 calls = self._version.run(add_generated, calls, self.code.types, author.code.types)
-            return "calls\t" + json.dumps(calls, ensure_ascii=False, separators=(",", ":"))
+            return "calls\t" + marks.spell(calls)
         if _configure(line):
             return "ready"
         if kind == protocol.PING:

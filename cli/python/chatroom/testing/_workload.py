@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import json
 import random
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
 from .._entities import protocol, wire
+from .._entities.codec import marks
 from .._entities.definition import E, Handler, type_of
 from .._entities.host import Types
 from .._entities.proxy import Invocation, Sender
@@ -108,7 +108,7 @@ def describe_call(types: Types, call: Invocation, caller: str) -> dict[str, Any]
         raise TypeError(f"the application has no type {call.type}: expected {' or '.join(types)}")
     if types[call.type].handlers[call.handler].is_internal:
         raise TypeError(f"{call.type}.{call.handler} is internal: expected a handler that clients can call")
-    arguments = json.loads(call.arguments)
+    arguments = marks.loads(call.arguments, "arguments")
     if call.arguments.startswith(protocol.TYPED):
         arguments[_TYPED] = True
     step = {"type": call.type, "key": call.key, "handler": call.handler, "arguments": arguments}
@@ -119,9 +119,9 @@ def describe_call(types: Types, call: Invocation, caller: str) -> dict[str, Any]
 
 def as_sent(text: str) -> str:
     """Returns the arguments of a call that `describe_call` has described, as a real client sends them."""
-    if _TYPED not in text or not (arguments := json.loads(text)).pop(_TYPED, False):
+    if _TYPED not in text or not (arguments := marks.loads(text, "arguments")).pop(_TYPED, False):
         return text
-    return protocol.TYPED + wire.dumps(arguments, "arguments")[1:]
+    return protocol.TYPED + marks.dumps(arguments, "arguments")[1:]
 
 
 def _arguments(handler: Handler) -> str:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import contextvars
 import copy
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
-from .._entities.codec import Unknown
+from .._entities.codec import Unknown, marks
 from .._entities.definition import EntityType, Handler, type_of
 from .._entities.protocol import CLIENT, INVALID, NOT_FOUND, OK
 from .._entities.wire import Mismatch, expected
@@ -64,7 +63,7 @@ class Snapshot:
     def states(self, entity: type[T]) -> dict[str, T]:
         """Returns an instance for each key with a stored state. Deleted and never changed entities have none."""
         kind = type_of(entity)
-        return {key: read_state(kind, json.dumps(state)) for key, state in self._states(kind.name).items()}
+        return {key: read_state(kind, marks.spell(state)) for key, state in self._states(kind.name).items()}
 
     def stored(self, entity: type[Any]) -> dict[str, dict[str, Any]]:
         """Returns each key's state as JSON data, without an `upgrade` or defaults, and with unknown fields."""
@@ -143,7 +142,7 @@ def read_state(kind: EntityType, state: str, unknown: Unknown = None) -> Any:
 
 
 def _decode(call: Mapping[str, Any], signature: Handler) -> Call:
-    arguments = signature.receive(as_sent(json.dumps(call["arguments"])), CLIENT)
-    value = signature.load_value(json.dumps(call.get("value"))) if call["code"] == OK else None
+    arguments = signature.receive(as_sent(marks.spell(call["arguments"])), CLIENT)
+    value = signature.load_value(marks.spell(call.get("value"))) if call["code"] == OK else None
     reason, caller = call.get("reason", ""), call.get("caller", "")
     return Call(call["key"], call["handler"], arguments, call["code"], value, reason, caller)

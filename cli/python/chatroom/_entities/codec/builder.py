@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 import enum
 import functools
 import types
 import typing
 from collections import abc
+from datetime import timedelta
 from typing import Annotated, Any, Literal, TypeVar
 
 from .. import hints
-from ..wire import expected
+from ..wire import Mismatch, expected
+from .adapters import is_pydantic_type
 from .base import Codec, Schema, Schemas, Unknown
+from .constraints import Constrained, has_constraints, is_converter, is_parser
 from .containers import Array, Dict, Tuple
-from .models import Constrained, Model, has_constraints, is_converter, is_parser, is_pydantic_type
+from .models import Model
 from .records import Dataclass, NamedTuple, Record, TypedDict
 from .scalars import NONE, SCALARS, STRING, Choice, Flags
 from .texts import text_codec
@@ -72,8 +76,9 @@ class _Inferred(_Any):
 
     name = "JSON data, or a value of a type that an annotation could name"
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_shown: bool) -> None:
         super().__init__()
+        self.is_shown = is_shown
         self._codecs.update({kind: Array(kind, self) for kind in (tuple, set, frozenset)})
         self._codecs[collections.deque] = Array(list, self, collections.deque)
 
@@ -85,17 +90,20 @@ class _Inferred(_Any):
 
     def _codec(self, value: Any) -> Codec:
         kind: type = type(value)
-        return self._codecs.get(kind) or _codec_for_class(kind) or super()._codec(value)
+        return self._codecs.get(kind) or _codec_for_class(kind, self) or super()._codec(value)
 
 
-ANY, INFERRED = _Any(), _Inferred()
+ANY = _Any()
+INFERRED = _Inferred(is_shown=True)
+# For what is going to be stored, such as the result of an `upgrade`.
+INFERRED_WHOLE = _Inferred(is_shown=False)
 
 
 @functools.lru_cache(maxsize=1024)
-def _codec_for_class(kind: type) -> Codec | None:
+def _codec_for_class(kind: type, inferred: _Inferred) -> Codec | None:
     is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict))
     if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or (is_pydantic_type(kind) and not is_plain):
-        return Builder(unbound=INFERRED).codec(kind)
+        return Builder(unbound=inferred, is_shown=inferred.is_shown).codec(kind)
     return next(filter(None, map(text_codec, kind.__mro__)), None)
 
 
@@ -132,18 +140,24 @@ class Builder:
 
     `checks` are only for arguments: version 0.1.0 has stored states without them.
     `unbound` is the codec for a type variable that has no value.
+    `is_shown` is for output that anyone may read, in which serializers and `exclude` hide what they are meant to.
     """
 
-    def __init__(self, *, checks: Checks = Checks.NONE, unbound: Codec = ANY) -> None:
+    def __init__(self, *, checks: Checks = Checks.NONE, unbound: Codec = ANY, is_shown: bool = False) -> None:
+        self._is_shown = is_shown
+        self._models: list[Model] = []
         self._checks = checks
-        # Whether some codec so far has a check.
+        # Whether some codec so far has a check or a model, and so reads input in another way than a passed value.
         self.has_checks = False
         self._unbound = unbound
+        # Whether it is at the fields of a dataclass of pydantic, whose constructor runs their validators.
+        self._is_validated_later = False
         self._known: dict[object, Codec] = {}
 
     def dataclasses(self) -> list[type]:
         """Returns those that were met so far."""
-        return [codec.kind for codec in self._known.values() if isinstance(codec, Dataclass)]
+        within = [kind for model in self._models for kind in model.classes() if dataclasses.is_dataclass(kind)]
+        return [*within, *(codec.kind for codec in self._known.values() if isinstance(codec, Dataclass))]
 
     def field(self, hint: Any, place: str, default: object = None) -> Codec:
         """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
@@ -170,7 +184,7 @@ class Builder:
         if kind is Literal:
             return Choice(arguments)
         if kind in _UNIONS:
-            return Union([self.codec(member) for member in arguments])
+            return Union([self.codec(member) for member in arguments], lambda: self.has_checks)
         if hints.is_alias(kind):
             return self._alias(hint)
         if isinstance(kind, type) and (codec := self._container(kind, arguments) or self._class(hint, kind)):
@@ -182,7 +196,9 @@ class Builder:
 
     def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
         builder, checks = self, list(metadata)
-        if self._checks is Checks.CONSTRAINTS:
+        if self._is_validated_later and self._checks is Checks.ALL:
+            checks = [] if any(map(is_converter, metadata)) else checks
+        elif self._checks is Checks.CONSTRAINTS:
             checks = []
             for item in metadata:
                 if not is_converter(item):
@@ -197,7 +213,7 @@ class Builder:
             if not has_constraints(metadata):
                 raise
             self._known = known
-            return Model(hint)
+            return self._model(hint)
         if self._checks is Checks.NONE or not has_constraints(checks):
             return codec
         self.has_checks = True
@@ -206,6 +222,13 @@ class Builder:
         # What such a validator hands to pydantic has not been through the codecs of the parts.
         is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
         return Constrained(codec, plain if is_tagged else _outline(plain, _PARSED_DEPTH if is_parsed else 0), checks)
+
+    def _model(self, hint: Any, config: Any = None) -> Codec:
+        self.has_checks = True
+        bare = functools.partial(_bare_field, self._is_shown)
+        model = Model(hint, bare, config, is_input=self._checks is Checks.ALL, is_shown=self._is_shown)
+        self._models.append(model)
+        return model
 
     def _alias(self, hint: Any) -> Codec:
         key = self._identity(hint)
@@ -238,7 +261,7 @@ class Builder:
         if dataclasses.is_dataclass(kind):
             return self._record(Dataclass, hint, kind)
         if is_pydantic_type(kind):
-            return Model(hint)
+            return self._model(hint)
         if issubclass(kind, dict) and hasattr(kind, "__total__"):
             return self._record(TypedDict, hint, kind)
         if issubclass(kind, tuple) and hasattr(kind, "_fields"):
@@ -251,10 +274,15 @@ class Builder:
             return self._known[key]
         annotations = hints.of_class(kind, typing.get_args(hint))
         record = self._known[key] = form(kind, hints.title_of(hint), key)
-        if form is Dataclass:
+        if isinstance(record, Dataclass):
+            record.is_input = self._checks is Checks.ALL
+            self.has_checks |= record.validates
             defaults = {field.name: field.default for field in dataclasses.fields(kind)}
         else:
             defaults = dict.fromkeys(getattr(kind, "_fields", annotations))
+        outer = self._is_validated_later
+        if form is Dataclass:
+            self._is_validated_later = hasattr(kind, "__pydantic_validator__")
         for name, default in defaults.items():
             annotation = annotations.get(name, Any)
             record.fields.codecs[name] = self.field(annotation, f"{kind.__name__}.{name}", default)
@@ -262,12 +290,36 @@ class Builder:
             marks = hints.qualifiers(annotation)
             if "NotRequired" in marks or ("Required" not in marks and name in getattr(kind, "__optional_keys__", ())):
                 record.fields.optional.add(name)
+        self._is_validated_later = outer
         return record
 
     def _identity(self, hint: Any) -> object:
         # The arguments need not be hashable, and unions are equal even if their order differs.
         kind = typing.get_origin(hint) or hint
-        return kind, repr(typing.get_args(hint)), self._checks
+        return kind, repr(typing.get_args(hint)), self._checks, self._is_validated_later
+
+
+class _FieldBuilder(Builder):
+    """Makes the codecs for the fields of a model, whose data pydantic must be able to read."""
+
+    def __init__(self, config: Any, *, is_shown: bool) -> None:
+        super().__init__(is_shown=is_shown)
+        self._config = {**config, "defer_build": False}
+
+    def codec(self, hint: Any) -> Codec:
+        is_value = isinstance(hint, enum.EnumMeta) and self._config.get("use_enum_values")
+        if hint not in (bytes, bytearray, timedelta) and not is_value:
+            with contextlib.suppress(TypeError):
+                return super().codec(hint)
+        return self._model(hint, self._config)
+
+
+@functools.lru_cache(maxsize=1024)
+def _bare_field(is_shown: bool, model: Any, name: str) -> Codec:
+    try:
+        return _FieldBuilder(model.model_config, is_shown=is_shown).codec(model.model_fields[name].annotation)
+    except (TypeError, NameError) as error:
+        raise Mismatch(f"expected a value that is read as it is written: {error}") from None
 
 
 def _outline(hint: Any, depth: int) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import functools
@@ -11,8 +12,10 @@ from typing import Any
 
 from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
+from . import marks, trust
 from .base import Codec, Extra, Schema, Schemas, Unknown
 from .containers import each, tuple_schema
+from .parts import changed_fields, difference
 from .scalars import SCALARS
 
 
@@ -110,7 +113,8 @@ class Dataclass(Record):
         super().__init__(kind, title, identity)
         fields = dataclasses.fields(kind)
         self._not_in_init = [field.name for field in fields if not field.init]
-        self._validates = hasattr(kind, "__post_init__") or hasattr(kind, "__pydantic_validator__")
+        self.validates = hasattr(kind, "__post_init__") or hasattr(kind, "__pydantic_validator__")
+        self.is_input = False
         self.fields.defaults = {field.name: default for field in fields if (default := default_of(field))}
         try:
             inspect.signature(kind).bind(**{field.name: None for field in fields if field.init})
@@ -120,14 +124,41 @@ class Dataclass(Record):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = object.__new__(self.kind)
         fields = self.fields.decode(data, unknown, value)
+        self._construct(value, fields)
+        if self.validates and not self.is_input:
+            for name in self._verbatim(value, fields, data):
+                # The constructor may have changed its argument.
+                object.__setattr__(value, name, self.fields.codecs[name].decode(data[name], unknown))
+        return value
+
+    def _construct(self, value: Any, fields: dict[str, Any]) -> None:
         later = {name: fields.pop(name) for name in self._not_in_init}
         try:
             value.__init__(**fields)
         except Exception as error:
-            raise Mismatch(f"expected a valid {self.kind.__name__}: {message(error)}") from error
+            if self.is_input or not _is_overruled(error):
+                raise Mismatch(f"expected a valid {self.kind.__name__}: {message(error)}") from error
+            later.update(fields)
         for name, item in later.items():
             object.__setattr__(value, name, item)
-        return value
+
+    def _verbatim(self, value: Any, fields: dict[str, Any], data: dict[str, Any]) -> list[str]:
+        keys = data if marks.Key in map(type, data) else ()
+        names = [str(key) for key in keys if marks.has(key, marks.VERBATIM) and key in fields]
+        if names or trust.current() is not trust.STORED:
+            return names
+        replaced = [name for name in fields if name in data and getattr(value, name) is not fields[name]]
+        return self._converted(value, [name for name in replaced if difference(fields[name], getattr(value, name))])
+
+    def _converted(self, value: Any, changed: list[str]) -> list[str]:
+        """Returns which of the fields that the constructor has changed it would change again, unlike a normalizer."""
+        if changed:
+            again = object.__new__(self.kind)
+            fields = copy.deepcopy({name: getattr(value, name) for name in self.fields.codecs})
+            with contextlib.suppress(Mismatch):
+                trust.run(trust.NONE, self._construct, again, fields)
+                return changed_fields(value, again, changed)
+        return changed
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         # A subclass would lose its type and its own fields.
@@ -135,14 +166,26 @@ class Dataclass(Record):
             raise expected(f"an instance of {self.kind.__name__}", value)
         data = self.fields.encode(value, unknown)
         undeclared = getattr(value, "__dict__", {}).keys() - self.fields.codecs.keys() - {"__orig_class__"}
-        if undeclared or self._validates:
+        if undeclared or self.validates:
             # The object may have changed since its own validation, which the next reader repeats.
-            reread = self.decode(data, {})
+            reread = trust.run(trust.WRITTEN, self.decode, data, {})
+            if converted := self._converted(reread, changed_fields(value, reread, self.fields.codecs)):
+                data = marks.with_verbatim(data, converted)
             # What the constructor or a cached property derives from the fields is not lost.
             for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):
                 if not isinstance(getattr(self.kind, name, None), functools.cached_property):
                     raise Mismatch(f"expected a field that {self.kind.__name__} declares", f".{name}")
         return data
+
+
+def _is_overruled(error: Any) -> bool:
+    """Looks into the error of a dataclass that pydantic validates."""
+    if not type(error).__module__.startswith("pydantic_core"):
+        return trust.overrules(error)
+    return trust.current() is not trust.NONE and all(
+        each["type"].endswith(("_future", "_past")) or trust.overrules(each.get("ctx", {}).get("error"))
+        for each in error.errors()
+    )
 
 
 class TypedDict(Record):

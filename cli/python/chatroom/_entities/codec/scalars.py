@@ -14,6 +14,7 @@ from typing import Any
 
 from .. import wire
 from ..wire import expected
+from . import marks
 from .base import Codec, Schema, Schemas, Unknown
 
 _SURROGATE = re.compile("[\ud800-\udfff]")
@@ -52,7 +53,7 @@ _DECODERS = {False: json.JSONDecoder(parse_float=_number), True: json.JSONDecode
 
 def loads_exactly(text: str, place: str, *, with_wholes: bool = False) -> Any:
     """Parses JSON, with a `Number` for each float. `with_wholes` lets `2.0` be an integer too, as JSON schemas do."""
-    return wire.loads(text, place, _DECODERS[with_wholes])
+    return marks.attach(wire.loads(text, place, _DECODERS[with_wholes]), text)
 
 
 def _integer(data: Any) -> Any:
@@ -108,11 +109,16 @@ class _Float(_Scalar):
 
 class _String(_Scalar):
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        if not isinstance(data, str):
-            raise expected(self.name, data)
-        if not data.isascii() and _SURROGATE.search(data):
-            raise expected("a string without unpaired surrogates", data)
-        return data
+        if type(data) is str and data.isascii():
+            return data
+        return self.encode(str(data) if type(data) is marks.Key else data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        if not isinstance(value, str):
+            raise expected(self.name, value)
+        if not value.isascii() and _SURROGATE.search(value):
+            raise expected("a string without unpaired surrogates", value)
+        return value
 
     def as_key(self) -> Codec:
         return self

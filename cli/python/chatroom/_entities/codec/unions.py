@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import typing
 from collections.abc import Callable
@@ -9,10 +10,16 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar
 
 from ..wire import Mismatch, expected
+from . import trust
 from .base import Codec, Schema, Schemas, Unknown
 from .scalars import FLOAT, NONE, SCALARS
 
 T = TypeVar("T")
+
+
+def _copy(error: Mismatch) -> Mismatch:
+    """Returns an error without the traceback, whose frames would keep an entity alive after its call."""
+    return Mismatch(error.args[0], error.path)
 
 
 class _Search:
@@ -36,13 +43,13 @@ class _Search:
             try:
                 entry = subject, question(subject)
             except Mismatch as error:
-                entry = subject, error
+                entry = subject, _copy(error)
             self._answers[key, id(subject)] = entry
         else:
             self.has_shared_answers = True
         if isinstance(entry[1], Mismatch):
             # Whoever catches an error extends its path.
-            raise Mismatch(entry[1].args[0], entry[1].path)
+            raise _copy(entry[1])
         return typing.cast(T, entry[1])
 
 
@@ -60,7 +67,9 @@ class _Fit(NamedTuple):
 class Union(Codec):
     """JSON has no tag for the alternative, so data belongs to the first one that knows most of its fields."""
 
-    def __init__(self, members: list[Codec]) -> None:
+    def __init__(self, members: list[Codec], has_checks: Callable[[], bool]) -> None:
+        # Whether a member may have checks that `trust` overrules. That is known only once all codecs are built.
+        self._has_checks = has_checks
         self._declared = members
         # A float accepts integers, and a Decimal all numbers. They must remain what they are if the union allows it.
         self._members = sorted(members, key=lambda member: (member.collation == "decimal", member is FLOAT))
@@ -123,7 +132,7 @@ class Union(Codec):
             try:
                 data = member.encode(value, unknown)
             except Mismatch as error:
-                errors.append(error)
+                errors.append(_copy(error))
                 continue
             if not self._is_optional and (reader := self._choose(data, is_strict=False).member) is not member:
                 raise expected(f"a value that the union can tell from {reader.name}, as by a Literal field", value)
@@ -134,16 +143,22 @@ class Union(Codec):
         search = _SEARCH.get()
         if search is None or type(data) in SCALARS:
             return self._best_fit(data, is_strict)
-        return search.answer(functools.partial(self._best_fit, is_strict=is_strict), data, (self, is_strict))
+        key = self, is_strict, trust.current()
+        return search.answer(functools.partial(self._best_fit, is_strict=is_strict), data, key)
 
     def _best_fit(self, data: Any, is_strict: bool) -> _Fit:
+        members = self._members
+        if not self._is_optional and trust.current() is not trust.NONE and self._has_checks():
+            # Only their checks may tell the alternatives apart.
+            with contextlib.suppress(Mismatch):
+                members = [trust.run(trust.NONE, self._choose, data, is_strict).member]
         errors, fits = [], []
-        for member in self._members:
+        for member in members:
             found: Unknown = None if is_strict else {}
             try:
                 value = member.decode(data, found)
             except Mismatch as error:
-                errors.append(error)
+                errors.append(_copy(error))
                 continue
             fit = _Fit(member, value, found)
             if not found:
@@ -157,4 +172,4 @@ class Union(Codec):
 
     def _mismatch(self, errors: list[Mismatch], found: object) -> Mismatch:
         nested = [error for error in errors if error.path]
-        return nested[0] if len(nested) == 1 else expected(self.name, found)
+        return _copy(nested[0]) if len(nested) == 1 else expected(self.name, found)

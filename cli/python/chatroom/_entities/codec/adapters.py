@@ -1,0 +1,83 @@
+"""Calls into pydantic, which is imported only once an annotation needs it."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from ..wire import Mismatch, message
+from . import marks
+from .base import REFERENCE, Schema
+from .containers import in_order
+from .parts import layout_of, rewrite
+
+DUMP_OPTIONS = {"by_alias": True, "round_trip": True, "warnings": False}
+# What pydantic writes in place of a secret.
+_MASK = "**********"
+
+
+def pydantic() -> Any:
+    return importlib.import_module("pydantic")
+
+
+def is_pydantic_type(hint: object) -> bool:
+    """Returns whether a class tells pydantic how to read it, as models do."""
+    return hasattr(hint, "__get_pydantic_core_schema__")
+
+
+def adapter_for(hint: Any, config: Any = None) -> Any:
+    if not getattr(hint, "__pydantic_complete__", True):
+        # This raises `NameError` as long as the model names a class that is not defined.
+        hint.model_rebuild()
+    try:
+        return pydantic().TypeAdapter(hint, config=config)
+    except pydantic().PydanticUserError as error:
+        raise TypeError(f"unsupported type {hint!r}: {error.message}") from None
+
+
+@contextlib.contextmanager
+def checking(name: str) -> Iterator[None]:
+    """Turns an error of pydantic, or of the application's validators, into one that names the field."""
+    try:
+        yield
+    except Mismatch:
+        raise
+    except pydantic().ValidationError as error:
+        first = error.errors()[0]
+        path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in first["loc"])
+        raise Mismatch(first["msg"], path) from None
+    except Exception as error:
+        raise Mismatch(f"expected {name}: {message(error)}") from error
+
+
+def schema_of(adapter: Any) -> Schema:
+    try:
+        schema: Schema = adapter.json_schema(ref_template=REFERENCE + "{model}")
+    except Exception:  # noqa: BLE001 (a type that has no schema can still be served)
+        return {}
+    return schema
+
+
+def dump(serializer: Any, value: Any) -> Any:
+    """Returns what pydantic writes, in a form that it reads, with the marks of unset fields."""
+    text = serializer.to_json(value, **DUMP_OPTIONS).decode()
+    return rewrite(value, json.loads(text), _readable, leaf=str if _MASK in text else dict, is_written=True)
+
+
+def _readable(part: Any, data: Any) -> Any:
+    if type(data) is dict and (layout := layout_of(type(part))):
+        if layout.renamed:
+            data = {layout.renamed.get(key, key): item for key, item in data.items()}
+        if layout.is_model and (unset := layout.keys.keys() - part.__pydantic_fields_set__):
+            return {
+                marks.marked(key, marks.UNSET, item) if layout.names.get(key) in unset else key: item
+                for key, item in data.items()
+            }
+    elif type(data) is list and isinstance(part, (set, frozenset)):
+        return in_order(data)
+    elif data == _MASK and hasattr(part, "get_secret_value"):
+        raise Mismatch("expected no secret, which pydantic would replace with asterisks")
+    return data

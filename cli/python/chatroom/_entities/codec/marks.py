@@ -1,0 +1,97 @@
+"""What a writer tells typed readers about a field, by spaces between its key and the colon: `{"city" :null}`.
+
+A further field would reach HTTP callers and `upgrade`, be refused by older workers, or be written back by them after it
+has become untrue. Every other reader of JSON skips spaces, and no common formatter puts them only before the colon.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+from .. import wire
+from ..protocol import MAX_PAYLOAD
+
+# The marks are bits of the number of spaces. The field is not among pydantic's `model_fields_set`.
+UNSET = 1
+# Validation would change the field, so the reader takes it as it is.
+VERBATIM = 2
+
+_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"(\s*:\s?)?')
+_MARKS = {" " * marks + ":": marks for marks in (UNSET, VERBATIM, UNSET | VERBATIM)}
+
+
+class Key(str):
+    """A key with marks. It equals the key without them."""
+
+    marks: int
+    # The data for which they were made. An `upgrade` or a validator may have replaced it since.
+    item: Any
+    # Until there is one, `dumps` need not look at each string.
+    exists: ClassVar[bool] = False
+
+
+def marked(name: str, marks: int, item: Any) -> str:
+    """Returns a key with further marks."""
+    if not Key.exists:
+        Key.exists = True
+    key = Key(name)
+    key.marks = marks | name.marks if type(name) is Key else marks
+    key.item = item
+    return key
+
+
+def renewed(key: str, item: Any) -> str:
+    """Returns a key whose marks hold for this data."""
+    return marked(key, 0, item) if type(key) is Key else key
+
+
+def has(key: str, mark: int) -> bool:
+    return type(key) is Key and bool(key.marks & mark)
+
+
+def with_verbatim(data: dict[str, Any], keys: list[str]) -> dict[str, Any]:
+    return {marked(key, VERBATIM, item) if key in keys else key: item for key, item in data.items()}
+
+
+def _quote(text: str) -> str:
+    quoted = json.encoder.encode_basestring(text)
+    return quoted + " " * text.marks if type(text) is Key else quoted
+
+
+_encode = wire.encoder(_quote)
+
+
+def dumps(data: object, place: str, limit: int = MAX_PAYLOAD) -> str:
+    """As `wire.dumps`, with the marks."""
+    return wire.dumps(data, place, limit, _encode) if Key.exists else wire.dumps(data, place, limit)
+
+
+def spell(data: object) -> str:
+    """Returns JSON with the marks, of any size."""
+    return "".join(_encode(data, 0))
+
+
+def loads(text: str, place: str) -> Any:
+    """As `wire.loads`, with the marks."""
+    return attach(wire.loads(text, place), text)
+
+
+def attach(data: Any, text: str) -> Any:
+    """Returns parsed JSON with the marks of its text."""
+    return _attach(data, filter(None, _STRING.findall(text))) if " :" in text else data
+
+
+def _attach(data: Any, colons: Iterator[str]) -> Any:
+    if type(data) is list:
+        return [_attach(item, colons) for item in data]
+    if type(data) is not dict:
+        return data
+    fields = {}
+    for key, parsed in data.items():
+        marks = _MARKS.get(next(colons))
+        item = _attach(parsed, colons) if type(parsed) in (list, dict) else parsed
+        fields[marked(key, marks, item) if marks else key] = item
+    return fields

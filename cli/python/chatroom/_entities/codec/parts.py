@@ -1,0 +1,139 @@
+"""Looks into pydantic's models and the values around them."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import functools
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from .scalars import SCALARS
+
+_SEQUENCES = (list, tuple, collections.deque)
+_COLLECTIONS = (*_SEQUENCES, set, frozenset)
+
+
+class Layout:
+    """The fields of a model or a dataclass, and their keys in its data."""
+
+    def __init__(self, kind: Any) -> None:
+        self.is_model = hasattr(kind, "model_fields")
+        self.is_root = getattr(kind, "__pydantic_root_model__", False)
+        fields = kind.model_fields if self.is_model else getattr(kind, "__pydantic_fields__", None)
+        if fields is None:
+            fields = {field.name: None for field in dataclasses.fields(kind)}
+        # For each field, a key under which it is read.
+        self.keys: dict[str, str] = {}
+        # For each key that may hold a field, that field.
+        self.names = {name: name for name in fields}
+        # For each key that pydantic writes but would not read, the one that it reads.
+        self.renamed: dict[str, str] = {}
+        for name, field in fields.items():
+            alias = getattr(field, "validation_alias", None)
+            read = [key for key in getattr(alias, "choices", [alias]) if isinstance(key, str)] or [name]
+            written = getattr(field, "serialization_alias", None) or name
+            self.keys[name] = read[0]
+            self.names.setdefault(written, name)
+            self.names.update(dict.fromkeys(read, name))
+            if written != read[0]:
+                self.renamed[written] = read[0]
+
+
+def _layout_of(kind: type) -> Layout | None:
+    return Layout(kind) if hasattr(kind, "model_fields") or dataclasses.is_dataclass(kind) else None
+
+
+layout_of: Callable[[type], Any] = functools.lru_cache(maxsize=1024)(_layout_of)
+
+
+def parts_of(value: Any, data: dict[str, Any]) -> dict[str, Any] | None:
+    """Returns the parts of a value by their keys in its data, if it can tell them."""
+    if layout := layout_of(type(value)):
+        parts = {key: getattr(value, name, None) for key, name in layout.names.items()}
+        return {**(getattr(value, "__pydantic_extra__", None) or {}), **parts}
+    if not isinstance(value, dict):
+        return None
+    if value.keys() <= data.keys():
+        return value
+    return dict(zip(data, value.values())) if len(value) == len(data) else None
+
+
+def rewrite(
+    value: Any, data: Any, visit: Callable[[Any, Any], Any], *, leaf: type = dict, is_written: bool = False
+) -> Any:
+    """Walks a value and its data side by side, and returns what `visit` makes of the data, from the leaves up.
+
+    It visits arrays, objects and data of the type `leaf`.
+    """
+    # Only data that was just written has the order of its set.
+    sequences = _COLLECTIONS if is_written else _SEQUENCES
+    visited = {list, dict, leaf}
+
+    def walk(part: Any, data: Any) -> Any:
+        if type(data) not in visited:
+            return data
+        if (layout := layout_of(type(part))) and layout.is_root:
+            return walk(part.root, data)
+        if type(data) is dict:
+            if not visited.isdisjoint(map(type, data.values())) and (parts := parts_of(part, data)):
+                data = {key: walk(parts[key], item) if key in parts else item for key, item in data.items()}
+        elif type(data) is list and isinstance(part, sequences) and len(part) == len(data):
+            data = list(map(walk, part, data))
+        return visit(part, data)
+
+    return walk(value, data)
+
+
+class Difference(NamedTuple):
+    path: str
+    written: Any
+    read: Any
+
+
+def difference(written: Any, read: Any) -> Difference | None:
+    """Returns the first part in which two values differ. Private attributes and a class's own `==` don't count."""
+    if type(written) in SCALARS and type(read) in SCALARS and written == read:
+        return None
+    pairs: Iterable[tuple[str, Any, Any]]
+    if (layout := layout_of(type(written))) and _class_of(written) is _class_of(read):
+        pairs = [(f".{name}", getattr(written, name, None), getattr(read, name, None)) for name in layout.keys]
+        if layout.is_model:
+            pairs.append(("", written.__pydantic_extra__ or {}, read.__pydantic_extra__ or {}))
+    elif isinstance(written, dict) and isinstance(read, dict) and written.keys() == read.keys():
+        pairs = ((f"[{key!r}]", part, read[key]) for key, part in written.items())
+    elif isinstance(written, _SEQUENCES) and type(written) is type(read) and len(written) == len(read):
+        pairs = ((f"[{at}]", part, again) for at, (part, again) in enumerate(zip(written, read)))
+    else:
+        return None if _is_equal(written, read) else Difference("", written, read)
+    for step, part, again in pairs:
+        if found := difference(part, again):
+            return found._replace(path=step + found.path)
+    return None
+
+
+def changed_fields(written: Any, read: Any, names: Iterable[str]) -> list[str]:
+    return [name for name in names if difference(getattr(written, name, None), getattr(read, name, None))]
+
+
+def _class_of(value: object) -> object:
+    """Returns the same for `Page(...)` and `Page[int](...)`."""
+    return getattr(value, "__pydantic_generic_metadata__", {}).get("origin") or type(value)
+
+
+def _is_equal(written: Any, read: Any) -> bool:
+    try:
+        if written == read:
+            return True
+    except (TypeError, ValueError, ArithmeticError):
+        # An array of numpy compares item by item.
+        return repr(written) == repr(read)
+    if type(written) is not type(read):
+        return False
+    if isinstance(written, datetime):
+        # In the hour that summer time repeats, a date equals none of another zone.
+        return bool(written.isoformat() == read.isoformat())
+    # NaN and an object without `__eq__` equal no copy.
+    kind: Any = type(written)
+    return repr(written) == repr(read) or (kind.__eq__ is object.__eq__ and not hasattr(kind, "__members__"))

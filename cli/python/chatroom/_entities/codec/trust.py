@@ -1,0 +1,57 @@
+"""How far a reader trusts data against the application's own checks.
+
+A check that has passed once may fail later, as one that compares with the clock does. Nobody could send accepted data
+again, so its reader overrules such a check. For the rest of that call, so do the writers that pass the data on.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class Trust(enum.Enum):
+    # Every check holds. A union looks for such an alternative first.
+    NONE = enum.auto()
+    # A writer reads its own data back.
+    WRITTEN = enum.auto()
+    # A message or a result, which untyped code may have written for the validators to convert.
+    ACCEPTED = enum.auto()
+    # Typed code has written it, but a release without marks has not said what is converted already.
+    STORED = enum.auto()
+
+
+# A member of an enum is slow to look up.
+NONE, WRITTEN, ACCEPTED, STORED = Trust
+
+_TRUST = ContextVar("chatroom.trust", default=WRITTEN)
+# At most one entry for each check in the application's code.
+_OVERRULED: ContextVar[frozenset[object]] = ContextVar("chatroom.overruled", default=frozenset())
+
+current = _TRUST.get
+
+
+def run(trust: Trust, read: Callable[..., T], *arguments: Any) -> T:
+    token = _TRUST.set(trust)
+    try:
+        return read(*arguments)
+    finally:
+        _TRUST.reset(token)
+
+
+def overrules(error: Exception) -> bool:
+    """Returns whether data is read although the application's code has raised this."""
+    if current() is NONE or not isinstance(error, (ValueError, AssertionError)):
+        return False
+    # A message may hold the time, so a check is known by its place.
+    last = error.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    check = last and (last.tb_frame.f_code, last.tb_lineno)
+    if current() is not WRITTEN:
+        _OVERRULED.set(_OVERRULED.get() | {check})
+    return check in _OVERRULED.get()

@@ -1,0 +1,399 @@
+"""What is read is what was written, for generated types and values, and for the data of earlier code."""
+
+# These spellings are evaluated at run time, also by Python 3.9.
+# ruff: noqa: FA100, RUF012
+
+import dataclasses
+import enum
+import html
+import itertools
+import json
+import random
+import unittest
+from collections.abc import Callable
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Annotated, Any, NamedTuple, Optional, Union
+
+import chatroom
+from chatroom._entities.definition import type_of
+
+try:
+    import pydantic
+    from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, WrapValidator
+except ImportError:
+    raise unittest.SkipTest("pydantic is not installed") from None
+
+SEEDS = 60
+DATE = datetime(2001, 2, 3, 4, 5, 6, 7, tzinfo=timezone.utc)
+SERIALS = itertools.count()
+MASK = PlainSerializer(lambda text: "**" + text[-2:])
+Escaped = Annotated[str, AfterValidator(html.escape)]
+Masked = Annotated[str, MASK]
+Lower = Annotated[str, AfterValidator(lambda text: text.lower())]
+Cents = Annotated[int, AfterValidator(lambda euros: euros * 100), PlainSerializer(lambda cents: cents // 100)]
+Tags = Annotated[
+    list[str],
+    BeforeValidator(lambda tags: tags.split(",") if isinstance(tags, str) else tags),
+    PlainSerializer(lambda tags: ",".join(tags)),
+]
+
+
+class Colour(enum.Enum):
+    RED = 1
+
+
+class Sample(NamedTuple):
+    hint: Any
+    # Returns an argument for the constructor of a model with such a field.
+    make: Callable[[], Any]
+    # Whether JSON can't hold it, so that the writer may fail.
+    is_lossy: bool = False
+
+
+def leaf(rng: random.Random) -> Sample:
+    def number() -> int:
+        return rng.randint(1, 9999)
+
+    def text() -> str:
+        return "".join(rng.choices(["A", "b", "&", "é", '" :', "\\", " :"], k=5))
+
+    return rng.choice([
+        *(Sample(hint, text) for hint in (str, Escaped, Masked, Lower, Annotated[Escaped, MASK])),
+        Sample(Annotated[Masked, Field(min_length=5)], text),
+        Sample(Annotated[str, AfterValidator(lambda text: f"{next(SERIALS)}${text}")], text),
+        Sample(Annotated[str, pydantic.PlainValidator(lambda text: text[::-1])], text),
+        Sample(Annotated[int, AfterValidator(lambda n: n // 100)], number),
+        Sample(Annotated[int, BeforeValidator(lambda n: n + 1)], number),
+        Sample(Annotated[int, WrapValidator(lambda n, inner: -inner(n))], number),
+        Sample(Annotated[float, PlainSerializer(lambda x: round(x, 1))], rng.random),
+        Sample(Annotated[datetime, PlainSerializer(lambda at: at.strftime("%d.%m.%Y"))], lambda: DATE),
+        Sample(Cents, number),
+        Sample(Tags, lambda: [text(), rng.choice(["a", "a,b"])]),
+        Sample(Union[float, Decimal], lambda: rng.choice([1.5, Decimal("1.10")])),
+        Sample(Union[date, str], DATE.date),
+        Sample(Union[tuple[int, ...], list[int]], lambda: (number(),)),
+        Sample(datetime, lambda: DATE),
+        Sample(timedelta, lambda: timedelta(days=number())),
+        Sample(bytes, lambda: text().encode()),
+        Sample(Colour, lambda: Colour.RED),
+        Sample(set[int], lambda: {number(), number()}),
+        Sample(pydantic.HttpUrl, lambda: "https://example.org/a"),
+        Sample(Any, lambda: {text(): [number(), None]}),
+        rng.choice([
+            Sample(Any, lambda: rng.choice([DATE, (1, 2), {1: 2}]), is_lossy=True),
+            Sample(Union[str, date], DATE.date, is_lossy=True),
+            Sample(Optional[float], lambda: float("inf"), is_lossy=True),
+            Sample(pydantic.SecretStr, lambda: pydantic.SecretStr("x"), is_lossy=True),
+        ]),
+    ])
+
+
+def part(rng: random.Random, depth: int) -> Sample:
+    hint, make, is_lossy = model(rng, depth - 1) if depth and rng.random() < 0.6 else leaf(rng)
+    shapes = [
+        (hint, make),
+        (hint, make),
+        (Optional[hint], lambda: rng.choice([None, make()])),
+        (list[hint], lambda: [make(), make()]),
+        (dict[int, hint], lambda: {1: make()}),
+        (tuple[hint, bool], lambda: (make(), True)),
+        (Annotated[list[hint], AfterValidator(lambda items: items[::-1])], lambda: [make(), make()]),
+    ]
+    return Sample(*rng.choice(shapes), is_lossy)
+
+
+def model(rng: random.Random, depth: int) -> Sample:
+    parts = {f"field_{at}": part(rng, depth) for at in range(rng.randint(1, 3))}
+    fields: dict[str, Any] = {}
+    for name, sample in parts.items():
+        aliases = [{kind: name.upper()} for kind in ("alias", "validation_alias", "serialization_alias")]
+        fields[name] = sample.hint, Field(**rng.choice([{}, {}, {}, {}, {"exclude": True}, *aliases]))
+    fields["note"] = Optional[str], None
+    fields["serial"] = int, Field(default_factory=lambda: next(SERIALS))
+    options = [{}, {"extra": "forbid"}, {"extra": "allow"}, {"frozen": True}, {"strict": True}]
+    config = {"populate_by_name": True, **rng.choice([*options, {"use_enum_values": True}])}
+    serializer = pydantic.model_serializer(mode="wrap")(
+        lambda self, inner: {key: item for key, item in inner(self).items() if item is not None}
+    )
+    members = {"model_config": config, **rng.choice([{}, {}, {}, {"without_none": serializer}])}
+    kind = pydantic.create_model("Generated", __base__=type("Base", (BaseModel,), members), **fields)
+
+    def make() -> Any:
+        optional = rng.choice([{}, {"note": None}, {"note": "a", "serial": 0}])
+        return kind(**{name: sample.make() for name, sample in parts.items()}, **optional)
+
+    return Sample(kind, make, any(sample.is_lossy for sample in parts.values()))
+
+
+def contents(value: Any) -> Any:
+    """Returns all that must come back, including which fields were set."""
+    if isinstance(value, BaseModel):
+        return type(value), sorted(value.model_fields_set), contents(dict(value))
+    if isinstance(value, dict):
+        return {key: contents(item) for key, item in value.items()}
+    return type(value)(map(contents, value)) if isinstance(value, (list, tuple)) else value
+
+
+def application(hint: Any, seen: dict[str, Any], **options: Any) -> type[Any]:
+    """Returns an entity that stores and passes a value in every way, and notes what comes back by each."""
+
+    @chatroom.task
+    def work(task: Any, value: hint) -> hint:
+        return value
+
+    @chatroom.entity(**options)
+    class Keeper:
+        kept: Optional[hint] = None
+        items: chatroom.Map[hint] = chatroom.Map()
+        reads: int = 0
+
+        def put(self, ctx: Any, value: hint) -> None:
+            seen["argument"] = self.kept = self.items["a"] = value
+
+        def read(self, ctx: Any) -> None:
+            self.reads += 1
+            seen.update(state=self.kept, item=self.items["a"])
+            ctx.after(1).note("timer", self.kept)
+            ctx.send(Keeper, "b", then=self.resume, context={"way": "result"}).echo(self.kept)
+            ctx.start(work, then=self.resume, context={"way": "task"})(self.kept)
+
+        def note(self, ctx: Any, way: str, value: hint) -> None:
+            seen[way] = value
+
+        def echo(self, ctx: Any, value: hint) -> hint:
+            return value
+
+        def resume(self, ctx: Any, result: chatroom.Result[hint], way: str) -> None:
+            seen[way] = result.value
+
+        def change(self, ctx: Any) -> None:
+            seen["change"](self.kept)
+
+    return Keeper
+
+
+class RoundTrip(unittest.TestCase):
+    def start(self, hint: Any, **options: Any) -> None:
+        self.seen: dict[str, Any] = {}
+        self.entity = application(hint, self.seen, **options)
+        self.harness = chatroom.Harness(self.entity)
+        self.keeper = self.harness.get(self.entity, "a")
+
+    def store(self, data: Any) -> None:
+        self.harness.set_state(self.entity, "a", {"kept": data, "items": {"a": data}})
+
+    def assert_comes_back(self, value: Any) -> None:
+        for _ in range(2):
+            self.keeper.read()
+            self.harness.advance(2)
+            for way in ("state", "item", "timer", "result", "task"):
+                self.assertEqual(contents(self.seen.pop(way)), contents(value), way)
+
+    def change(self, change: Callable[[Any], None]) -> Any:
+        self.seen["change"] = change
+        self.keeper.change()
+        return self.harness.state(self.entity, "a").kept
+
+    def deploy(self, value: Any, hint: Any, **options: Any) -> Any:
+        """Returns what later code reads of a value."""
+        old = type_of(application(type(value), {}))
+        instance = old.load("")
+        instance.kept = value
+        return type_of(application(hint, {}, **options)).load(old.dump(instance, {})).kept
+
+    def test_a_generated_value_comes_back_or_its_writer_is_told_the_field(self) -> None:
+        for seed in range(SEEDS):
+            with self.subTest(seed=seed):
+                hint, make, is_lossy = model(random.Random(seed), seed % 3)
+                value = make()
+                self.start(hint)
+                try:
+                    self.keeper.put(value)
+                except chatroom.InvalidError as error:
+                    self.assertTrue(is_lossy, error)
+                    self.assertIn("value.field_", str(error).lower())
+                else:
+                    self.assertEqual(contents(self.seen["argument"]), contents(value))
+                    self.assert_comes_back(value)
+
+    def test_what_b91f4b6_stored_opens_whole(self) -> None:
+        class Order(BaseModel):
+            title: Escaped
+            card: Masked
+            email: Lower
+            price: Cents
+            tags: Tags
+            due: pydantic.FutureDate = Field(alias="dueOn")
+
+        self.start(list[Order])
+        texts = {"title": "Q&amp;A", "card": "**90", "email": "a@b"}
+        self.store([{**texts, "price": 5, "tags": "a,b", "dueOn": "2001-02-03"}])
+        self.assert_comes_back([Order.model_construct(**texts, price=500, tags=["a", "b"], due=DATE.date())])
+
+    def test_other_records_convert_their_input_once(self) -> None:
+        @dataclasses.dataclass
+        class Plain:
+            title: str
+
+            def __post_init__(self) -> None:
+                self.title = html.escape(self.title)
+
+        @pydantic.dataclasses.dataclass
+        class Checked:
+            title: Escaped
+
+        class Whole(BaseModel):
+            title: str
+
+            @pydantic.model_validator(mode="after")
+            def escape(self) -> "Whole":
+                self.title = html.escape(self.title)
+                return self
+
+        for kind in (Plain, Checked, Whole, pydantic.RootModel[dict[str, Escaped]]):
+            with self.subTest(kind):
+                self.start(kind)
+                self.harness.get("Keeper", "a").put(value={"title": "&"})
+                self.assert_comes_back(kind(title="&"))
+                self.store({"title": "&amp;"})
+                self.assert_comes_back(kind(title="&"))
+
+    def test_a_check_of_the_present_holds_only_for_input(self) -> None:
+        def check(day: int) -> int:
+            if day < today:
+                raise ValueError(f"it is over, says check {next(SERIALS)}")
+            return day
+
+        class Model(BaseModel):
+            day: Annotated[int, AfterValidator(check)]
+
+        @pydantic.dataclasses.dataclass
+        class Checked:
+            day: Annotated[int, AfterValidator(check)]
+
+        @dataclasses.dataclass
+        class Plain:
+            day: int
+
+            def __post_init__(self) -> None:
+                check(self.day)
+
+        for kind in (Model, Checked, Plain):
+            with self.subTest(kind):
+                today = 1
+                value = kind(day=1)
+                self.start(Union[kind, str])
+                self.keeper.put(value)
+                self.assertRaisesRegex(ValueError, "kept", self.change, lambda kept: setattr(kept, "day", 0))
+                today = 2
+                self.assert_comes_back(value)
+                self.assertRaises(chatroom.InvalidError, self.harness.get("Keeper", "a").put, value={"day": 1})
+
+    def test_checks_still_tell_the_alternatives_of_a_union_apart(self) -> None:
+        coming = pydantic.create_model("Coming", at=(pydantic.FutureDatetime, ...))
+        over = pydantic.create_model("Over", at=(datetime, ...))
+        self.start(Union[coming, over])
+        self.keeper.put(over(at=DATE))
+        self.assert_comes_back(over(at=DATE))
+
+    def test_later_code_migrates_and_normalizes_but_does_not_convert_again(self) -> None:
+        class Old(BaseModel):
+            title: Escaped
+            text: Escaped
+            email: str
+            tags: str
+            limit: int = 1
+            size: int = 1
+
+        class New(BaseModel):
+            title: Escaped
+            body: Escaped
+            email: Lower
+            tags: Tags
+            limit: int = 2
+            size: int = 1
+
+            @pydantic.model_validator(mode="before")
+            @classmethod
+            def rename(cls, data: Any) -> Any:
+                if "text" in data:
+                    data["body"] = data.pop("text")
+                return data
+
+        def upgrade(state: Any, version: int) -> Any:
+            state["kept"]["size"] += 1
+            return state
+
+        new = self.deploy(Old(title="&", text="<", email="A", tags="a,b"), New, version=2, upgrade=upgrade)
+        self.assertEqual(new, New(title="&", body="<", email="a", tags=["a", "b"], limit=1, size=2))
+        self.assertEqual(New.model_fields.keys() - new.model_fields_set, {"limit"})
+
+    def test_a_change_of_a_stored_model_is_normalized(self) -> None:
+        class Post(BaseModel):
+            text: Escaped
+
+        class Feed(BaseModel):
+            posts: Annotated[list[Post], AfterValidator(lambda posts: posts[-2:])] = []
+
+        self.start(Feed)
+        self.keeper.put(Feed(posts=[Post(text="&"), Post(text="<")]))
+        feed = self.change(lambda feed: feed.posts.append(Post(text=">")))
+        self.assertEqual([post.text for post in feed.posts], ["&lt;", "&gt;"])
+
+    def test_a_derived_field_follows_a_change(self) -> None:
+        class Cart(BaseModel):
+            title: Escaped
+            prices: list[int] = []
+            total: int = 0
+
+            @pydantic.model_validator(mode="after")
+            def add_up(self) -> "Cart":
+                self.total = sum(self.prices)
+                return self
+
+        cart = Cart(title="&")
+        cart.prices.append(2)
+        self.start(Cart)
+        self.keeper.put(cart)
+        self.assertEqual(self.seen["argument"].total, 2)
+        self.assertEqual(self.change(lambda cart: cart.prices.append(3)), Cart(title="&", prices=[2, 3]))
+
+    def test_a_deep_tree_does_not_take_exponential_time(self) -> None:
+        class Reply(BaseModel):
+            text: Escaped
+            to: "Optional[Reply]" = None
+
+        reply = None
+        for _ in range(25):
+            reply = Reply(text="&", to=reply)
+        self.start(Reply)
+        self.store(reply.model_dump())
+        self.assertEqual(self.keeper.echo(self.change(lambda _: None)), reply)
+
+    def test_clients_see_what_serializers_show(self) -> None:
+        class User(BaseModel):
+            name: Escaped
+            card: Masked
+            digest: str = Field("", exclude=True)
+            city: str = "Oslo"
+
+        self.start(User)
+        data = {"name": "&", "card": "1234", "digest": "x"}
+        shown = {"name": "&amp;", "card": "**34", "city": "Oslo"}
+        self.assertEqual(self.harness.get("Keeper", "a").echo(value=data), shown)
+        for client in (self.harness, self.harness.client):
+            result = client.get(self.entity, "a").echo(User(**data))
+            self.assertEqual(contents(result), contents(User(name="&", card="**34")))
+
+    def test_older_workers_get_the_same_data_and_input_gains_nothing_by_marks(self) -> None:
+        class User(BaseModel):
+            name: Escaped
+            price: Cents = 500
+            role: str = "guest"
+
+        put = type_of(application(User, {})).handlers["put"]
+        text = put.dump_arguments([User(name="&")], {})
+        self.assertEqual(json.loads(text), {"value": {"name": "&amp;", "price": 5, "role": "guest"}})
+        arguments = put.receive('{"value":{"name"  :"<","price" :5,"role" :"admin"}}', "client")
+        self.assertEqual(contents(arguments["value"]), contents(User(name="<", role="admin")))
