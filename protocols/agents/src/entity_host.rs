@@ -62,7 +62,7 @@ use chatroom_core::ErrorCode;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
-    Access, Code, Failure, Inbound, Operation, RawRequest, Report, Request, Syntax, TaskId,
+    Access, Cancel, Code, Failure, Inbound, Operation, RawRequest, Report, Request, Syntax, TaskId,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use connections::{Connections, send};
@@ -132,6 +132,7 @@ impl EntityHost {
     pub(crate) fn disconnect(&mut self, client: Conn) {
         self.connections.remove(client);
         self.calls.visits.forget(client);
+        self.queries.disconnect(client);
         self.dismiss(client);
     }
 
@@ -146,6 +147,13 @@ impl EntityHost {
     ) -> Option<UnknownType> {
         self.sweeps_at.get_or_insert(cx.now() + SWEEP);
         self.supervisors.hear(client);
+        if let Some(Cancel { tag, target, .. }) = Cancel::parse(message) {
+            self.queries.cancel(Waiter::new(client, target));
+            // This frees room, so the limit on open requests does not apply.
+            let _ = self.connections.open(client);
+            self.connections.answer(cx, &Waiter::new(client, tag), OK);
+            return None;
+        }
         match Inbound::parse(message) {
             Ok(Inbound::Request { tag, request }) => {
                 let waiter = Waiter::new(client, tag);
@@ -508,12 +516,16 @@ impl EntityHost {
             .serve(cx, server, &self.executors, &mut self.supervisors, changed);
     }
 
-    pub(crate) const fn next_timeout(&self) -> Option<Instant> {
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
         self.sweeps_at
+            .into_iter()
+            .chain(self.queries.next_retry())
+            .min()
     }
 
-    /// Runs the sweep, if it is due.
+    /// Ends queries' pauses and runs the sweep, if they are due.
     pub(crate) fn handle_timeout(&mut self, cx: &mut Cx<'_>, server: &mut impl Server) {
+        self.queries.end_pauses(cx, &mut self.connections);
         if self.sweeps_at.is_none_or(|at| cx.now() < at) {
             return;
         }

@@ -221,6 +221,11 @@ impl Proposals {
         acks.into_iter().chain(timer).chain(comparison).min()
     }
 
+    /// Proposes the time, unless the last value is recent.
+    pub(crate) fn refresh_time(&mut self, now: Instant) {
+        self.wants_time |= self.clock.time(now) > self.last + MIN_TIME_STEP.as_micros();
+    }
+
     /// Returns whether there is anything to propose.
     pub(crate) fn has_pending(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
         if self.paused_until().is_some() {

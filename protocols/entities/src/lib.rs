@@ -30,6 +30,7 @@ extern crate alloc;
 
 pub mod activity;
 mod batch;
+mod cancel;
 mod command;
 pub mod dates;
 mod effect;
@@ -54,6 +55,7 @@ mod words;
 mod worker;
 
 pub use batch::{Batch, CallEffects, EarlyRun, THEN};
+pub use cancel::Cancel;
 pub use command::{AgentCall, Cancellation, Command, Ticket};
 pub use effect::{Effect, EffectKind};
 pub use fields::{Fields, Invocation, is_name};

@@ -52,6 +52,10 @@ pub const ENTITY_BUGS: &[(&str, AgentType)] = &[
         "history-survives",
         created_by(|| with(Bug::HistorySurvives)),
     ),
+    (
+        "retry-stops-queries",
+        created_by(|| with(Bug::RetryStopsQueries)),
+    ),
     ("stale-query", created_by(|| with(Bug::StaleQuery))),
     (
         "query-reads-later",

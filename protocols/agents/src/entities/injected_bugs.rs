@@ -61,6 +61,8 @@ pub(super) enum Bug {
     StaleQuery,
     /// A query reads items and events that were committed after its state.
     QueryReadsLater,
+    /// A query that wants a retry sends its client to another server, whatever else it has open.
+    RetryStopsQueries,
     /// The effects of an early run apply although its entity has changed since.
     EarlyResultOnStaleState,
     /// The further effects of a batch apply although their call has left the mailbox.
@@ -70,6 +72,10 @@ pub(super) enum Bug {
 impl Entities {
     pub(crate) fn injects_stale_queries(&self) -> bool {
         self.injected_bug == Some(Bug::StaleQuery)
+    }
+
+    pub(crate) fn injects_failover_on_retry(&self) -> bool {
+        self.injected_bug == Some(Bug::RetryStopsQueries)
     }
 
     pub(crate) fn injects_late_reads(&self) -> bool {

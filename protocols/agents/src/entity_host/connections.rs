@@ -22,7 +22,7 @@ pub(super) struct Connections {
 }
 
 /// A request that waits for its reply.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Waiter {
     pub(super) client: Conn,
     tag: String,

@@ -9,6 +9,11 @@
 //!
 //! Without such a replica, the task has the sighting's state. If it then reads, the call is logged
 //! like any other. A query has no effect, so whatever else goes wrong, its client repeats it.
+//!
+//! Connections take turns at the supervisors, and a query ends when its client no longer waits.
+
+mod backoff;
+mod table;
 
 use super::Waiter;
 use super::calls::{EntityRequest, Unlogged};
@@ -23,16 +28,17 @@ use crate::entities::traces::trace_of;
 use crate::event::Cx;
 use crate::format::Format;
 use crate::query::{Query, QueryResult, Sighting};
-use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::read::Read;
+use backoff::Backoff;
+use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::{
-    Assignment, Code, Effect, Failure, Operation, Origin, Outcome, Report, Task, TaskId,
+    Assignment, Code, Effect, Failure, Operation, Outcome, Report, TaskId,
 };
 use chatroom_machine::{Conn, Instant};
+use table::{Awaits, Open, Running, Table};
 
 /// How many queries a server has open, and how many bytes of their calls and states it keeps.
 const MAX_OPEN: usize = 16_384;
@@ -44,54 +50,12 @@ const MAX_LIFE: u32 = 65;
 
 #[derive(Debug, Default)]
 pub(super) struct Queries {
-    /// Those that wait for their sighting, by the number of its batch.
-    asking: BTreeMap<u64, Open>,
-    /// Those that wait for a supervisor, oldest first.
-    waiting: VecDeque<(Open, Sighting)>,
-    running: BTreeMap<TaskId, Running>,
-    /// Those that must be logged after all.
+    table: Table,
+    backoff: Backoff,
+    /// The calls that must be logged after all.
     diverted: Vec<Unlogged>,
-    /// The total [size](Open::size) of all but the last.
-    bytes: usize,
-}
-
-/// A client's call that has no reply yet.
-#[derive(Debug)]
-struct Open {
-    call: Unlogged,
-    entity_type: Arc<str>,
-    id: String,
-    /// The bytes that it counts against [`MAX_BYTES`].
-    size: usize,
-    sweeps: u32,
-}
-
-impl Open {
-    fn task<'a>(&'a self, time: u64, state: &'a str) -> Task<'a> {
-        let (key, call) = self.call.parse();
-        Task {
-            entity_type: &self.entity_type,
-            key,
-            id: &self.id,
-            time,
-            crashes: 0,
-            origin: Origin::Query,
-            invocation: call.invocation,
-            state,
-            lineage: call.lineage,
-            date: None,
-        }
-    }
-}
-
-#[derive(Debug)]
-struct Running {
-    open: Open,
-    began: Instant,
-    /// The epoch and the copy of the entity's bucket, unless this server lacks it.
-    snapshot: Option<(u64, Entities)>,
-    /// Whether it has asked for what only a snapshot has.
-    needs_log: bool,
+    /// The queries whose clients have stopped waiting since the last dispatch.
+    cancelled: Vec<u64>,
 }
 
 impl Queries {
@@ -120,8 +84,7 @@ impl Queries {
         waiter: &Waiter,
         request: EntityRequest<'_>,
     ) -> Result<(), Failure> {
-        let count = self.asking.len() + self.waiting.len() + self.running.len();
-        if count >= MAX_OPEN || self.bytes > MAX_BYTES {
+        if self.table.len() >= MAX_OPEN || self.table.bytes() > MAX_BYTES {
             return Err(self.overload());
         }
         let admitted = server.admit(request.agent, request.command.as_bytes());
@@ -132,10 +95,11 @@ impl Queries {
             command: request.command.clone(),
         };
         let batch = server.query(cx, group..group + 1, &query);
-        self.bytes += request.command.len();
         let open = Open {
+            number: batch,
             entity_type: Arc::clone(&server.directory().agents[request.agent].name),
-            id: format!("q{}-{batch}", server.id()),
+            // Supervisors let the clients take turns, which they tell by the part before the dash.
+            id: format!("q{}.{}-{batch}", server.id(), waiter.client.slot()),
             size: request.command.len(),
             call: Unlogged {
                 waiter: waiter.clone(),
@@ -146,11 +110,11 @@ impl Queries {
         };
         if let Some(shard) = server.local_shard(address)
             && shard.entities.injects_stale_queries()
-            && let Some(sighting) = shard.state.sight(address.bucket, &open.call.command)
+            && let Some(sighting) = shard.state.sight(address.bucket, &open.call.command, 0)
         {
-            self.waiting.push_back((open, sighting));
+            self.table.insert(open, Awaits::Supervisor(sighting));
         } else {
-            self.asking.insert(batch, open);
+            self.table.insert(open, Awaits::Sighting);
         }
         Ok(())
     }
@@ -158,7 +122,7 @@ impl Queries {
     fn overload(&self) -> Failure {
         let reason = format!(
             "the server has too many open queries, of {} bytes: expected at most {MAX_OPEN} queries and {MAX_BYTES} bytes",
-            self.bytes
+            self.table.bytes()
         );
         Failure::new(Code::Unavailable, reason)
     }
@@ -171,26 +135,21 @@ impl Queries {
         batch: u64,
         result: &QueryResult,
     ) {
-        let Some(mut open) = self.asking.remove(&batch) else {
+        let Some(mut open) = self.table.take_asking(batch) else {
             return;
         };
         let QueryResult::Entity(sighting) = result else {
-            return self.fail(cx, connections, &open, &out_of_reach());
+            return connections.fail(cx, &open.call.waiter, &out_of_reach());
         };
         if sighting.is_logged {
-            self.divert(open);
-        } else if self.bytes > MAX_BYTES {
-            self.fail(cx, connections, &open, &self.overload());
+            self.diverted.push(open.call);
+        } else if self.table.bytes() > MAX_BYTES {
+            connections.fail(cx, &open.call.waiter, &self.overload());
         } else {
             open.size += sighting.state.len();
-            self.bytes += sighting.state.len();
-            self.waiting.push_back((open, sighting.clone()));
+            self.table
+                .insert(open, Awaits::Supervisor(sighting.clone()));
         }
-    }
-
-    fn divert(&mut self, open: Open) {
-        self.bytes -= open.size;
-        self.diverted.push(open.call);
     }
 
     /// Returns the calls that must go through the log.
@@ -198,12 +157,40 @@ impl Queries {
         core::mem::take(&mut self.diverted)
     }
 
-    fn fail(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, open: &Open, why: &Failure) {
-        self.bytes -= open.size;
-        connections.fail(cx, &open.call.waiter, why);
+    pub(super) fn cancel(&mut self, waiter: Waiter) {
+        self.cancelled.extend(self.table.of_waiter(waiter));
     }
 
-    /// Ends the queries of lost supervisors, and hands out those that wait.
+    pub(super) fn disconnect(&mut self, client: Conn) {
+        self.cancelled.extend(self.table.of_client(client));
+    }
+
+    /// Fails a query. If a supervisor has it, that is told not to begin it.
+    fn abort(
+        &mut self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        number: u64,
+        why: &Failure,
+    ) {
+        let Some((open, awaits)) = self.table.remove(number) else {
+            return;
+        };
+        connections.fail(cx, &open.call.waiter, why);
+        if let Awaits::Report(task, running) = awaits
+            && connections.contains(running.supervisor)
+        {
+            // A supervisor of version 0.1.1 ignores unasked data, but would refuse a new message.
+            let result = &Outcome::Error(Code::Cancelled, &why.reason).encode();
+            send(
+                cx,
+                running.supervisor,
+                Data { task, result }.to_string().into(),
+            );
+        }
+    }
+
+    /// Ends the queries that have lost their supervisor or client, and hands out those that wait.
     pub(super) fn dispatch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -214,13 +201,17 @@ impl Queries {
     ) {
         let lost = || Failure::new(Code::Unavailable, "the query's supervisor has gone");
         for id in supervisors.take_lost_queries() {
-            if let Some(Running { open, .. }) = self.running.remove(&id) {
-                self.fail(cx, connections, &open, &lost());
+            if let Some((open, _)) = self.table.take_running(id) {
+                connections.fail(cx, &open.call.waiter, &lost());
             }
+        }
+        for number in core::mem::take(&mut self.cancelled) {
+            let why = Failure::new(Code::Unavailable, "the query's client no longer waits");
+            self.abort(cx, connections, number, &why);
         }
         let mut passed_over = Vec::new();
         while !supervisors.are_busy_with_queries(cx)
-            && let Some((open, sighting)) = self.waiting.pop_front()
+            && let Some((open, sighting)) = self.table.take_queued()
         {
             let handler = open.call.parse().1.invocation.handler;
             let candidates = declarations.with_query(&open.entity_type, handler);
@@ -228,12 +219,12 @@ impl Queries {
             let able = Vec::from_iter(able);
             match supervisors.assign_query(cx, &able) {
                 Some((client, id)) => self.run(cx, server, (client, id), open, &sighting),
-                None if able.is_empty() => self.fail(cx, connections, &open, &lost()),
+                None if able.is_empty() => connections.fail(cx, &open.call.waiter, &lost()),
                 None => passed_over.push((open, sighting)),
             }
         }
-        for query in passed_over.into_iter().rev() {
-            self.waiting.push_front(query);
+        for (open, sighting) in passed_over {
+            self.table.insert(open, Awaits::Supervisor(sighting));
         }
     }
 
@@ -262,12 +253,12 @@ impl Queries {
         task.lineage.trace = &trace;
         send(cx, client, Assignment { id, task }.to_string().into());
         let running = Running {
-            open,
+            supervisor: client,
             began: cx.now(),
             snapshot,
             needs_log: false,
         };
-        self.running.insert(id, running);
+        self.table.insert(open, Awaits::Report(id, running));
     }
 
     /// Returns the result of a query's read, with a page of about `size` bytes. Returns `None` if the
@@ -279,17 +270,17 @@ impl Queries {
         read: Read<'_>,
         size: usize,
     ) -> Option<String> {
-        let running = self.running.get_mut(&id)?;
+        let (open, running) = self.table.running_mut(id)?;
         running.needs_log = running.snapshot.is_none();
         let (epoch, snapshot) = running.snapshot.as_ref()?;
-        let entities = match server.local_shard(running.open.call.address) {
+        let entities = match server.local_shard(open.call.address) {
             Some(shard) if snapshot.injects_late_reads() => shard.entities,
             Some(_) | None => snapshot,
         };
-        Some(entities.read(*epoch, running.open.call.parse().0, read, size))
+        Some(entities.read(*epoch, open.call.parse().0, read, size))
     }
 
-    /// Answers a query's client, and returns the run that has ended.
+    /// Answers a query's client or begins its pause, and returns the run that has ended.
     pub(super) fn handle_report(
         &mut self,
         cx: &mut Cx<'_>,
@@ -297,15 +288,28 @@ impl Queries {
         id: TaskId,
         report: Result<Report<'_>, Failure>,
     ) -> Option<Ended> {
-        let Running {
-            open,
-            began,
-            needs_log,
-            ..
-        } = self.running.remove(&id)?;
-        if needs_log {
-            self.divert(open);
+        let (mut open, running) = self.table.take_running(id)?;
+        if running.needs_log {
+            self.diverted.push(open.call);
             return None;
+        }
+        let began = running.began;
+        if let Ok(report @ Report::Again { reason }) = report
+            && !running
+                .snapshot
+                .is_some_and(|(_, entities)| entities.injects_failover_on_retry())
+        {
+            let ended = Ended::new(
+                &open.task(0, ""),
+                began,
+                cx.now(),
+                Verdict::of_report(report),
+            );
+            let at = cx.now() + self.backoff.next_pause(&open.call);
+            let reason = String::from(reason);
+            open.size = open.call.command.len() + reason.len();
+            self.table.insert(open, Awaits::Retry { at, reason });
+            return Some(ended);
         }
         let checked = report.and_then(|report| Ok((result_of(report)?, report)));
         let verdict = match &checked {
@@ -318,29 +322,42 @@ impl Queries {
                 Verdict::of_result(Outcome::Error(Code::Failed, reason))
             }
         };
-        self.bytes -= open.size;
         Some(Ended::new(&open.task(0, ""), began, cx.now(), verdict))
     }
 
-    pub(super) fn sweep(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
-        let mut expired = Vec::new();
-        let mut age = |open: &mut Open, most, why: fn() -> Failure| {
-            open.sweeps += 1;
-            if open.sweeps >= most {
-                expired.push((open.call.waiter.clone(), why()));
-                self.bytes -= open.size;
-            }
-            open.sweeps < most
-        };
-        self.asking
-            .retain(|_, open| age(open, MAX_WAIT, out_of_reach));
-        self.waiting
-            .retain_mut(|(open, _)| age(open, MAX_WAIT, no_room));
-        self.running
-            .retain(|_, run| age(&mut run.open, MAX_LIFE, too_slow));
-        for (waiter, failure) in expired {
-            connections.fail(cx, &waiter, &failure);
+    pub(super) fn next_retry(&self) -> Option<Instant> {
+        self.table.next_retry()
+    }
+
+    /// Tells the clients of the queries whose pause is over to repeat them.
+    pub(super) fn end_pauses(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        while let Some((open, reason)) = self.table.take_due(cx.now()) {
+            // Another host may have newer code. But a client that is sent there may close its
+            // connection, and so lose its other queries.
+            let waiter = &open.call.waiter;
+            let code = match self.table.of_client(waiter.client).next() {
+                Some(_) => Code::Pending,
+                None => Code::Unavailable,
+            };
+            connections.fail(cx, waiter, &Failure::new(code, reason));
         }
+    }
+
+    pub(super) fn sweep(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+        self.backoff.sweep();
+        for (number, why) in self.table.age(expiry) {
+            self.abort(cx, connections, number, &why);
+        }
+    }
+}
+
+/// Returns why a query fails at this age, if it does.
+fn expiry(awaits: &Awaits, sweeps: u32) -> Option<Failure> {
+    match awaits {
+        Awaits::Sighting => (sweeps >= MAX_WAIT).then(out_of_reach),
+        Awaits::Supervisor(_) => (sweeps >= MAX_WAIT).then(no_room),
+        Awaits::Report(..) => (sweeps >= MAX_LIFE).then(too_slow),
+        Awaits::Retry { .. } => None,
     }
 }
 

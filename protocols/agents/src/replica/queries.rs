@@ -153,6 +153,9 @@ impl Replica {
         if self.queries.size > MAX_QUEUED || !self.follows_log() {
             return respond(env, id, query.declined(), outputs);
         }
+        if let Query::Entity { .. } = query {
+            self.log_time_for_queries(env);
+        }
         let Query::Watch {
             watch,
             wait,
@@ -170,6 +173,14 @@ impl Replica {
                     .insert(store, id, watch, env.now + wait, watcher);
             }
             Some(_) | None => self.enqueue(env.now, id, watcher.query(watch)),
+        }
+    }
+
+    /// Entities' queries see the leader's clock, of which a crash loses what is not in the log. So
+    /// that what has expired stays so, the log follows the clock while queries come.
+    pub(super) fn log_time_for_queries(&mut self, env: ReplicaEnv<'_>) {
+        if self.leads() && env.scope.agent.kind.is_entity() {
+            self.proposals.refresh_time(env.now);
         }
     }
 
@@ -341,7 +352,7 @@ impl Replica {
             Query::Scan { scan, buckets } => self.state.scan(env.scope, &scan, buckets),
             Query::Find { request, after } => self.state.find(env.scope, &request, &after),
             Query::Entity { bucket, command } if self.state.holds(env.scope, bucket) => {
-                let sighting = self.state.sight(bucket, &command);
+                let sighting = self.state.sight(bucket, &command, self.queries.leader_time);
                 sighting.map_or(QueryResult::Declined, QueryResult::Entity)
             }
             Query::Entity { .. } => QueryResult::Declined,

@@ -108,6 +108,9 @@ impl Replica {
         message: IndexMessage,
         outputs: &mut Outputs,
     ) {
+        if matches!(message, IndexMessage::Request { .. }) && from != env.own_id() {
+            self.log_time_for_queries(env);
+        }
         let (index, time) = (&mut self.read_index, self.proposals.clock.time(env.now));
         match (message, &self.log) {
             (IndexMessage::Request { epoch, number }, Log::Direct) => {

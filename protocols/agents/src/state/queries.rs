@@ -226,7 +226,7 @@ impl State {
     }
 
     /// Looks at an entity for the `command` of a client's call, in a bucket that this group holds.
-    pub(crate) fn sight(&self, id: u16, command: &str) -> Option<Sighting> {
+    pub(crate) fn sight(&self, id: u16, command: &str, leader_time: u64) -> Option<Sighting> {
         let (key, call) = Command::parse(command.as_bytes(), Syntax::V3)
             .ok()?
             .call()?;
@@ -239,6 +239,7 @@ impl State {
             handled: bucket.map_or(0, |bucket| bucket.handled),
             now: self
                 .now
+                .max(leader_time)
                 .wrapping_add(bucket.map_or(0, |bucket| bucket.offset)),
         })
     }

@@ -154,6 +154,64 @@ fn a_query_that_does_not_just_return_ends_at_once() {
 }
 
 #[test]
+fn the_pause_of_a_query_doubles_and_its_client_stays_while_it_has_others() {
+    let mut grid = Grid::with_entities();
+    let client = grid.greet(1);
+    let supervisor = grid.declare(1, "");
+    grid.begin(client, supervisor, "bob|get");
+    for (task, pause) in (2..).zip([100, 200, 400, 800, 1_600]) {
+        grid.exchange(client, "call|q|A|ann|get|{}|d|1|1");
+        grid.say(supervisor, &format!("again\t{task}\tlater\n"));
+        assert_eq!(grid.news_within(client, pause - 30), [""; 0]);
+        assert_eq!(grid.news_within(client, 60), ["q|pending|later"]);
+    }
+}
+
+#[test]
+fn clients_take_turns_and_a_query_ends_when_nobody_waits() {
+    let mut grid = Grid::with_entities();
+    let crowd = grid.greet(1);
+    let other = grid.greet(1);
+    let supervisor = grid.declare(1, "");
+    for number in 1..=7 {
+        grid.exchange(crowd, &format!("call|{number}|A|ann|get|{{}}|c|{number}|1"));
+    }
+    grid.exchange(other, "call|q|A|bob|get|{}|d|1|1");
+    assert_eq!(grid.news(supervisor).len(), 4);
+    assert!(grid.exchange(supervisor, "done|1|return|ok|1")[0].starts_with("task|5|A|bob|"));
+
+    let why = "the query's client no longer waits";
+    let replies = grid.exchange(crowd, "cancel|c|2");
+    assert_eq!(replies, ["1|ok|1", "c|ok", &format!("2|unavailable|{why}")]);
+    grid.call(1, |node, now| {
+        node.handle_disconnected(now, crowd.1, Disconnect::Broken)
+            .unwrap()
+    });
+    let cancelled = [2, 3, 4].map(|task| format!("data|{task}|cancelled|{why}"));
+    assert_eq!(grid.exchange(supervisor, "again|2|"), cancelled);
+}
+
+#[test]
+fn the_clock_of_queries_advances_in_a_quiet_shard_and_the_log_follows_it() {
+    for server in 0..=3 {
+        let mut grid = Grid::with_entities();
+        let client = grid.greet(server);
+        let supervisor = grid.declare(server, "");
+        let [first, second] = [1, 2].map(|number| {
+            grid.say(supervisor, "ping\tw\n");
+            grid.run(3_000);
+            grid.exchange(client, &format!("call|q|A|ann|get|{{}}|c|{number}|1"));
+            let task = grid.news(supervisor).concat();
+            task.split('|').nth(5).unwrap().parse::<u64>().unwrap()
+        });
+        assert!(second >= first + 3_000, "{first}, {second}");
+        let replicas = grid.nodes[&2].protocol().groups.replicas.iter().flatten();
+        let logged = replicas.map(|replica| replica.state.now / 1_000).max();
+        assert!(logged >= Some(second - 1_000), "{logged:?}, {second}");
+    }
+}
+
+#[test]
 fn a_read_that_finds_no_leader_is_refused_at_once() {
     // Server 1 has the last replica, and server 0 forwards to it.
     for server in [0, 1] {
