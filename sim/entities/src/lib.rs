@@ -34,6 +34,7 @@ mod script;
 mod search;
 mod servers;
 mod simulation;
+mod starvation;
 mod supervisors;
 #[cfg(unix)]
 mod user;

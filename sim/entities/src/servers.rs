@@ -23,7 +23,8 @@ use chatroom_sim::trace::{Record, Recorder};
 use exerciser::{Exerciser, KINDS, STORE};
 
 /// The situations that a large sweep must reach, with any profile.
-const EXPECTED: [&str; 29] = [
+const EXPECTED: [&str; 30] = [
+    "answered a query beside one that retries",
     "answered a query without the log",
     "applied a further call of a batch",
     "applied an early run",

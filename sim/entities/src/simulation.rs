@@ -18,6 +18,7 @@ use crate::operator::Operator;
 use crate::past::{Past, Stage};
 use crate::rollout::{Code, Rollout};
 use crate::script::Script;
+use crate::starvation::StarvationCheck;
 use crate::supervisors::Supervisors;
 use crate::waits;
 use crate::{Checked, MS, SECOND};
@@ -173,14 +174,51 @@ impl Simulation<'_> {
                 let acts = self.improvise(&mut engine.observer().1, is_at_rest)?;
                 if is_at_rest && !acts && self.has_read_dead_letters() {
                     self.end_overlap(u64::MAX)?;
-                    return self.check_at_rest();
+                    self.check_at_rest()?;
+                    return self.check_starvation(engine);
                 }
             }
-            let changes = std::mem::take(&mut engine.observer().1.changes);
-            for change in &changes {
-                engine.apply(change);
+            self.end_step(engine);
+        }
+        Ok(())
+    }
+
+    fn end_step(&mut self, engine: &mut Engine<'_, (Option<Recorder>, Network)>) {
+        let changes = std::mem::take(&mut engine.observer().1.changes);
+        for change in &changes {
+            engine.apply(change);
+        }
+        self.history.now += MS;
+    }
+
+    /// Ends a run that checks the servers, and has had queries.
+    fn check_starvation(
+        &mut self,
+        engine: &mut Engine<'_, (Option<Recorder>, Network)>,
+    ) -> Checked {
+        let mut targets = self
+            .history
+            .requests
+            .iter()
+            .map(|request| &request.made.call.target);
+        let query = targets.rfind(|target| self.application.is_query(target));
+        let Some(query) = query.filter(|_| self.application.is_traceable()) else {
+            return Ok(());
+        };
+        let mut check = StarvationCheck::new(
+            &mut engine.observer().1,
+            query.entity.clone(),
+            self.plan.hosts,
+            self.history.now,
+        );
+        while engine.run_until(Instant::from_micros(self.history.now)) {
+            if check.step(&mut engine.observer().1, self.history.now)? {
+                self.history
+                    .counts
+                    .hit("answered a query beside one that retries");
+                break;
             }
-            self.history.now += MS;
+            self.end_step(engine);
         }
         Ok(())
     }
