@@ -46,6 +46,15 @@ impl Questions {
         (claim, task)
     }
 
+    /// Returns the claims of the questions whose HTTP clients no longer wait.
+    pub(crate) fn unwanted(&self) -> impl Iterator<Item = Claim> {
+        let unwanted = self.replies.iter().filter(|(_, reply)| !reply.is_wanted());
+        unwanted.map(|(&number, _)| Claim {
+            connection: GATEWAY,
+            number,
+        })
+    }
+
     /// Passes the hook's result on. Without one, the gateway admits nobody.
     pub(crate) fn answer(&mut self, number: TaskId, report: Report<'_>) {
         if let Some(reply) = self.replies.remove(&number)

@@ -20,7 +20,8 @@
 //! main workers. Such *laggards* share a worker, but one that has blocked its worker is a culprit.
 //!
 //! A query, or a question to the gateway's hook, is isolated in the same way. But it blocks no key,
-//! and someone waits for it, so its first crash or missed deadline ends it.
+//! and someone waits for it, so its first crash or missed deadline ends it. Once nobody waits for
+//! it, it is not begun.
 
 mod claims;
 mod mains;
@@ -54,6 +55,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(250);
 /// How long the runs of a closed connection go on, unless a server hands out their tasks again. By
 /// then another host has them.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum numbers of workers. Each role has its own, so that it never waits for another.
 const MAX_QUARANTINE_WORKERS: usize = 8;
 const MAX_CULPRIT_WORKERS: usize = 4;
@@ -83,6 +85,9 @@ pub(crate) struct Pool {
     now: Duration,
     claims: Claims,
     reads: Reads,
+    /// The claims whose tasks must not begin, and when to look for those tasks in the queues.
+    cancelled: BTreeSet<Claim>,
+    purge_at: Duration,
     /// When to abandon the runs for which no server waits.
     abandon_at: Option<Duration>,
     workers: BTreeMap<WorkerId, Worker>,
@@ -159,9 +164,42 @@ impl Pool {
         }
     }
 
-    /// Handles a server's answer to [`Io::ask_server`].
+    /// Handles a server's answer to [`Io::ask_server`], or its word that a task is cancelled.
     pub(crate) fn handle_data(&mut self, io: &mut impl Io, claim: Claim, result: &str) {
+        if let Ok(Outcome::Error(Code::Cancelled, _)) = Outcome::parse(result) {
+            return self.cancel(claim);
+        }
         self.reads.handle_data(io, &mut self.workers, claim, result);
+    }
+
+    /// Hands a task back soon, unless it has begun.
+    pub(crate) fn cancel(&mut self, claim: Claim) {
+        self.cancelled.insert(claim);
+    }
+
+    /// This looks at all waiting tasks, so it is done only once in a [`PURGE_INTERVAL`].
+    fn purge_cancelled(&mut self, io: &mut impl Io) {
+        if self.cancelled.is_empty() || self.now < self.purge_at {
+            return;
+        }
+        self.purge_at = self.now + PURGE_INTERVAL;
+        let cancelled = mem::take(&mut self.cancelled);
+        self.filter_waiting(|claims, tasks| claims.keep_uncancelled(io, tasks, &cancelled));
+    }
+
+    /// Replaces each queue of tasks that have not begun by what `keep` leaves of it.
+    fn filter_waiting(
+        &mut self,
+        mut keep: impl FnMut(&mut Claims, VecDeque<Task>) -> VecDeque<Task>,
+    ) {
+        let kept = keep(&mut self.claims, self.fresh.take().into());
+        self.fresh.extend(kept);
+        let queues = [&mut self.culprits, &mut self.laggards].into_iter();
+        let unsent = self.workers.values_mut().map(|worker| &mut worker.unsent);
+        for queue in queues.chain(&mut self.suspects).chain(unsent) {
+            *queue = keep(&mut self.claims, mem::take(queue));
+        }
+        self.suspects.retain(|group| !group.is_empty());
     }
 
     fn enqueue(&mut self, io: &mut impl Io, task: Task) {
@@ -191,14 +229,7 @@ impl Pool {
     pub(crate) fn handle_disconnect(&mut self, io: &mut impl Io, connection: ConnectionId) {
         self.claims.disconnect(connection);
         self.reads.disconnect(connection, self.now);
-        let claimed = self.claims.keep_claimed(io, self.fresh.take());
-        self.fresh.extend(claimed);
-        let queues = [&mut self.culprits, &mut self.laggards].into_iter();
-        let unsent = self.workers.values_mut().map(|worker| &mut worker.unsent);
-        for queue in queues.chain(&mut self.suspects).chain(unsent) {
-            *queue = self.claims.keep_claimed(io, mem::take(queue));
-        }
-        self.suspects.retain(|group| !group.is_empty());
+        self.filter_waiting(|claims, tasks| claims.keep_claimed(io, tasks));
         self.abandon_at = Some(self.now + RECLAIM_TIMEOUT);
     }
 
@@ -435,6 +466,7 @@ impl Pool {
     /// of input.
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
         self.abandon_runs(io);
+        self.purge_cancelled(io);
         (self.reads).flush(io, &mut self.workers, &self.claims, self.now);
         self.feed_mains(io);
         let ids: Vec<_> = self.workers.keys().copied().collect();
@@ -511,7 +543,7 @@ impl Pool {
             .filter(has_room)
             .filter(|worker| self.fresh.has(|flow| worker.pace.admits(flow)))
             .min_by_key(|worker| worker.load())
-            && let Some(task) = self.fresh.pop(|flow| worker.pace.admits(flow))
+            && let Some(task) = self.fresh.pop(&worker.pace)
         {
             // The server may have sent it for the code before a deploy.
             let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);

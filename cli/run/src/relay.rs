@@ -121,6 +121,9 @@ impl Relay {
     /// Writes what is queued, waits for input, and passes that on. Returns whether `wakeups` is
     /// readable.
     pub(crate) fn round(&mut self, to: &mut Schedulers, wakeups: &UnixStream) -> io::Result<bool> {
+        for claim in self.questions.unwanted() {
+            to.pool.cancel(claim);
+        }
         to.pool.tick(self);
         to.jobs.tick(self);
         for (id, error) in mem::take(&mut self.failed_starts) {

@@ -6,7 +6,8 @@ use chatroom_serve::output::shell_word;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
-/// A hash of a task's type, origin and handler. The tasks of a burst share it, and cost about the same.
+/// A hash of a task's type, origin and handler, and of a query's client. The tasks of a burst share
+/// it, and cost about the same.
 pub(crate) type Flow = u64;
 
 /// How a run has exceeded its deadline.
@@ -42,7 +43,17 @@ impl Task {
         let batch = protocol::Batch::parse(fields).ok()?;
         let first = &batch.first;
         let origin = first.origin.kind();
-        let flow = (first.entity_type, origin as u8, first.invocation.handler);
+        let client = first
+            .id
+            .split('-')
+            .next()
+            .filter(|_| origin == OriginKind::Query);
+        let flow = (
+            first.entity_type,
+            origin as u8,
+            first.invocation.handler,
+            client,
+        );
         Some(Self {
             fields: fields.into(),
             origin,

@@ -9,7 +9,7 @@ use crate::connection::ConnectionId;
 use crate::task::{Overrun, Task};
 use chatroom_entity_protocol::{Report, TaskId};
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// At this many bytes of notes, all are dropped. Their tasks merely run again as new ones.
@@ -142,6 +142,21 @@ impl Claims {
             } else {
                 self.hand_back(io, task, "");
             }
+        }
+        kept
+    }
+
+    /// Returns the tasks that have a claim which is not `cancelled`. The others leave the pool.
+    pub(super) fn keep_uncancelled(
+        &mut self,
+        io: &mut impl Io,
+        tasks: VecDeque<Task>,
+        cancelled: &BTreeSet<Claim>,
+    ) -> VecDeque<Task> {
+        let is_wanted = |task: &Task| self.on(task).iter().any(|claim| !cancelled.contains(claim));
+        let (kept, unwanted): (VecDeque<_>, _) = tasks.into_iter().partition(is_wanted);
+        for task in unwanted {
+            self.hand_back(io, task, "");
         }
         kept
     }

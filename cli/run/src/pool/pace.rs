@@ -8,6 +8,8 @@
 //! [`HORIZON`], and [`EXTRA`] more. As in TCP Vegas, this doubles with each round trip while the
 //! worker keeps up. Then the queue stays about one horizon long, whatever a handler costs, and the
 //! flows that have a backlog tend to equal rates. The other tasks wait in the [`Backlog`].
+//!
+//! If the worker's room is what is scarce, it goes to the flow that has the least of it.
 
 use crate::task::{Flow, Task};
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +28,8 @@ pub(super) struct Pace {
     begun: VecDeque<(Duration, Flow)>,
     /// How many more tasks a flow has in `begun` than in `queued`, unless that is 0.
     credits: BTreeMap<Flow, isize>,
+    /// How many unanswered tasks a flow has, unless that is 0.
+    loads: BTreeMap<Flow, isize>,
 }
 
 impl Pace {
@@ -35,7 +39,16 @@ impl Pace {
 
     pub(super) fn note_sent(&mut self, number: u64, flow: Flow) {
         self.queued.push_back((number, flow));
-        self.credit(flow, -1);
+        add(&mut self.loads, flow, 1);
+        add(&mut self.credits, flow, -1);
+    }
+
+    pub(super) fn note_answered(&mut self, flow: Flow) {
+        add(&mut self.loads, flow, -1);
+    }
+
+    fn load(&self, flow: Flow) -> isize {
+        self.loads.get(&flow).copied().unwrap_or(0)
     }
 
     /// Notes that all tasks up to a number have begun.
@@ -45,7 +58,7 @@ impl Pace {
         {
             self.queued.pop_front();
             self.begun.push_back((now, flow));
-            self.credit(flow, 2);
+            add(&mut self.credits, flow, 2);
         }
     }
 
@@ -54,16 +67,16 @@ impl Pace {
             && time + HORIZON <= now
         {
             self.begun.pop_front();
-            self.credit(flow, -1);
+            add(&mut self.credits, flow, -1);
         }
     }
+}
 
-    fn credit(&mut self, flow: Flow, change: isize) {
-        let credit = self.credits.entry(flow).or_default();
-        *credit += change;
-        if *credit == 0 {
-            self.credits.remove(&flow);
-        }
+fn add(counts: &mut BTreeMap<Flow, isize>, flow: Flow, change: isize) {
+    let count = counts.entry(flow).or_default();
+    *count += change;
+    if *count == 0 {
+        counts.remove(&flow);
     }
 }
 
@@ -97,10 +110,13 @@ impl Backlog {
         self.flows.keys().copied().any(admits)
     }
 
-    /// Takes the first task of the flows that are admitted.
-    pub(super) fn pop(&mut self, admits: impl Fn(Flow) -> bool) -> Option<Task> {
-        let admitted = self.flows.iter_mut().filter(|(flow, _)| admits(**flow));
-        let (_, tasks) = admitted.min_by_key(|(_, tasks)| tasks[0].0)?;
+    /// Takes the first task of the flows that a worker admits, and has the fewest tasks of.
+    pub(super) fn pop(&mut self, pace: &Pace) -> Option<Task> {
+        let admitted = self
+            .flows
+            .iter_mut()
+            .filter(|(flow, _)| pace.admits(**flow));
+        let (_, tasks) = admitted.min_by_key(|(flow, tasks)| (pace.load(**flow), tasks[0].0))?;
         let (_, task) = tasks.pop_front()?;
         if tasks.is_empty() {
             self.flows.remove(&task.flow);
@@ -110,7 +126,12 @@ impl Backlog {
 
     /// Takes all tasks, in order.
     pub(super) fn take(&mut self) -> Vec<Task> {
-        std::iter::from_fn(|| self.pop(|_| true)).collect()
+        let mut tasks: Vec<_> = std::mem::take(&mut self.flows)
+            .into_values()
+            .flatten()
+            .collect();
+        tasks.sort_by_key(|(place, _)| *place);
+        tasks.into_iter().map(|(_, task)| task).collect()
     }
 }
 

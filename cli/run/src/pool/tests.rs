@@ -885,3 +885,39 @@ fn a_batch_is_never_blamed_and_ends_before_a_wrong_schedule() {
     assert_eq!(world.model.answers, ["done\t7\tdefer", "again\t7\t"]);
     assert!(world.pool.is_idle());
 }
+
+#[test]
+fn a_crowd_of_queries_delays_no_other_client_and_those_that_are_cancelled_never_begin() {
+    let mut world = World::new();
+    world.pool.concurrency = 4;
+    for number in 0..=100 {
+        let handler = "wait 1";
+        world.calls.push(Call {
+            handler,
+            crashes: 0,
+            overruns: 0,
+            answer: String::new(),
+        });
+        let client = number / 100;
+        world.offer(
+            1,
+            &format!("{number}\tT\tkey\tq0.{client}-{number}\t0\t0\tquery\t{handler}"),
+        );
+        world.run_for(STEP);
+    }
+    world.run(2);
+    assert!(world.calls[100].answer.starts_with("done"));
+
+    for number in (0..100).map(TaskId) {
+        let claim = Claim {
+            connection: 1,
+            number,
+        };
+        world
+            .pool
+            .handle_data(&mut world.model, claim, "cancelled\tgone");
+    }
+    world.pool.tick(&mut world.model);
+    assert!(world.pool.fresh.is_empty());
+    assert_eq!(world.model.runs + world.model.answers.len(), 101);
+}

@@ -154,7 +154,9 @@ impl Worker {
             }
         }
         let running = self.running.remove(&number).map(|(task, _)| task);
-        running.or_else(|| self.abandoned.remove(&number))
+        let task = running.or_else(|| self.abandoned.remove(&number))?;
+        self.pace.note_answered(task.flow);
+        Some(task)
     }
 
     /// Lowers the capacity to the present load. Returns whether that happens for the first time.
