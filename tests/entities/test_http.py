@@ -56,6 +56,12 @@ SOURCE = """
         def release(self, ctx) -> None:
             ctx.reply(self.waiter, 7)
 
+        @chatroom.query
+        def positive(self, ctx) -> int:
+            if not self.total:
+                raise chatroom.Retry("nothing was added")
+            return self.total
+
         @chatroom.internal
         def reset(self, ctx) -> None:
             self.total = 0
@@ -146,6 +152,14 @@ class Gateway(Case):
             with caller.makefile("rb") as responses:
                 self.assertEqual(responses.read().count(b"200 OK"), 2)
             self.assertEqual([next_event(stream)[1], next_event(stream)[1]], [1, 2])
+
+    def test_a_waiting_query_probes_a_client_whose_input_has_ended_with_its_first_byte(self):
+        caller = self.raw(b"POST /Counter/probed/positive HTTP/1.1\r\nHost: localhost\r\n\r\n" * 2)
+        caller.shutdown(socket.SHUT_WR)
+        self.assertEqual(caller.recv(9, socket.MSG_PEEK), b"H")
+        self.app.post("/Counter/probed/add")
+        with caller.makefile("rb") as responses:
+            self.assertRegex(responses.read(), rb"^(HTTP/1.1 200 OK\r\n(.+\r\n)+\r\n1\n){2}$")
 
     def test_errors_have_statuses_and_no_effect(self):
         for path, body, *expected in [

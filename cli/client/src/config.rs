@@ -46,8 +46,9 @@ impl Config {
         self
     }
 
-    /// Sets whether the client reconnects to the leader, which saves a round trip in each call. The
-    /// default is `true`. With `false`, the client stays with a server until that server fails.
+    /// Sets whether the client reconnects to the leader, which saves a round trip in each call. A
+    /// client of entities returns to its first server instead. The default is `true`. With `false`,
+    /// the client stays with a server until that server fails.
     #[must_use]
     pub const fn follow_leader(mut self, follows: bool) -> Self {
         self.follows_leader = follows;

@@ -47,8 +47,10 @@ use threads::Threads;
 /// A blocking client of entities. Threads and clones share one connection, on which a slow call
 /// delays no other.
 ///
-/// The client connects at its first request. It stays with a server until that server fails or
-/// hangs, and then repeats its open requests at the next one; a repeated call takes effect once.
+/// The client connects at its first request. If a server fails or hangs, the client repeats its open
+/// requests at the next one, and a repeated call takes effect once. It returns to its first server
+/// when that has recovered.
+///
 /// Each method returns within the [timeout](Config::timeout), except that [`Self::events`] may wait
 /// 30 s longer. A request that returns an error had no effect, unless the code is
 /// [`Code::Uncertain`], or a handler committed and deferred its reply.

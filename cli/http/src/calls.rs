@@ -108,7 +108,7 @@ fn accepted(names @ [_, _, id]: [&str; 3]) -> Response {
 }
 
 /// Returns whether a request has the preference `respond-async` of RFC 7240.
-fn prefers_async(headers: &HeaderMap) -> bool {
+pub(crate) fn prefers_async(headers: &HeaderMap) -> bool {
     let values = headers.get_all("prefer").into_iter();
     let preferences = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
     let mut names = preferences.filter_map(|preference| preference.split([';', '=']).next());

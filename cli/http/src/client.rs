@@ -4,6 +4,7 @@
 //! and it would take effect twice.
 
 use crate::events::COMMENT;
+use crate::probe::{Probe, Probed};
 use crate::response::{Body, Failure, Response};
 use crate::routes::Site;
 use crate::stream::Socket;
@@ -36,7 +37,8 @@ const LAST_RESPONSE: Duration = Duration::from_secs(1);
 pub(crate) struct Client {
     site: Rc<Site>,
     /// Makes an event stream send a comment at once.
-    pub(crate) probe: Notify,
+    comment: Notify,
+    probe: Probe,
     /// Notified when the gateway needs the memory of the client's unread output.
     pub(crate) evicted: Arc<Notify>,
     /// Tells an open call why it gets no result.
@@ -47,10 +49,19 @@ impl Client {
     pub(crate) fn new(site: Rc<Site>) -> Rc<Self> {
         Rc::new(Self {
             site,
-            probe: Notify::new(),
+            comment: Notify::new(),
+            probe: Probe::default(),
             evicted: Arc::default(),
             give_up: watch::Sender::default(),
         })
+    }
+
+    /// Sends harmless output to a client whose input has ended, to which a closed socket reacts.
+    pub(crate) async fn probe(&self) {
+        self.comment.notify_one();
+        self.probe.has_input_ended.set(true);
+        // The connection belongs to the same task, and must be polled again.
+        tokio::task::yield_now().await;
     }
 
     /// Serves requests until the connection ends, the gateway stops, or `distrusted` completes.
@@ -62,10 +73,12 @@ impl Client {
     ) {
         let service = service_fn(|request| async {
             let origin = self.site.origins.of(request.headers()).cloned();
+            self.probe.awaits_read.set(self.site.is_read(&request));
             let response = match &role {
                 Ok(role) => self.respond(request, *role).await,
                 Err(refusal) => Err(refusal.clone()),
             };
+            self.probe.awaits_read.set(false);
             let mut response = response.unwrap_or_else(Failure::into_response);
             self.site.origins.share(origin, &mut response);
             Ok::<_, Infallible>(response.map(|body| self.track(body)))
@@ -77,7 +90,7 @@ impl Client {
                 .max_buf_size(MAX_BUFFER)
                 .keep_alive(role.is_ok())
                 .half_close(true)
-                .serve_connection(TokioIo::new(stream), service)
+                .serve_connection(TokioIo::new(Probed::new(stream, &self.probe)), service)
         );
         let distrusted = async {
             distrusted.await;
@@ -126,7 +139,7 @@ impl Client {
                 let start = (chunks, Rc::clone(self));
                 let tracked = stream::unfold(start, |(mut chunks, client)| async {
                     let probe = async {
-                        client.probe.notified().await;
+                        client.comment.notified().await;
                         Some(Bytes::from_static(COMMENT))
                     };
                     let chunk = or(chunks.next(), probe).await?;

@@ -130,7 +130,7 @@ async fn gone(socket: &TcpStream, client: &Client, slots: &Semaphore) {
     {
         sleep(CHECK_INTERVAL).await;
     }
-    client.probe.notify_one();
+    client.probe().await;
     loop {
         let reset = timeout(CHECK_INTERVAL, socket.ready(Interest::ERROR)).await;
         if reset.is_ok() || slots.available_permits() == 0 {

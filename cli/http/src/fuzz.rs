@@ -70,8 +70,8 @@ pub fn http_requests(input: &[u8]) -> String {
         let site = Site::new(&OPTIONS, Rc::clone(&upstream), None, application, stopped)?;
         let (near, far) = tokio::io::duplex(1 << 16);
         let gateway = async {
-            upstream.write(tokio::io::sink()).await;
-            upstream.exchange(near).await;
+            upstream.write(0, tokio::io::sink()).await;
+            upstream.exchange(0, near).await;
             Err(io::Error::other("the gateway has left the server"))
         };
         let client = async {
@@ -109,7 +109,7 @@ async fn serve(stream: DuplexStream) -> io::Result<()> {
             ["codes"] => "codes".into(),
             ["@grid entities"] => "entities".into(),
             ["ping" | "types", tag] => format!("{tag}\tok\tA"),
-            ["recent", tag, _, _, _] => format!("{tag}\tok"),
+            ["recent", tag, _, _, _] | ["cancel", tag, _] => format!("{tag}\tok"),
             ["call" | "submit" | "result" | "events", _, _, "private", ..] => panic!("{request:?}"),
             ["result", tag, _, _, _, "0", "ann"] => format!("{tag}\tfailed\t{SECRET_ERROR}"),
             ["find", tag, "A", _, _, _, _, ref conditions @ ..] => {

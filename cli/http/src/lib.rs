@@ -24,6 +24,7 @@ mod merged;
 mod openapi;
 mod options;
 mod origin;
+mod probe;
 mod response;
 mod routes;
 mod stream;
@@ -113,7 +114,7 @@ pub fn start_with(
     let run = move || {
         let serve = async {
             let upstream = upstream::Upstream::new(servers);
-            tokio::task::spawn_local(Rc::clone(&upstream).run());
+            upstream.start();
             let site = routes::Site::new(&options, upstream, https, application, stopped)?;
             let listener = connections::listen(address).map_err(|error| {
                 let message = format!("cannot listen on --http {address}: {error}");

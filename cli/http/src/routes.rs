@@ -140,6 +140,19 @@ impl Site {
         })
     }
 
+    /// Returns whether a request has no effect.
+    pub(crate) fn is_read(&self, request: &hyper::Request<Incoming>) -> bool {
+        if request.method() == Method::POST
+            && let Ok([entity_type, _, handler]) = decode(request.uri().path()).as_deref()
+            && let Ok(manifest) = self.application.manifest()
+            && let Some(entity_type) = manifest.types.get(&**entity_type)
+            && let Some(handler) = entity_type.handlers.get(&**handler)
+        {
+            return handler.query && !calls::prefers_async(request.headers());
+        }
+        request.method().is_safe()
+    }
+
     /// Answers a request. Notifies `evicted` if its client must leave to free memory.
     pub(crate) async fn respond(
         self: &Rc<Self>,

@@ -1,4 +1,4 @@
-//! The gateway's one connection to a server. The client library's `Session` decides when to retry
+//! The gateway's connections to servers. The client library's `Session` decides when to retry
 //! and to fail over; this file only does its I/O.
 
 use crate::stream::Socket;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
-use tokio::task::spawn_blocking;
+use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
@@ -22,9 +22,9 @@ const CHUNK_SIZE: usize = 64 << 10;
 
 pub(crate) struct Upstream {
     session: RefCell<Session<oneshot::Sender<Outcome>>>,
-    /// Wakes the writer. Its task runs after the HTTP connections that are ready, so their requests
-    /// share a write.
-    changed: Notify,
+    /// Wakes the writer of each server. Its task runs after the HTTP connections that are ready, so
+    /// their requests share a write.
+    changed: Vec<Notify>,
 }
 
 /// Abandons a request when it times out or its HTTP client disconnects.
@@ -36,18 +36,31 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut session = self.upstream.session.borrow_mut();
-        session.abandon(self.tag, self.limit);
+        self.upstream
+            .update(|session| session.abandon(self.tag, self.limit));
     }
 }
 
 impl Upstream {
     pub(crate) fn new(servers: Config) -> Rc<Self> {
         let deliver = |waiter: oneshot::Sender<_>, outcome| drop(waiter.send(outcome));
+        let session = Session::new(servers, deliver);
         Rc::new(Self {
-            session: RefCell::new(Session::new(servers, deliver)),
-            changed: Notify::new(),
+            changed: (0..session.servers()).map(|_| Notify::new()).collect(),
+            session: RefCell::new(session),
         })
+    }
+
+    /// Changes the session, and wakes the writers that then have work.
+    fn update<T>(&self, change: impl FnOnce(&mut Session<oneshot::Sender<Outcome>>) -> T) -> T {
+        let mut session = self.session.borrow_mut();
+        let result = change(&mut session);
+        for (server, changed) in self.changed.iter().enumerate() {
+            if session.wants_poll(server) {
+                changed.notify_one();
+            }
+        }
+        result
     }
 
     pub(crate) fn tls(&self) -> Option<Tls> {
@@ -58,10 +71,9 @@ impl Upstream {
         let (waiter, mut outcome) = oneshot::channel();
         let waiting = Waiting {
             upstream: self,
-            tag: self.session.borrow_mut().submit(request, waiter)?,
+            tag: self.update(|session| session.submit(request, waiter))?,
             limit,
         };
-        self.changed.notify_one();
         let in_time = timeout(limit, &mut outcome).await;
         drop(waiting);
         let received = match in_time {
@@ -71,26 +83,31 @@ impl Upstream {
         received.map_err(|error| Error::new(Code::Uncertain, error))?
     }
 
-    /// Keeps a connection to a server while requests need one.
-    pub(crate) async fn run(self: Rc<Self>) {
-        // The session writes nothing while it has no connection.
-        let mut dial = self.write(tokio::io::sink()).await;
-        loop {
-            let connected = timeout_at(dial.deadline.into(), self.connect(dial)).await;
-            dial = match connected.unwrap_or_else(|late| Err(late.into())) {
-                Ok(socket) => self.exchange(socket).await,
-                Err(error) => {
-                    self.fail(error);
-                    self.write(tokio::io::sink()).await
-                }
-            };
+    pub(crate) fn start(self: &Rc<Self>) {
+        for server in 0..self.changed.len() {
+            spawn_local(Rc::clone(self).run(server));
         }
     }
 
-    /// Uses a connection until the session asks for a new one.
-    pub(crate) async fn exchange(&self, socket: impl Socket) -> Dial {
+    /// Connects to a server whenever the session asks for that.
+    async fn run(self: Rc<Self>, server: usize) {
+        loop {
+            // The session writes nothing while it has no connection.
+            let Some(dial) = self.write(server, tokio::io::sink()).await else {
+                continue;
+            };
+            let connected = timeout_at(dial.deadline.into(), self.connect(dial)).await;
+            match connected.unwrap_or_else(|late| Err(late.into())) {
+                Ok(socket) => self.exchange(server, socket).await,
+                Err(error) => self.fail(server, error),
+            }
+        }
+    }
+
+    /// Uses a connection until the session closes it.
+    pub(crate) async fn exchange(&self, server: usize, socket: impl Socket) {
         let (reader, writer) = tokio::io::split(socket);
-        or(self.read(reader), self.write(writer)).await
+        or(self.read(server, reader), self.write(server, writer)).await;
     }
 
     async fn connect(&self, dial: Dial) -> io::Result<Box<dyn Socket>> {
@@ -108,15 +125,19 @@ impl Upstream {
         Ok(Box::new(socket))
     }
 
-    /// Writes what the session wants to send, until it asks for a new connection.
-    pub(crate) async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> Dial {
+    /// Writes what the session wants to send, until it closes the connection or asks for one.
+    pub(crate) async fn write(
+        &self,
+        server: usize,
+        mut writer: impl AsyncWrite + Unpin,
+    ) -> Option<Dial> {
         loop {
-            let step = self.session.borrow_mut().poll(Instant::now());
-            match step {
-                Step::Dial(dial) => return dial,
-                Step::Wait(None) => self.changed.notified().await,
+            match self.update(|session| session.poll(server, Instant::now())) {
+                Step::Close => return None,
+                Step::Dial(dial) => return Some(dial),
+                Step::Wait(None) => self.changed[server].notified().await,
                 Step::Wait(Some(until)) => {
-                    let _ = timeout_at(until.into(), self.changed.notified()).await;
+                    let _ = timeout_at(until.into(), self.changed[server].notified()).await;
                 }
                 Step::Write(bytes) => {
                     let limit = self.session.borrow().io_timeout();
@@ -125,7 +146,7 @@ impl Upstream {
                         writer.flush().await
                     });
                     if let Err(error) = written.await.unwrap_or_else(|late| Err(late.into())) {
-                        self.fail(error);
+                        self.fail(server, error);
                     }
                 }
             }
@@ -133,21 +154,17 @@ impl Upstream {
     }
 
     /// Passes the server's bytes to the session. Never returns, since the writer ends a connection.
-    async fn read<T>(&self, mut reader: impl AsyncRead + Unpin) -> T {
+    async fn read<T>(&self, server: usize, mut reader: impl AsyncRead + Unpin) -> T {
         let mut chunk = vec![0; CHUNK_SIZE];
         let mut is_open = true;
         while is_open {
             let read = reader.read(&mut chunk).await.map(|count| &chunk[..count]);
-            let mut session = self.session.borrow_mut();
-            is_open = session.receive(Instant::now(), read);
-            if session.wants_poll() {
-                self.changed.notify_one();
-            }
+            is_open = self.update(|session| session.receive(server, Instant::now(), read));
         }
         pending().await
     }
 
-    fn fail(&self, error: io::Error) {
-        self.session.borrow_mut().fail(Instant::now(), error.into());
+    fn fail(&self, server: usize, error: io::Error) {
+        self.update(|session| session.fail(server, Instant::now(), error.into()));
     }
 }

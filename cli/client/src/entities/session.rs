@@ -1,5 +1,11 @@
 //! Multiplexing, failure detection, failover and retries, as a state machine without I/O.
+//!
+//! New requests go to the *current* server. A request that a server can't serve goes on to the next
+//! one alone, on a further connection, so it never interrupts the others. The current server changes
+//! if its connection fails, or if another has served what it could not. Once the first server passes
+//! a health check, it is the current one again, so that clients spread as they were configured.
 
+mod link;
 #[cfg(test)]
 mod tests;
 
@@ -10,9 +16,10 @@ use super::{Code, Error};
 use crate::socket::Socket;
 use crate::{Config, Tls};
 use chatroom_entity_protocol::{
-    self as protocol, ACCEPTED, GREETING_FRAMES, Reply, UnknownCode, limits,
+    self as protocol, ACCEPTED, Cancel, GREETING_FRAMES, Inbound, Reply, UnknownCode, limits,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use link::{Link, Phase};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::mem;
 use std::net::TcpStream;
@@ -21,7 +28,7 @@ use std::time::{Duration, Instant};
 /// The maximum number of open requests. Further ones fail with `Full`.
 pub const MAX_OPEN: usize = limits::MAX_OPEN / 2;
 /// The connection is replaced once the server owes this many replies, since a server limits the
-/// open requests and can't be told that some were abandoned.
+/// open requests and can cancel only queries.
 const MAX_OWED: usize = limits::MAX_OPEN / 4 * 3;
 /// No further request joins a write of this many bytes.
 const MAX_BATCH: usize = 64 << 10;
@@ -31,11 +38,13 @@ const PING_AFTER: Duration = Duration::from_millis(500);
 /// failed, and returns to four round-trip times with the next answer to a greeting or ping.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_TIMEOUT: Duration = Duration::from_secs(8);
-/// The pause after all servers have failed, and before a server is asked the same again.
+/// The pause before a server is dialled again, or asked the same again.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// The minimum time between failovers that error replies cause. If one shard is down everywhere,
-/// the requests to other shards must still get time to finish.
+/// The minimum time between the moves of one request that error replies cause.
 const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of the first server's health checks, while requests go to another.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+const HEALTH_TAG: &str = "health";
 
 fn push_frame(out: &mut Vec<u8>, message: &str) {
     write!(out, "{}-{message}", message.len()).expect("writes to memory");
@@ -56,13 +65,29 @@ const VERSION_CHECK: protocol::Request<'_> = protocol::Request::Recent {
     trace: "-",
 };
 
+/// Returns a cheap request that succeeds only if its server reaches all shards of the type in
+/// `message`. A server that is cut off still answers pings.
+fn health_check(message: &str) -> Option<String> {
+    let Ok(Inbound::Request { request, .. }) = Inbound::parse(message.as_bytes()) else {
+        return None;
+    };
+    let check = protocol::Request::Keys {
+        entity_type: request.ok()?.entity_type()?,
+        filter: protocol::Filter::Stuck,
+        after: "",
+    };
+    Some(check.encode(HEALTH_TAG))
+}
+
 /// The fields after `ok` in a reply, or why the request failed.
 pub type Outcome = Result<String, Error>;
 
-/// What the owner of a [`Session`] must do next.
+/// What the owner of a [`Session`] must do next for one server.
 #[derive(Debug)]
 pub enum Step {
-    /// Close the connection, if there is one, and open this one. Report an error with `fail`.
+    /// Close the connection, if there is one.
+    Close,
+    /// Open the connection. Report an error with `fail`.
     Dial(Dial),
     /// Write these bytes within `io_timeout`. Report an error with `fail`.
     Write(Vec<u8>),
@@ -87,24 +112,19 @@ impl Dial {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Link {
-    Down {
-        until: Option<Instant>,
-    },
-    Dialled,
-    /// No request is sent yet, since a server without entities would pass it to an agent.
-    Greeting,
-    Up,
-}
-
 #[derive(Debug)]
 struct Open<W> {
     kind: Kind,
     message: String,
     slot: Option<Slot>,
     waiter: W,
-    /// Whether the current connection owes a reply to it.
+    /// The index of the server that has it, or gets it next.
+    server: usize,
+    /// When an error reply last moved it.
+    switched: Option<Instant>,
+    /// The last server that could not serve it while that was the current one.
+    refused_by: Option<usize>,
+    /// Whether that server owes a reply to it.
     is_sent: bool,
     has_caller: bool,
     /// Whether it owes a reply to the `VERSION_CHECK` that was sent in its place.
@@ -131,69 +151,49 @@ impl<W> Open<W> {
     }
 }
 
-/// A client's open requests, and the state of its one connection. Each request has a waiter `W`,
+/// A client's open requests, and the state of its connections. Each request has a waiter `W`,
 /// which gets its outcome. A request is retried until its owner abandons it.
 #[derive(Debug)]
 pub struct Session<W> {
     config: Config,
     deliver: fn(W, Outcome),
     numbering: Numbering,
-    /// Whether a connection has failed that may have carried calls, so that a copy of one may still
-    /// be on its way.
+    /// Whether calls may have used another connection than the current one, so that a copy of one
+    /// may still be on its way.
     has_strays: bool,
-    /// Whether the current connection has passed the `VERSION_CHECK`.
-    takes_callers: bool,
     last_tag: u64,
     open: BTreeMap<u64, Open<W>>,
-    /// The tags of the open requests to send now, and of those to send at `retry_at`.
-    ready: BTreeSet<u64>,
-    delayed: BTreeSet<u64>,
-    retry_at: Option<Instant>,
-    link: Link,
-    /// The index of the server that is in use, or is tried next.
-    server: usize,
+    /// One for each server.
+    links: Vec<Link>,
+    current: usize,
+    check_health_at: Option<Instant>,
     /// Why each server has failed since the last successful greeting.
     failures: BTreeMap<usize, Error>,
-    /// When an error reply last caused a failover.
-    switched: Option<Instant>,
-    /// The beginning of a frame.
-    input: Vec<u8>,
-    /// The number of replies that the server owes, including those to abandoned requests.
-    owed: usize,
-    /// When to ping the server, if it owes a reply by then.
-    ping_at: Option<Instant>,
-    /// When the ping or greeting was sent that the server has not reacted to.
-    probed: Option<Instant>,
     timeout: Duration,
-    /// The time in the last `Step::Wait`.
-    wakes_at: Option<Instant>,
 }
 
 impl<W> Session<W> {
     /// Creates a session that passes each outcome and its waiter to `deliver`.
     pub fn new(config: Config, deliver: fn(W, Outcome)) -> Self {
         Self {
+            links: config.servers.iter().map(|_| Link::default()).collect(),
             config,
             deliver,
             numbering: Numbering::new(),
             has_strays: false,
-            takes_callers: false,
             last_tag: 0,
             open: BTreeMap::new(),
-            ready: BTreeSet::new(),
-            delayed: BTreeSet::new(),
-            retry_at: None,
-            link: Link::Down { until: None },
-            server: 0,
+            current: 0,
+            check_health_at: None,
             failures: BTreeMap::new(),
-            switched: None,
-            input: Vec::new(),
-            owed: 0,
-            ping_at: None,
-            probed: None,
             timeout: MIN_TIMEOUT,
-            wakes_at: None,
         }
+    }
+
+    /// Returns the number of servers. Other methods take a server's index.
+    #[must_use]
+    pub const fn servers(&self) -> usize {
+        self.links.len()
     }
 
     /// Returns the credentials with which to connect.
@@ -226,6 +226,9 @@ impl<W> Session<W> {
             message,
             slot,
             waiter,
+            server: self.current,
+            switched: None,
+            refused_by: None,
             is_sent: false,
             has_caller: !request.caller.is_empty(),
             is_checking: false,
@@ -233,7 +236,7 @@ impl<W> Session<W> {
             reason: None,
         };
         self.open.insert(self.last_tag, open);
-        self.ready.insert(self.last_tag);
+        self.links[self.current].ready.insert(self.last_tag);
         Ok(self.last_tag)
     }
 
@@ -241,6 +244,11 @@ impl<W> Session<W> {
     /// nothing if the request has its outcome.
     pub fn abandon(&mut self, tag: u64, limit: Duration) {
         if let Some(open) = self.open.get(&tag) {
+            if open.is_sent && open.kind == Kind::Idempotent {
+                // Only the server knows whether it is a query.
+                let cancel = Cancel::new("0", &tag.to_string()).to_string();
+                self.links[open.server].control.push(cancel);
+            }
             let mut reasons = vec![format!("no result within {limit:?}")];
             reasons.extend(open.reason.clone());
             reasons.extend(self.describe_failures());
@@ -248,127 +256,152 @@ impl<W> Session<W> {
         }
     }
 
-    /// Returns what to write last, so that servers drop the results that they keep for this
+    /// Returns where to write what last, so that servers drop the results that they keep for this
     /// session's retries. They must keep them if a stray copy of a call could take effect again.
-    pub(super) fn goodbye(&self) -> Option<Vec<u8>> {
-        (self.link == Link::Up && self.owed == 0 && !self.has_strays)
-            .then(|| unawaited(&protocol::Request::Bye))
+    pub(super) fn goodbye(&self) -> Option<(usize, Vec<u8>)> {
+        let link = &self.links[self.current];
+        (link.phase == Phase::Up && link.owed == 0 && !self.has_strays)
+            .then(|| (self.current, unawaited(&protocol::Request::Bye)))
     }
 
-    /// Returns whether the last `Step::Wait` must end early.
+    /// Returns whether a server's last `Step::Wait` must end early. Any call that changes the
+    /// session can cause that, also one for another server.
     #[must_use]
-    pub fn wants_poll(&self) -> bool {
-        let is_earlier = |due| self.wakes_at.is_none_or(|wakes_at| due < wakes_at);
-        let has_work = !self.ready.is_empty() && self.link != Link::Greeting;
-        has_work || self.next_timer().is_some_and(is_earlier)
+    pub fn wants_poll(&self, server: usize) -> bool {
+        self.links[server].wants_poll(self.io_timeout())
     }
 
-    /// Returns the next thing to do.
-    pub fn poll(&mut self, now: Instant) -> Step {
+    /// Returns the next thing to do for a server.
+    pub fn poll(&mut self, server: usize, now: Instant) -> Step {
         let timeout = self.io_timeout();
-        if self.probed.is_some_and(|since| now >= since + timeout) {
+        let link = &self.links[server];
+        if link.probed.is_some_and(|since| now >= since + timeout) {
             let message = format!("the server is silent for {timeout:?}");
-            self.fail(now, Error::new(Code::Unavailable, message));
-        } else if self.owed >= MAX_OWED {
-            self.fail(now, Error::new(Code::Unavailable, "too many replies due"));
+            self.fail(server, now, Error::new(Code::Unavailable, message));
+        } else if link.owed >= MAX_OWED {
+            self.fail(
+                server,
+                now,
+                Error::new(Code::Unavailable, "too many replies due"),
+            );
         }
-        if self.retry_at.take_if(|due| now >= *due).is_some() {
-            self.ready.append(&mut self.delayed);
+        let link = &mut self.links[server];
+        if link.retry_at.take_if(|due| now >= *due).is_some() {
+            link.ready.append(&mut link.delayed);
         }
-        match self.link {
-            Link::Down { until } if !self.open.is_empty() && until <= Some(now) => {
-                self.link = Link::Dialled;
+        match link.phase {
+            Phase::Failed => {
+                link.phase = Phase::Down;
+                Step::Close
+            }
+            Phase::Down if link.has_output() && link.dial_at <= Some(now) => {
+                link.phase = Phase::Dialled;
                 Step::Dial(Dial {
-                    address: self.config.servers[self.server].clone(),
-                    deadline: now + self.io_timeout(),
+                    address: self.config.servers[server].clone(),
+                    deadline: now + timeout,
                 })
             }
-            Link::Dialled => {
-                self.link = Link::Greeting;
-                self.probed = Some(now);
+            Phase::Dialled => {
+                link.phase = Phase::Greeting;
+                link.probed = Some(now);
                 Step::Write(GREETING_FRAMES.into())
             }
-            Link::Up if self.ping_at.take_if(|due| now >= *due).is_some() && self.owed > 0 => {
-                self.probed = Some(now);
-                self.owed += 1;
+            Phase::Up if link.ping_at.take_if(|due| now >= *due).is_some() && link.owed > 0 => {
+                link.probed = Some(now);
+                link.owed += 1;
                 Step::Write(unawaited(&protocol::Request::Ping { date: None }))
             }
-            Link::Up if !self.ready.is_empty() => Step::Write(self.take_batch(now)),
-            Link::Down { .. } | Link::Greeting | Link::Up => {
-                self.wakes_at = self.next_timer();
-                Step::Wait(self.wakes_at)
+            Phase::Up if link.has_output() => {
+                self.check_health_if_due(now);
+                Step::Write(self.take_batch(server, now))
+            }
+            Phase::Down | Phase::Greeting | Phase::Up => {
+                link.wakes_at = link.next_timer(timeout);
+                Step::Wait(link.wakes_at)
             }
         }
     }
 
-    fn next_timer(&self) -> Option<Instant> {
-        if let Link::Down { until } = self.link {
-            return until.filter(|_| !self.open.is_empty());
+    fn check_health_if_due(&mut self, now: Instant) {
+        if self.current == 0 || !self.config.follows_leader {
+            self.check_health_at = None;
+        } else if now >= *self.check_health_at.get_or_insert(now + HEALTH_INTERVAL)
+            && let Some((_, newest)) = self.open.last_key_value()
+            && let Some(check) = health_check(&newest.message)
+        {
+            self.check_health_at = Some(now + HEALTH_INTERVAL);
+            self.links[0].control.push(check);
         }
-        let silence = self.probed.map(|since| since + self.io_timeout());
-        let timers = [silence, self.ping_at, self.retry_at];
-        timers.into_iter().flatten().min()
     }
 
-    fn take_batch(&mut self, now: Instant) -> Vec<u8> {
-        if self.owed == 0 {
-            self.ping_at = Some(now + PING_AFTER);
+    fn take_batch(&mut self, server: usize, now: Instant) -> Vec<u8> {
+        let link = &mut self.links[server];
+        if link.owed == 0 {
+            link.ping_at = Some(now + PING_AFTER);
         }
         let mut batch = Vec::with_capacity(1024);
+        for message in link.control.drain(..) {
+            push_frame(&mut batch, &message);
+            link.owed += 1;
+        }
         while batch.len() < MAX_BATCH
-            && let Some(tag) = self.ready.pop_first()
+            && let Some(tag) = link.ready.pop_first()
             && let Some(open) = self.open.get_mut(&tag)
         {
-            if open.has_caller && !self.takes_callers {
+            if open.has_caller && !link.takes_callers {
                 push_frame(&mut batch, &VERSION_CHECK.encode(tag));
                 open.is_checking = true;
             } else {
                 push_frame(&mut batch, &open.message);
                 open.is_sent = true;
             }
-            self.owed += 1;
+            link.owed += 1;
         }
         batch
     }
 
-    /// Handles the result of a read from the connection of the last `Step::Dial`, where no bytes
-    /// mean its end. Returns whether to go on reading.
-    pub fn receive(&mut self, now: Instant, read: io::Result<&[u8]>) -> bool {
-        if matches!(self.link, Link::Down { .. }) {
+    /// Handles the result of a read from the connection of a server's last `Step::Dial`, where no
+    /// bytes mean its end. Returns whether to go on reading.
+    pub fn receive(&mut self, server: usize, now: Instant, read: io::Result<&[u8]>) -> bool {
+        if self.links[server].is_down() {
             return false;
         }
         let handled = match read {
             Ok([]) => Err(Error::new(Code::Unavailable, "the server hung up")),
-            Ok(bytes) => self.handle_bytes(now, bytes),
+            Ok(bytes) => self.handle_bytes(server, now, bytes),
             Err(error) => Err(error.into()),
         };
-        handled.map_err(|error| self.fail(now, error)).is_ok()
+        handled
+            .map_err(|error| self.fail(server, now, error))
+            .is_ok()
     }
 
-    fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) -> Result<(), Error> {
-        let mut input = mem::take(&mut self.input);
+    fn handle_bytes(&mut self, server: usize, now: Instant, bytes: &[u8]) -> Result<(), Error> {
+        let mut input = mem::take(&mut self.links[server].input);
         input.extend_from_slice(bytes);
         let mut rest = &input[..];
         while let Some(frame) = take_frame(&mut rest)? {
-            self.handle_frame(now, frame)?;
+            self.handle_frame(server, now, frame)?;
         }
         input.drain(..input.len() - rest.len());
-        self.input = input;
-        if self.link == Link::Up {
-            self.ping_at = Some(now + PING_AFTER);
-            if let Some(since) = self.probed.take() {
+        let link = &mut self.links[server];
+        link.input = input;
+        if link.phase == Phase::Up {
+            link.ping_at = Some(now + PING_AFTER);
+            if let Some(since) = link.probed.take() {
                 self.timeout = (4 * (now - since)).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
             }
         }
         Ok(())
     }
 
-    fn handle_frame(&mut self, now: Instant, frame: &str) -> Result<(), Error> {
+    fn handle_frame(&mut self, server: usize, now: Instant, frame: &str) -> Result<(), Error> {
+        let link = &mut self.links[server];
         if let Some(text) = frame.strip_prefix("error ") {
             // A server without a free connection slot may answer before it has read `codes`.
             let (name, reason) = text.split_once(' ').unwrap_or_default();
             return Err(match Code::from_name(name) {
-                Some(Code::Invalid | Code::Rejected) if self.link != Link::Up => {
+                Some(Code::Invalid | Code::Rejected) if link.phase != Phase::Up => {
                     let message = format!("the server has no entities: {reason}");
                     Error::new(Code::Invalid, message)
                 }
@@ -376,11 +409,11 @@ impl<W> Session<W> {
                 None => Error::new(Code::Unavailable, text),
             });
         }
-        match (self.link, frame) {
-            (Link::Up, _) => return self.handle_reply(now, frame),
-            (Link::Greeting, "codes") => {}
-            (Link::Greeting, ACCEPTED) => {
-                self.link = Link::Up;
+        match (link.phase, frame) {
+            (Phase::Up, _) => return self.handle_reply(server, now, frame),
+            (Phase::Greeting, "codes") => {}
+            (Phase::Greeting, ACCEPTED) => {
+                link.phase = Phase::Up;
                 self.failures.clear();
             }
             _ => return Err(Error::unexpected(frame)),
@@ -388,20 +421,29 @@ impl<W> Session<W> {
         Ok(())
     }
 
-    /// Handles `TAG CODE REST`. Returns an error if the client should leave this server.
-    fn handle_reply(&mut self, now: Instant, frame: &str) -> Result<(), Error> {
+    /// Handles `TAG CODE REST`.
+    fn handle_reply(&mut self, server: usize, now: Instant, frame: &str) -> Result<(), Error> {
         let Reply { tag, result } = Reply::parse(frame);
+        let next = (server + 1) % self.servers();
+        let link = &mut self.links[server];
+        link.owed = link.owed.saturating_sub(1);
+        if tag == HEALTH_TAG {
+            if let Ok(protocol::Outcome::Ok(_)) = protocol::Outcome::parse(result) {
+                self.current = server;
+                self.has_strays = true;
+            }
+            return Ok(());
+        }
         let tag = tag.parse().map_err(|_| Error::unexpected(frame))?;
-        self.owed = self.owed.saturating_sub(1);
-        let Some(open) = self.open.get_mut(&tag) else {
+        let Some(open) = self.open.get_mut(&tag).filter(|open| open.server == server) else {
             return Ok(());
         };
         open.is_sent = false;
         let is_check = mem::take(&mut open.is_checking);
         let (code, reason) = match protocol::Outcome::parse(result) {
             Ok(protocol::Outcome::Ok(_)) if is_check => {
-                self.takes_callers = true;
-                self.ready.insert(tag);
+                link.takes_callers = true;
+                link.ready.insert(tag);
                 return Ok(());
             }
             Ok(protocol::Outcome::Error(protocol::Code::Invalid, _)) if is_check => {
@@ -416,6 +458,9 @@ impl<W> Session<W> {
             }
             Ok(protocol::Outcome::Error(code, reason)) => (code, reason),
             Ok(protocol::Outcome::Ok(fields)) => {
+                if open.refused_by == Some(self.current) {
+                    self.current = server;
+                }
                 self.finish(tag, Ok(fields.into()));
                 return Ok(());
             }
@@ -430,7 +475,7 @@ impl<W> Session<W> {
             // The call is pending at this server.
             open.is_in_doubt = true;
             open.reason = Some(reason.into());
-            self.ready.insert(tag);
+            link.ready.insert(tag);
             return Ok(());
         };
         let error = Error::new(code, reason);
@@ -445,35 +490,55 @@ impl<W> Session<W> {
             Code::Unavailable | Code::Uncertain => {
                 open.is_in_doubt |= code == Code::Uncertain;
                 open.reason = Some(reason.into());
-                self.delayed.insert(tag);
-                self.retry_at.get_or_insert(now + BACKOFF);
-                let may_switch = (self.switched).is_none_or(|last| now >= last + SWITCH_INTERVAL);
-                if may_switch && self.config.servers.len() > 1 {
-                    self.switched = Some(now);
-                    return Err(error);
+                if server == self.current {
+                    open.refused_by = Some(server);
+                }
+                if next != server
+                    && open
+                        .switched
+                        .is_none_or(|last| now >= last + SWITCH_INTERVAL)
+                {
+                    open.switched = Some(now);
+                    open.server = next;
+                    self.links[next].ready.insert(tag);
+                    self.has_strays = true;
+                } else {
+                    link.delayed.insert(tag);
+                    link.retry_at.get_or_insert(now + BACKOFF);
                 }
             }
         }
         Ok(())
     }
 
-    /// Gives up the connection of the last `Step::Dial`, and selects the next server.
-    pub fn fail(&mut self, now: Instant, error: Error) {
-        if matches!(self.link, Link::Down { .. }) {
+    /// Gives up the connection of a server's last `Step::Dial`, and moves its requests to the next.
+    pub fn fail(&mut self, server: usize, now: Instant, error: Error) {
+        let count = self.servers();
+        let next = (server + 1) % count;
+        let link = &mut self.links[server];
+        if link.is_down() {
             return;
         }
-        self.has_strays |= self.link == Link::Up;
-        (self.owed, self.probed, self.ping_at) = (0, None, None);
-        self.input.clear();
-        self.takes_callers = false;
+        self.has_strays |= link.phase == Phase::Up;
+        *link = Link {
+            phase: Phase::Failed,
+            dial_at: Some(now + BACKOFF),
+            ..Link::default()
+        };
+        if self.current == server {
+            self.current = next;
+        }
         let mut unrepeatable = Vec::new();
-        for (tag, open) in &mut self.open {
-            if mem::take(&mut open.is_checking) {
-                self.ready.insert(*tag);
-            }
+        for (tag, open) in self
+            .open
+            .iter_mut()
+            .filter(|(_, open)| open.server == server)
+        {
+            open.server = next;
+            open.is_checking = false;
+            self.links[next].ready.insert(*tag);
             if mem::take(&mut open.is_sent) {
                 open.is_in_doubt = true;
-                self.ready.insert(*tag);
                 unrepeatable.extend((open.kind == Kind::Repair).then_some(*tag));
             }
         }
@@ -481,13 +546,8 @@ impl<W> Session<W> {
             self.give_up(tag, error.clone());
         }
 
-        let count = self.config.servers.len();
         let code = error.code;
-        self.failures.insert(self.server, error);
-        self.server = (self.server + 1) % count;
-        // Pause once in each round, also if servers fail only after their greeting.
-        let until = Some(if self.server == 0 { now + BACKOFF } else { now });
-        self.link = Link::Down { until };
+        self.failures.insert(server, error);
         if self.failures.len() < count {
             return;
         }
@@ -497,7 +557,7 @@ impl<W> Session<W> {
             while let Some((&tag, _)) = self.open.first_key_value() {
                 self.give_up(tag, error.clone());
             }
-        } else if self.server == 0 {
+        } else if next == 0 {
             self.timeout = MAX_TIMEOUT.min(2 * self.timeout);
         }
     }
@@ -517,8 +577,9 @@ impl<W> Session<W> {
 
     fn finish(&mut self, tag: u64, outcome: Outcome) {
         if let Some(open) = self.open.remove(&tag) {
-            self.ready.remove(&tag);
-            self.delayed.remove(&tag);
+            let link = &mut self.links[open.server];
+            link.ready.remove(&tag);
+            link.delayed.remove(&tag);
             if let Some(slot) = open.slot {
                 self.numbering.release(slot);
             }

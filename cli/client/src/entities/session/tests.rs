@@ -5,6 +5,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 struct Script {
     session: Session<Sender<Outcome>>,
     now: Instant,
+    /// The index of the server of the last action, from which replies come.
+    server: usize,
 }
 
 impl Script {
@@ -22,6 +24,7 @@ impl Script {
         Self {
             session: Session::new(Config::new(1..=servers).unwrap(), deliver),
             now: Instant::now(),
+            server: 0,
         }
     }
 
@@ -34,15 +37,26 @@ impl Script {
     /// Advances the clock to the session's next action, and describes it.
     fn next(&mut self) -> String {
         loop {
-            match self.session.poll(self.now) {
-                Step::Dial(dial) => return dial.address,
-                Step::Write(bytes) => return String::from_utf8(bytes).unwrap().replace('\t', " "),
-                Step::Wait(None) => return "idle".into(),
-                Step::Wait(Some(until)) => {
-                    assert!(until > self.now);
-                    self.now = until;
-                }
+            let mut timers = Vec::new();
+            for server in 0..self.session.servers() {
+                let action = match self.session.poll(server, self.now) {
+                    Step::Close => return self.next(),
+                    Step::Dial(dial) => dial.address,
+                    Step::Write(bytes) => String::from_utf8(bytes).unwrap().replace('\t', " "),
+                    Step::Wait(until) => {
+                        assert!(!self.session.wants_poll(server));
+                        timers.extend(until);
+                        continue;
+                    }
+                };
+                self.server = server;
+                return action;
             }
+            let Some(until) = timers.into_iter().min() else {
+                return "idle".into();
+            };
+            assert!(until > self.now);
+            self.now = until;
         }
     }
 
@@ -59,12 +73,12 @@ impl Script {
 
     fn reply(&mut self, text: &str) {
         for byte in format!("{}-{}", text.len(), text.replace(' ', "\t")).bytes() {
-            self.session.receive(self.now, Ok(&[byte]));
+            self.session.receive(self.server, self.now, Ok(&[byte]));
         }
     }
 
     fn hang_up(&mut self) {
-        assert!(!self.session.receive(self.now, Ok(&[])));
+        assert!(!self.session.receive(self.server, self.now, Ok(&[])));
     }
 }
 
@@ -99,7 +113,7 @@ fn a_slow_call_stays_and_a_paused_server_is_left() {
         script.reply("0 ok");
     }
     script.reply("1 pending busy");
-    assert!(script.session.wants_poll());
+    assert!(script.session.wants_poll(0));
     assert_eq!(script.next(), frame);
     let paused = script.now;
     assert_eq!(script.next(), "6-ping 0");
@@ -115,6 +129,7 @@ fn calls_with_short_limits_also_leave_a_paused_server() {
     let (mut script, outcome, _) = Script::sent(2, call());
     script.session.abandon(1, BACKOFF);
     assert_eq!(code(&outcome), Code::Uncertain);
+    assert_eq!(script.next(), "10-cancel 0 1");
     assert_eq!([script.next(), script.next()], ["6-ping 0", "idle"]);
     script.submit(call());
     script.accept(2);
@@ -131,6 +146,43 @@ fn error_replies_switch_servers_at_a_limited_rate() {
         script.reply("1 unavailable down");
     }
     script.accept(3);
+}
+
+#[test]
+fn a_request_that_fails_moves_alone() {
+    let (mut script, slow, _) = Script::sent(2, call());
+    script.submit(Request::types());
+    script.next();
+    script.reply("2 unavailable later");
+    script.accept(2);
+    assert_eq!(script.next(), "7-types 2");
+    script.submit(Request::types());
+    assert_eq!((&*script.next(), script.server), ("7-types 3", 0));
+    script.reply("1 ok 5");
+    assert_eq!(slow.try_recv(), Ok(Ok("5".into())));
+}
+
+#[test]
+fn requests_follow_one_that_another_server_has_served_until_the_first_is_healthy() {
+    let (mut script, _, _) = Script::sent(2, call());
+    script.reply("1 unavailable cut-off");
+    script.accept(2);
+    script.next();
+    script.reply("1 ok 5");
+    let server_of_a_call = |script: &mut Script| {
+        script.submit(call());
+        script.next();
+        script.reply(&format!("{} ok 5", script.session.last_tag));
+        script.server
+    };
+    assert_eq!(server_of_a_call(&mut script), 1);
+    for health in ["health unavailable cut-off", "health ok"] {
+        script.now += HEALTH_INTERVAL;
+        assert_eq!(server_of_a_call(&mut script), 1);
+        assert_eq!(script.next(), "19-keys health A stuck");
+        script.reply(health);
+    }
+    assert_eq!(server_of_a_call(&mut script), 0);
 }
 
 #[test]
@@ -183,7 +235,9 @@ fn a_permanent_error_counts_once_every_server_has_one() {
     for server in [1, 2] {
         assert!(outcome.try_recv().is_err());
         script.expect_greeting(server);
-        script.session.receive(script.now, Ok(b"\x15\x03\x03"));
+        script
+            .session
+            .receive(script.server, script.now, Ok(b"\x15\x03\x03"));
     }
     assert_eq!(code(&outcome), Code::Forbidden);
 }
@@ -220,11 +274,11 @@ fn a_session_says_goodbye_unless_a_copy_of_a_call_may_still_arrive() {
     let (mut script, _outcome, _) = Script::sent(2, call());
     assert_eq!(script.session.goodbye(), None);
     script.reply("1 ok 1");
-    assert_eq!(script.session.goodbye(), Some(b"5-bye\t0".into()));
+    assert_eq!(script.session.goodbye(), Some((0, b"5-bye\t0".into())));
 
     let _outcome = script.submit(call());
     script.next();
-    script.session.receive(script.now, Ok(&[]));
+    script.session.receive(script.server, script.now, Ok(&[]));
     script.accept(2);
     script.next();
     script.reply("2 ok 2");
@@ -243,7 +297,6 @@ fn a_caller_is_sent_only_to_a_server_that_would_not_ignore_it() {
     script.reply("1 ok");
     assert_eq!(script.next(), "29-submit 1 A k h {} x 0 0 ann t");
     script.hang_up();
-    script.accept(1);
     assert_eq!(script.next(), CHECK);
     script.hang_up();
     script.accept(2);
