@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import re
 from collections.abc import Callable, Iterable
@@ -118,7 +119,7 @@ class Link:
         self._follows_leader = follows_leader
         # The index of the server that is in use, or is tried next.
         self._server = 0
-        # When the leader was last looked for.
+        # When the leader, or the first server, was last looked for.
         self._checked = 0.0
         # When an attempt to connect to that server runs out, until it succeeds or fails.
         self._connect_by: float | None = None
@@ -147,11 +148,40 @@ class Link:
         """Returns whether the next call on an idle connection asks whether its server leads."""
         return monotonic() - self._checked >= _RECHECK
 
+    def detach(self) -> Connection | None:
+        """Gives up the connection without closing it."""
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            self._dialers[self._server].demote(connection.channel.endpoint)
+        return connection
+
+    def is_return_due(self) -> bool:
+        """Returns whether it is time to look if the first server has recovered."""
+        return self._server != 0 and self.is_check_due()
+
+    def open_first(self, health_check: bytes, healthy: bytes) -> Steps[Connection | None]:
+        """Returns a connection to the first server, if that soon gives a reply which begins with `healthy`."""
+        if self.connection is None:
+            return None
+        self._checked = monotonic()
+        deadline = self._checked + min(2 * (4 * self.connection.greeting + _SEARCH), self.call.left() / 2)
+        with contextlib.suppress(Error), contextlib.ExitStack() as cleanup:
+            first = yield from self._dialers[0].open(deadline)
+            cleanup.callback(first.channel.close)
+            if (yield from first.receive(first.encode(health_check), deadline)).startswith(healthy):
+                cleanup.pop_all()
+                return first
+        return None
+
+    def return_to_first(self, connection: Connection) -> None:
+        """Uses the result of `open_first`."""
+        self.close()
+        self._server, self.connection = 0, connection
+
     def leave(self) -> None:
         """Gives up the current server."""
-        if self.connection is not None:
-            self._dialers[self._server].demote(self.connection.channel.endpoint)
-        self.close()
+        if (connection := self.detach()) is not None:
+            connection.channel.close()
         self._connect_by = None
         self._server = (self._server + 1) % len(self._servers)
 

@@ -89,10 +89,14 @@ class Turns(Generic[C]):
 
     def _take_empty_turn(self, timeout: float) -> None:
         """Runs `_repair`, or leaves that to the calls in progress."""
+        self.try_turn(timeout, lambda _: sleep(0))
+
+    def try_turn(self, timeout: float, steps: Callable[[C], Steps[None]]) -> None:
+        """Runs steps on this thread, if their turn comes within `timeout`."""
         driver = ThreadDriver()
         if not self._is_stuck(driver):
             with contextlib.suppress(UnavailableError):
-                driver.run(self._in_turn(driver, Call(max(0.0, timeout)), lambda _: sleep(0)))
+                driver.run(self._in_turn(driver, Call(max(0.0, timeout)), steps))
 
     def _in_turn(self, driver: Driver, call: Call, steps: Callable[[C], Steps[T]]) -> Steps[T]:
         queue = self._queue()

@@ -265,6 +265,48 @@ class Dialogues(unittest.TestCase):
 
         self.assertEqual(asyncio.run(calls()), 2)
 
+    def test_the_server_learns_of_each_call_that_is_given_up(self):
+        async def calls():
+            async with chatroom.aio.Entities(self.servers, timeout=TIMEOUT) as client:
+                tasks = [asyncio.create_task(client.get("T", key).add()) for key in "abc"]
+                peer = await asyncio.to_thread(Peer, self)
+                tags = [(await asyncio.to_thread(peer.read))[1] for _ in tasks]
+                for index in 1, 0, 2:
+                    tasks[index].cancel()
+                    self.assertEqual(await asyncio.to_thread(peer.answer, "ok"), ["cancel", tags[index]])
+
+        asyncio.run(calls())
+
+    def test_a_request_that_fails_moves_alone(self):
+        slow, first = self.call(), Peer(self)
+        tag = first.read()[1]
+        failing = self.call()
+        request = first.read()
+        # The client's patience is over at once.
+        with mock.patch("chatroom._entities.calls.Calls._leave_soon", lambda calls, _: setattr(calls, "_leave_at", 0)):
+            first.send(request[1], "unavailable", "not yet")
+            second = Peer(self)
+        self.assertEqual(second.read(), request)
+        first.send(tag, "ok", "1")
+        second.send(request[1], "ok", "2")
+        self.assertEqual((slow.result(), failing.result()), (1, 2))
+        self.assertEqual(first.input.read(), b"")
+
+    def test_a_client_returns_to_its_first_server_when_that_is_healthy(self):
+        self.client = chatroom.Entities(self.servers * 2, timeout=TIMEOUT)
+        self.addCleanup(self.client.close)
+        result = self.call()
+        Peer(self).answer("unavailable", "stopping")
+        second = Peer(self)
+        second.answer("ok", "1")
+        result.result()
+        with mock.patch.multiple("chatroom._link", _RECHECK=0, _SEARCH=TIMEOUT):
+            for health in "unavailable", "ok":
+                result, first = self.call(), Peer(self)
+                self.assertEqual(first.answer(health), ["keys", "T", "stuck"])
+                (first if health == "ok" else second).answer("ok", "2")
+                self.assertEqual(result.result(), 2)
+
     def test_large_calls_and_large_replies_do_not_block_each_other(self):
         async def calls():
             async with chatroom.aio.Entities(self.servers, timeout=TIMEOUT) as client:

@@ -1,6 +1,9 @@
 """How the calls of several threads or tasks share a connection, and take effect once despite retries.
 
 There is no background thread. The oldest call has the turn, and sends and receives for all of them.
+
+The client leaves a server that can't serve a request, and returns to its first server when that is healthy.
+Neither interrupts a request: the connection that it leaves *drains*, and is closed after its last reply.
 """
 
 from __future__ import annotations
@@ -29,6 +32,9 @@ _MAX_WRITE = 256 << 10
 # A request that changes nothing, and that a server before version 0.1.1 finds invalid.
 _PROBE_TAG = "probe"
 _PROBE = f"recent\t{_PROBE_TAG}\t-\t-\t-".encode()
+# In seconds: how often draining connections are read, and how long a shared client stays with a server at least.
+_DRAIN_INTERVAL = 0.005
+_MIN_STAY = 0.25
 # These codes describe the call. Others describe one attempt, so an earlier attempt may have taken effect.
 _FINAL = (protocol.REFUSED, protocol.FAILED, protocol.INVALID, protocol.NOT_FOUND, RejectedError.code)
 
@@ -71,6 +77,9 @@ class Calls(Core):
         self._connections = 0
         # The unanswered requests of that exchange by tag. A server answers each within seconds.
         self._sent: dict[str, _CallRequest] = {}
+        # The same for each draining exchange. One is added in an attempt's time, and a server answers within a minute.
+        self._draining: dict[Exchange, dict[str, _CallRequest]] = {}
+        self._arrived_at = 0.0
         # When to leave a server that could not serve a call, and why. Other calls may finish until then.
         self._leave_at, self._complaint = math.inf, ""
         # Whether that exchange's server has been asked if it knows new requests, and has said that it does.
@@ -83,19 +92,43 @@ class Calls(Core):
     def forget(self) -> None:
         """Gives up the identity too."""
         super().forget()
+        self._close_draining()
         self._renew_identity()
 
     def close(self) -> None:
         """Says goodbye first, unless a call of this identity may still be repeated."""
-        exchange = self._exchange
+        exchange = self._current()
         requests = (driver.request for driver in self.callers[:])
         is_idle = not any(isinstance(request, _CallRequest) and request.number for request in requests)
-        if exchange is not None and exchange.connection is self.link.connection and is_idle:
+        if exchange is not None and is_idle:
             has_strays = self._connections > 1
             self._renew_identity()
             if not has_strays:
                 exchange.say_goodbye()
         super().close()
+        self._close_draining()
+
+    def _close_draining(self) -> None:
+        while self._draining:
+            self._draining.popitem()[0].connection.channel.close()
+
+    def _current(self) -> Exchange | None:
+        exchange = self._exchange
+        return exchange if exchange is not None and exchange.connection is self.link.connection else None
+
+    def has_abandoned(self) -> bool:
+        """Returns whether a server may have yet to learn that a caller has given up."""
+        exchange = self._current()
+        return bool(self._draining or (exchange and exchange.abandoned))
+
+    def send_cancels(self) -> Steps[None]:
+        """Tells the servers, when no call is left to do so."""
+        self._poll_draining()
+        if exchange := self._current():
+            try:
+                yield from exchange.send_cancels(self.link.call)
+            except Error:
+                self.link.close()
 
     def _renew_identity(self) -> None:
         self._client = os.urandom(16).hex().encode()
@@ -105,8 +138,9 @@ class Calls(Core):
         """Keeps the connection for the other calls, if possible."""
         if self._exchange is None or not self._exchange.is_resumable():
             super().cancel()
+            self._close_draining()
 
-    def serve(self, own: Request) -> Steps[None]:
+    def serve(self, own: _CallRequest) -> Steps[None]:
         """Tries one server after the other, until a request has its outcome or its time is up."""
 
         def attempt(connection: Connection) -> Steps[None]:
@@ -114,6 +148,7 @@ class Calls(Core):
                 self._sent, self._leave_at = {}, math.inf
                 self._is_probed = self._knows_new = False
                 self._connections += 1
+                self._arrived_at = monotonic()
                 self._exchange = Exchange(connection)
             try:
                 yield from self._pump(self._exchange, own)
@@ -122,26 +157,62 @@ class Calls(Core):
                     raise UnavailableError(str(error)) from error
                 self.link.leave()
 
+        if own.outcome is None and self.link.is_return_due():
+            # This needs all shards of the type, whereas a server that is cut off still answers pings.
+            check = f"keys\t0\t{own.message.fields[0]}\tstuck".encode()
+            if first := (yield from self.link.open_first(check, b"0\tok")):
+                self._begin_draining()
+                self.link.return_to_first(first)
         if own.outcome is None:
             yield from self.link.retry(Repeat.FREELY, attempt)
 
     def _pump(self, exchange: Exchange, own: Request) -> Steps[None]:
         call = self.link.call
         while own.outcome is None and call.left():
-            if monotonic() >= self._leave_at or (self._leave_at < math.inf and not self._sent):
+            leave_at = self._leave_at
+            if leave_at < math.inf and not self._sent:
+                leave_at = min(leave_at, self._arrived_at + (_MIN_STAY if self.is_shared else 0))
+            if monotonic() >= leave_at:
+                self._begin_draining()
                 raise UnavailableError(self._complaint)
+            yield from exchange.send_cancels(call)
             if requests := self._unsent(exchange):
                 yield from exchange.send(requests, call)
-            else:
-                yield from exchange.receive(min(call.deadline, self._leave_at), call)
-            while exchange.replies:
-                reply = exchange.replies.popleft()
-                if reply.tag == _PROBE_TAG:
-                    self._handle_probe(reply)
-                elif (request := self._sent.pop(reply.tag, None)) is not None:
-                    self._handle(request, reply)
-                    if request.outcome is not None and request is not own:
-                        request.driver.wake()
+            elif not exchange.replies:
+                poll_at = monotonic() + _DRAIN_INTERVAL if self._draining else math.inf
+                yield from exchange.receive(min(call.deadline, leave_at, poll_at), call)
+            self._handle_replies(exchange, self._sent, own)
+            self._poll_draining()
+
+    def _handle_replies(self, exchange: Exchange, sent: dict[str, _CallRequest], own: Request | None) -> None:
+        while exchange.replies:
+            reply = exchange.replies.popleft()
+            if reply.tag == _PROBE_TAG and exchange is self._exchange:
+                self._handle_probe(reply)
+            elif (request := sent.pop(reply.tag, None)) is not None:
+                self._handle(request, reply)
+                if request.outcome is not None and request is not own:
+                    request.driver.wake()
+
+    def _begin_draining(self) -> None:
+        if self._sent and (exchange := self._current()):
+            self.link.detach()
+            self._draining[exchange] = self._sent
+
+    def _poll_draining(self) -> None:
+        for exchange, sent in list(self._draining.items()):
+            try:
+                exchange.poll(self.link.call)
+            except Error:
+                sent.clear()
+            self._handle_replies(exchange, sent, None)
+            if not any(map(Request.is_pending, sent.values())):
+                del self._draining[exchange]
+                exchange.connection.channel.close()
+
+    def _is_draining(self, request: _CallRequest) -> bool:
+        exchange = request.awaited
+        return isinstance(exchange, Exchange) and str(request.number) in self._draining.get(exchange, ())
 
     def _unsent(self, exchange: Exchange) -> list[bytes]:
         """Returns the next requests to send, and records that they are in flight."""
@@ -159,7 +230,7 @@ class Calls(Core):
                 while request.number - oldest_by_lane.get(request.lane, request.number) >= _WINDOW:
                     request.lane += 1
             oldest = oldest_by_lane.setdefault(request.lane, request.number)
-            if request.awaited is exchange:
+            if request.awaited is exchange or self._is_draining(request):
                 continue
             if request.message.is_new and not self._knows_new:
                 # An interrupt may have kept the first probe from being sent.
@@ -213,11 +284,24 @@ class Calls(Core):
         elif reply.code in (UnavailableError.code, UncertainError.code):
             if reply.code == UnavailableError.code:
                 request.doubts -= 1
-            self._leave_soon(reply.body)
+            if request.awaited is self._exchange:
+                self._leave_soon(reply.body)
             request.hindrance = reply.body
         else:
             request.doubts -= 1
             request.finish(request.failure(reply.error()))
+
+
+def _cancel_abandoned(turns: Turns[Calls], ended: _CallRequest) -> None:
+    """Lets the call that has the turn send the cancels. It may be about to end, so the last call sends them itself."""
+    if ended.outcome is None and ended.kind is Kind.WRITE and isinstance(ended.awaited, Exchange):
+        ended.awaited.abandoned.append(ended.number)
+    if not turns.core.has_abandoned():
+        return
+    if first := turns.core.callers[:1]:
+        first[0].wake()
+    else:
+        turns.try_turn(0, Calls.send_cancels)
 
 
 def request_steps(turns: Turns[Calls], driver: Driver, timeout: float, message: Message) -> Steps[str]:
@@ -238,6 +322,7 @@ def request_steps(turns: Turns[Calls], driver: Driver, timeout: float, message: 
     finally:
         request.is_withdrawn, driver.request = True, None
         steps.close()
+        _cancel_abandoned(turns, request)
     if isinstance(request.outcome, bytes):
         return request.outcome.decode()
     late = f"no result within {timeout:g} s: {request.hindrance}".removesuffix(": ")

@@ -40,6 +40,8 @@ class Exchange:
         # There is at most one for each request that was sent.
         self.replies: deque[Reply] = deque()
         self.unanswered = 0
+        # The tags of sent calls whose callers have given up. Any thread may append one.
+        self.abandoned: deque[int] = deque()
         self._is_sending = False
         self._silent_since = monotonic()
         self._pong_due: float | None = None
@@ -54,6 +56,18 @@ class Exchange:
             self._silent_since = monotonic()
         self.unanswered += len(requests)
         yield from self._write(b"".join(map(counted, requests)), call)
+
+    def send_cancels(self, call: Call) -> Steps[None]:
+        """Lets the server drop the abandoned calls that are queries. Its replies are ignored, like those to pings."""
+        if self.abandoned:
+            tags = [self.abandoned.popleft() for _ in range(len(self.abandoned))]
+            yield from self._write(b"".join([counted(f"cancel\t{_PING_TAG}\t{tag}") for tag in tags]), call)
+
+    def poll(self, call: Call) -> None:
+        """Sends cancels and receives, without waiting."""
+        for steps in self.send_cancels(call), self.receive(monotonic(), call):
+            for _ in steps:
+                pass
 
     def say_goodbye(self) -> None:
         """Lets the server drop the results of this connection's calls. Never waits: they also expire."""
