@@ -71,7 +71,7 @@ def leaf(rng: random.Random) -> Sample:
         Sample(Cents, number),
         Sample(Tags, lambda: [text(), rng.choice(["a", "a,b"])]),
         Sample(Union[float, Decimal], lambda: rng.choice([1.5, Decimal("1.10")])),
-        Sample(Union[date, str], DATE.date),
+        Sample(Union[datetime, str], lambda: DATE),
         Sample(Union[tuple[int, ...], list[int]], lambda: (number(),)),
         Sample(datetime, lambda: DATE),
         Sample(timedelta, lambda: timedelta(days=number())),
@@ -216,6 +216,19 @@ class RoundTrip(unittest.TestCase):
                 else:
                     self.assertEqual(contents(self.seen["argument"]), contents(value))
                     self.assert_comes_back(value)
+
+    def test_a_nested_field_that_a_serializer_leaves_out_stays_set(self) -> None:
+        class Change(BaseModel):
+            city: Optional[str] = None
+
+            @pydantic.model_serializer
+            def without_none(self) -> Any:
+                return {name: item for name, item in self if item is not None}
+
+        value = pydantic.create_model("Changes", all=(list[Change], ...))(all=[Change(city=None), Change()])
+        self.start(type(value))
+        self.keeper.put(value)
+        self.assert_comes_back(value)
 
     def test_what_b91f4b6_stored_opens_whole(self) -> None:
         class Order(BaseModel):

@@ -18,7 +18,7 @@ from . import marks, trust
 from .adapters import adapter_for, checking, dump, schema_of
 from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown
 from .model_reader import ModelReader, StoredFields
-from .parts import Difference, changed_fields, difference, layout_of, parts_of, rewrite
+from .parts import Difference, changed_fields, difference, dropped_fields, layout_of, parts_of, rewrite
 
 
 class Model(Codec):
@@ -126,8 +126,7 @@ class Model(Codec):
                     raise _loss(found)
             return data
         names = changed_fields(value, read, self._layout.keys)
-        if type(data) is dict:
-            names += sorted(self._layout.keys.keys() & value.model_fields_set - read.model_fields_set - {*names})
+        names += [name for name in dropped_fields(value, read) if name not in names]
         if found and not names:
             raise _loss(found)
         return self._write_fields(value, data, names, read) if names else data

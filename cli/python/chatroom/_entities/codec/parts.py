@@ -101,6 +101,7 @@ def difference(written: Any, read: Any) -> Difference | None:
         pairs = [(f".{name}", getattr(written, name, None), getattr(read, name, None)) for name in layout.keys]
         if layout.is_model:
             pairs.append(("", written.__pydantic_extra__ or {}, read.__pydantic_extra__ or {}))
+            pairs += [(f".{name}", "set", "unset") for name in dropped_fields(written, read)]
     elif isinstance(written, dict) and isinstance(read, dict) and written.keys() == read.keys():
         pairs = ((f"[{key!r}]", part, read[key]) for key, part in written.items())
     elif isinstance(written, _SEQUENCES) and type(written) is type(read) and len(written) == len(read):
@@ -115,6 +116,11 @@ def difference(written: Any, read: Any) -> Difference | None:
 
 def changed_fields(written: Any, read: Any, names: Iterable[str]) -> list[str]:
     return [name for name in names if difference(getattr(written, name, None), getattr(read, name, None))]
+
+
+def dropped_fields(written: Any, read: Any) -> list[str]:
+    """Returns the fields of a model that are no longer set, as when a serializer leaves out None."""
+    return sorted((written.model_fields_set - read.model_fields_set) & layout_of(type(written)).keys.keys())
 
 
 def _class_of(value: object) -> object:
