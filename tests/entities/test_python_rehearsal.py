@@ -182,7 +182,7 @@ class Versions(unittest.TestCase):
         self.assertRegex(check(terms=[{"price": 5}]), "data in Terms.price, .* lacks Terms.cost: .* write an `upgrade`")
         self.assertEqual(check(terms=[{"price": 6}]), "")
         worker.ask("reset", 1)
-        self.assertRegex(check(offers={"a": {"price": 5}}), "Terms.price, .* Terms.cost: .* items of a map")
+        self.assertRegex(check(offers={"a": {"price": 5}}), "Terms.price, .* Terms.cost: .* the map's version")
 
     def test_each_has_its_own_invariants_and_workloads_or_else_the_new_workloads(self):
         def declarations(amount):
