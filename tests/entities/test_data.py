@@ -31,6 +31,31 @@ class Box:
 PLAIN, INDEXED = CODE.replace("INDEX", "[]"), CODE.replace("INDEX", '["size"]')
 COLORED = CODE.replace("INDEX", '["size", "color"]').replace("class Box:", 'class Box:\n    color: str = "red"')
 SIZES = range(1, 101)
+INVERTED = """
+import chatroom
+
+@chatroom.entity(index=["share"], version=2, upgrade=lambda old, _: {"share": 6 // (old["size"] % 3)})
+class Box:
+    share: int = 0
+
+    def jam(self, ctx) -> None:
+        raise chatroom.Retry("jammed")
+"""
+TYPED = """
+import chatroom, datetime, typing
+
+@chatroom.entity(index=["code", "note", "open", "size", "day", "color"])
+class Box:
+    code: str = ""
+    note: typing.Optional[str] = None
+    open: bool = True
+    size: int = 5
+    day: datetime.date = datetime.date(2030, 1, 31)
+    color: typing.Literal["red", "1"] = "1"
+
+    def label(self, ctx, code: str) -> None:
+        self.code = code
+"""
 
 
 class Data(unittest.TestCase):
@@ -98,6 +123,37 @@ class Data(unittest.TestCase):
         self.box("large").empty()
         until(self.finds, "the index is built")
         self.assertEqual(list(self.client.find("Box", size=5)), ["large"])
+
+    def test_find_waits_for_upgrades_but_not_for_those_that_fail(self):
+        self.start(INDEXED)
+        self.change_grid("shards = 3")
+        for size in range(1, 31):
+            self.box(size).fill(size=size)
+        self.client.start("Box", "1").jam()
+        self.app.stop()
+        self.app.write(INVERTED)
+        self.app.start()
+        self.assertEqual(list(self.client.find("Box", share=0)), [])
+        self.assertEqual(sorted(map(int, self.client.find("Box", share=6))), list(range(1, 31, 3)))
+        self.app.wait_for("can't be upgraded to version 2: 10, such as")
+        self.assertEqual(len(self.app.chatroom("entity", "keys", "--stuck").stdout.splitlines()), 11)
+        self.app.write(INVERTED.replace("% 3", "% 3 or 6"))
+        until(lambda: len(list(self.client.find("Box", share=1))) == 10, "the mended code has upgraded the rest")
+
+    def test_the_shell_reads_a_value_by_its_field(self):
+        self.start(TYPED)
+        self.box("a").label(code="17")
+        typed = ["code=17", "code<2", "color=1", "open=true", "day=2030-01-31"]
+        as_json = ['code="17"', "note=null", "size=5.0", "size>4.5", "day>2030-01", "color<s"]
+        for condition in typed + as_json:
+            self.assertEqual(self.app.chatroom("entity", "find", "Box", condition).stdout, "a\n", condition)
+        for condition, expected in [
+            ("open=True", "true or false"), ("size<many", "an integer"), ("day<today", "a date"),
+            ("color=RED", "one of"),
+        ]:
+            result = self.app.chatroom("entity", "find", "Box", condition)
+            self.assertNotEqual(result.returncode, 0)
+            self.assertIn(f"expected {expected}", result.stderr)
 
     def test_a_query_passes_a_stuck_call(self):
         self.start(INDEXED)

@@ -38,7 +38,8 @@ pub mod sans_io {
 }
 
 use crate::Config;
-use chatroom_entity_protocol::{Numbers, Operation};
+use chatroom_entity_protocol::descriptions::Description;
+use chatroom_entity_protocol::{Fields, Numbers, Operation};
 use request::{EVENTS_WAIT, NO_NUMBERS, Request};
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,6 +169,18 @@ impl Entities {
     pub fn find(&self, entity_type: &str, find: &Find) -> Result<Page, Error> {
         let reply = self.ask(Request::find(entity_type, find.clone())?)?;
         Ok(find::parse_found(&reply))
+    }
+
+    /// Returns how the shards of a type describe its indexes, or `None` if a server is too old for
+    /// that. It serves Chatroom's own commands, and is no stable interface.
+    #[doc(hidden)]
+    pub fn indexes(&self, entity_type: &str) -> Result<Option<Vec<Description>>, Error> {
+        let reply = match self.ask(Request::indexes(entity_type)?) {
+            Err(error) if error.code == Code::Invalid => return Ok(None),
+            reply => reply?,
+        };
+        let all = Description::parse_all(Fields::new(&reply));
+        all.map(Some).map_err(|_| Error::unexpected(&reply))
     }
 
     /// Returns an entity's next events above the number `after`, where 0 begins at the oldest

@@ -4,8 +4,10 @@
 //! **This is not a stable interface.** Chatroom's crates depend on its exact version, and none has
 //! its types in a public API.
 
+mod kind;
 mod manifest;
 mod schedule;
 
+pub use kind::Kind;
 pub use manifest::{Function, Handler, Index, Manifest, Type, VERSION_FIELD};
 pub use schedule::next_date;

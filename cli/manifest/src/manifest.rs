@@ -1,5 +1,7 @@
 //! The message `manifest`, which docs/entities/ENTITY-PROTOCOL.md specifies.
 
+use crate::Kind;
+use chatroom_entity_protocol::descriptions::{self, Description};
 use chatroom_entity_protocol::find::{self, Collation, Declaration};
 use chatroom_entity_protocol::job::{JOB_TYPE_PREFIX, Policy};
 use chatroom_entity_protocol::limits::MAX_TYPE_NAME;
@@ -9,7 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The field of a state that has its version, if that is above 1.
-pub const VERSION_FIELD: &str = "$version";
+pub const VERSION_FIELD: &str = descriptions::VERSION_FIELD;
 
 /// What a worker tells of its code. A worker of version 0.1.0 tells nothing, which is the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +53,17 @@ impl Manifest {
     /// Returns the names of the types that keep the jobs of its functions.
     pub fn job_types(&self) -> impl Iterator<Item = String> {
         (self.tasks.keys()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
+    }
+
+    /// Describes the indexes of one of its types.
+    #[must_use]
+    pub fn descriptions(&self, entity_type: &Type) -> Vec<Description> {
+        let version = entity_type.upgrades_to.unwrap_or(1);
+        let describe = |index: Index| {
+            let kind = Kind::of(&index, self).encode();
+            Description::new(&index.field, version, &kind)
+        };
+        entity_type.all_indexes().map(describe).collect()
     }
 
     /// Returns whether the code has a type whose handlers do no I/O.

@@ -5,6 +5,7 @@ use crate::task::Task;
 use crate::types::all_types;
 use chatroom_client::Tls;
 use chatroom_entity_protocol::dates::When;
+use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::read::Data;
 use chatroom_entity_protocol::reply::OK;
@@ -27,6 +28,7 @@ use tracing::warn;
 const WORK_TAG: &str = "work";
 const PING_TAG: &str = "ping";
 const DECLARE_TAG: &str = "declare";
+const DESCRIBE_TAG: &str = "describe";
 const NEXT_TAG: &str = "next";
 /// A server's answer to the first of the [`GREETING_FRAMES`].
 const CODES: &str = "codes";
@@ -161,6 +163,8 @@ impl Connection {
     fn declare(&mut self) {
         if let Some((_, manifest)) = self.offer.clone() {
             for (name, entity_type) in &manifest.types {
+                let descriptions = manifest.descriptions(entity_type);
+                self.send(&IndexRequest::Describe(descriptions).encode(DESCRIBE_TAG));
                 self.send(&entity_type.declaration(name, DECLARE_TAG));
             }
         }
@@ -250,7 +254,7 @@ impl Connection {
             return Ok(Some(Received::Reply(tag, result.to_owned())));
         }
         match (tag, result) {
-            (CODES | ACCEPTED, "") | (NEXT_TAG, _) => {}
+            (CODES | ACCEPTED, "") | (NEXT_TAG | DESCRIBE_TAG, _) => {}
             (WORK_TAG | PING_TAG, OK) => {
                 self.is_attached |= tag == WORK_TAG;
                 self.unanswered = self.unanswered.saturating_sub(1);

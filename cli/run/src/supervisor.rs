@@ -343,7 +343,7 @@ impl Supervisor {
         }
         if self.upgrades.is_none() {
             let upgrades = Upgrades::start(&self.manifest, &self.site.config);
-            self.upgrades = upgrades.map_err(system_failure)?;
+            self.upgrades = Some(upgrades.map_err(system_failure)?);
         }
         if let Some(rest) = self.announcement.take() {
             types.retain(|name| self.manifest.types.contains_key(name));

@@ -6,16 +6,19 @@ use crate::site::Site;
 use chatroom_client::Config;
 use chatroom_client::entities::{Code, Entities, Filter, Find};
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
-use chatroom_manifest::Manifest;
+use chatroom_manifest::{Manifest, Type};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a `find` may wait for an index that is being built.
 const FIND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long shards get to learn the indexes. During a rolling deploy they keep those of the host that
+/// runs their calls, whose turn may come only once this one is ready.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The exit status of `chatroom grid` for a file that can't be applied.
 const WRONG_FILE: i32 = 2;
 /// Its status if the file would change more than `--only-new-entity-types` allows.
@@ -44,6 +47,8 @@ pub(crate) struct Registrar {
     /// The types of the last attempt, and the warnings that were logged about them.
     types: Vec<String>,
     warnings: BTreeSet<String>,
+    /// Since when the indexes are awaited.
+    waiting_since: Option<Instant>,
 }
 
 /// Why types were not added.
@@ -62,6 +67,7 @@ impl Registrar {
             children,
             types: Vec::new(),
             warnings: BTreeSet::new(),
+            waiting_since: None,
         }
     }
 
@@ -76,7 +82,9 @@ impl Registrar {
         loop {
             match self.attempt(&client, types) {
                 Ok(types) => {
-                    let has_indexes = has_indexes(&client, manifest, &types);
+                    let since = self.waiting_since.unwrap_or_else(Instant::now);
+                    let has_indexes = has_indexes(&client, manifest, &types, since.elapsed());
+                    self.waiting_since = (!has_indexes).then_some(since);
                     return Registration { types, has_indexes };
                 }
                 Err(why) => self.warn_once(format!("waiting for the grid: {why}")),
@@ -156,14 +164,86 @@ impl Registrar {
     }
 }
 
-/// Returns whether `find` accepts each indexed field of the `served` types.
-fn has_indexes(client: &Entities, manifest: &Manifest, served: &[String]) -> bool {
-    let client = client.with_timeout(FIND_TIMEOUT);
-    let mut types = (manifest.types.iter()).filter(|(name, _)| served.contains(name));
-    types.all(|(name, entity_type)| {
-        entity_type.all_indexes().all(|index| {
-            let page = client.find(name, &Find::new().order_by(&index.field).limit(1));
-            !page.is_err_and(|error| error.code == Code::Invalid)
-        })
+/// Returns whether `find` knows each indexed field of the `served` types.
+///
+/// Only the shards can tell that for all servers. That one server accepts a field shows little: it may
+/// be the only one with the declaration, and any field is accepted while a type has no states.
+fn has_indexes(
+    client: &Entities,
+    manifest: &Manifest,
+    served: &[String],
+    waited: Duration,
+) -> bool {
+    let mut types = manifest
+        .types
+        .iter()
+        .filter(|(name, each)| served.contains(name) && !each.indexes.is_empty());
+    types.all(|(name, entity_type)| match client.indexes(name) {
+        Ok(Some(known)) if waited < SHARD_TIMEOUT => {
+            manifest.descriptions(entity_type).iter().all(|own| {
+                let variants = known.iter().filter(|other| other.field == own.field);
+                variants.eq([own])
+            })
+        }
+        Ok(_) => accepts_fields(client, name, entity_type),
+        Err(_) => false,
     })
+}
+
+fn accepts_fields(client: &Entities, name: &str, entity_type: &Type) -> bool {
+    let client = client.with_timeout(FIND_TIMEOUT);
+    entity_type.all_indexes().all(|index| {
+        let page = client.find(name, &Find::new().order_by(&index.field).limit(1));
+        !page.is_err_and(|error| error.code == Code::Invalid)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::buffer::Input;
+    use std::io::Write;
+    use std::net::TcpListener;
+    use std::thread;
+
+    /// Returns the client of a server that accepts any `find`, as for a type without states, and has
+    /// this answer to `indexes`.
+    fn client_of_server(indexes: &'static str) -> Entities {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let config = Config::new([listener.local_addr().unwrap()]).unwrap();
+        thread::spawn(move || -> std::io::Result<()> {
+            let (mut socket, _) = listener.accept()?;
+            socket.write_all(b"5-codes8-entities")?;
+            let mut input = Input::default();
+            while input.fill(&socket)? {
+                while let Some(frame) = input.frame()? {
+                    let reply = match *frame.split('\t').collect::<Vec<_>>() {
+                        ["indexes", tag, _] => format!("{tag}\t{}", indexes.replace('|', "\t")),
+                        [_, tag, ..] => format!("{tag}\tok"),
+                        _ => continue,
+                    };
+                    write!(socket, "{}-{reply}", reply.len())?;
+                }
+            }
+            Ok(())
+        });
+        Entities::new(config)
+    }
+
+    #[test]
+    fn readiness_waits_for_the_shards_although_a_server_accepts_the_field() {
+        let json = r#"{"types": {"A": {"indexes": [{"field": "n", "collation": "decimal"}]}}}"#;
+        let manifest = Manifest::parse(json).unwrap();
+        for (indexes, waited, expected) in [
+            ("ok", Duration::ZERO, false),
+            (r#"ok|n|1|"decimal"|n|1|"text""#, Duration::ZERO, false),
+            (r#"ok|n|1|"decimal"|old|1|"text""#, Duration::ZERO, true),
+            ("ok", SHARD_TIMEOUT, true),
+            ("invalid|an earlier release", Duration::ZERO, true),
+        ] {
+            let client = client_of_server(indexes);
+            let is_ready = has_indexes(&client, &manifest, &["A".into()], waited);
+            assert_eq!(is_ready, expected, "{indexes}");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! Upgrades old states in the background, so that `find` sees their fields in the present version.
+//! Upgrades old states in the background, since `find` waits for that.
 //!
 //! Servers index the stored JSON, and an entity stores a new version only when it is called. The
 //! index of the version finds the others. It is searched again and again, because workers with old
@@ -8,110 +8,217 @@ use chatroom_client::Config;
 use chatroom_client::entities::{Code, Comparison, Entities, Error, Find};
 use chatroom_entity_protocol::UPGRADE;
 use chatroom_manifest::{Manifest, VERSION_FIELD};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{io, mem, thread};
 use tracing::{debug, info, warn};
 
-/// The pause before each upgrade, which leaves most of a shard to its clients.
+/// How many states of a type are upgraded at a time. They share the syncs of their logs.
+const CONCURRENCY: usize = 32;
+const PAGE: usize = 1_000;
+/// The pause before each upgrade, which leaves room for a shard's clients.
 const PAUSE: Duration = Duration::from_millis(2);
-const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an upgrade's result is awaited. One that fails has none, and a slow one goes on.
+const RESULT_TIMEOUT: Duration = Duration::from_millis(250);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a search that has met an error, or servers whose `find` does not wait.
+const LONG_INTERVAL: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The thread that upgrades for one deploy. Dropping this ends it.
+/// The threads that upgrade for one deploy. Dropping this ends them.
 #[derive(Debug)]
 pub(crate) struct Upgrades {
-    _running: Sender<()>,
+    _running: Arc<()>,
 }
 
 impl Upgrades {
-    /// Starts the thread, if the code needs it.
-    pub(crate) fn start(manifest: &Manifest, config: &Config) -> io::Result<Option<Self>> {
-        let types = manifest.types.iter();
-        let versions =
-            types.filter_map(|(name, each)| Some((name.clone(), each.indexed_version()?)));
-        let versions = Vec::from_iter(versions);
-        if versions.is_empty() {
-            return Ok(None);
+    /// Starts a thread for each type that needs one.
+    pub(crate) fn start(manifest: &Manifest, config: &Config) -> io::Result<Self> {
+        let running = Arc::new(());
+        for (name, entity_type) in &manifest.types {
+            let Some(version) = entity_type.indexed_version() else {
+                continue;
+            };
+            let upgrader = Upgrader {
+                client: Entities::new(config.clone()),
+                name: name.clone(),
+                version,
+                field: entity_type.indexes[0].field.clone(),
+                backlog: 0,
+                is_new: true,
+                running: Arc::downgrade(&running),
+            };
+            let thread = thread::Builder::new().name("upgrades".into());
+            thread.spawn(move || upgrader.run())?;
         }
-        let (running, stop) = mpsc::channel();
-        let client = Entities::new(config.clone());
-        let upgrader = Upgrader { client, stop };
-        let thread = thread::Builder::new().name("upgrades".into());
-        thread.spawn(move || upgrader.run(&versions))?;
-        Ok(Some(Self { _running: running }))
+        Ok(Self { _running: running })
     }
+}
+
+/// What has become of an old state.
+enum Outcome {
+    Upgraded,
+    /// The next search will tell.
+    Pending,
+    /// The key is stuck for this reason, and servers try again by themselves.
+    Failed(String),
 }
 
 struct Upgrader {
     client: Entities,
-    stop: Receiver<()>,
+    name: String,
+    version: u64,
+    /// One of the indexed fields.
+    field: String,
+    /// The most old states that a search has seen, or 0 once each is upgraded or has failed.
+    backlog: usize,
+    /// Whether this deploy has yet to look at all old states.
+    is_new: bool,
+    running: Weak<()>,
 }
 
 impl Upgrader {
-    fn run(&self, versions: &[(String, u64)]) {
-        loop {
-            for (name, version) in versions {
-                if let Err(error) = self.upgrade_all(name, *version) {
-                    warn!("{name}: upgrading to version {version} will be tried again: {error}");
-                }
-            }
-            if !self.pause(SEARCH_INTERVAL) {
-                return;
-            }
+    fn run(mut self) {
+        while self.is_running() {
+            let pause = self.search().unwrap_or_else(|error| {
+                let Self { name, version, .. } = &self;
+                warn!("{name}: upgrading to version {version} will be tried again: {error}");
+                LONG_INTERVAL
+            });
+            thread::sleep(pause);
         }
     }
 
-    /// Returns whether to go on.
-    fn pause(&self, time: Duration) -> bool {
-        self.stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+    fn is_running(&self) -> bool {
+        self.running.strong_count() > 0
     }
 
-    fn upgrade_all(&self, name: &str, version: u64) -> Result<(), Error> {
+    /// Upgrades what can be upgraded now, and returns the pause before the next search.
+    fn search(&mut self) -> Result<Duration, Error> {
+        let Some(indexes) = self.client.indexes(&self.name)? else {
+            return self.upgrade_all(false).map(|()| LONG_INTERVAL);
+        };
+        // Otherwise, hosts with other code run the calls of all shards.
+        let is_deployed = indexes.iter().any(|index| index.version == self.version);
+        if is_deployed && (self.is_new || self.backlog > 0 || !self.can_find()) {
+            self.upgrade_all(true)?;
+        }
+        Ok(SEARCH_INTERVAL)
+    }
+
+    /// `overtakes` tells whether the servers run an upgrade ahead of a stuck call.
+    fn upgrade_all(&mut self, overtakes: bool) -> Result<(), Error> {
+        let name = &self.name;
+        let version = self.version;
         let older = Find::new().filter(VERSION_FIELD, Comparison::Below, &version.to_string());
-        let mut find = Some(older.order_by(VERSION_FIELD));
-        let (mut upgraded, mut left) = (0, 0);
+        let mut find = Some(older.order_by(VERSION_FIELD).limit(PAGE));
+        let mut seen = 0;
+        let mut upgraded = 0;
+        let mut failed = 0;
+        let mut example = None;
+        let mut result = Ok(());
         let mut next_report = Instant::now() + PROGRESS_INTERVAL;
-        while let Some(this) = find {
+        while let Some(this) = find.filter(|_| self.is_running()) {
             let page = self.client.find(name, &this)?;
-            for key in &page.keys {
-                if !self.pause(PAUSE) {
-                    return Ok(());
+            seen += page.keys.len();
+            for (key, outcome) in self.upgrade_each(&page.keys, overtakes) {
+                match outcome {
+                    Ok(Outcome::Upgraded) => upgraded += 1,
+                    Ok(Outcome::Pending) => debug!("{name} {key}: not upgraded yet"),
+                    Ok(Outcome::Failed(reason)) => {
+                        failed += 1;
+                        example.get_or_insert_with(|| format!("{key:?}: {reason}"));
+                    }
+                    Err(error) => result = Err(error),
                 }
-                if self.upgrade(name, key)? {
-                    upgraded += 1;
-                } else {
-                    left += 1;
-                }
-                if Instant::now() >= next_report {
-                    next_report = Instant::now() + PROGRESS_INTERVAL;
-                    info!("{name}: upgrading to version {version}; states so far: {upgraded}");
-                }
+            }
+            if Instant::now() >= next_report {
+                next_report = Instant::now() + PROGRESS_INTERVAL;
+                info!("{name}: upgrading to version {version}; states so far: {seen}");
             }
             find = page.next.map(|cursor| this.after(&cursor));
         }
-        if upgraded + left > 0 {
-            info!(
-                "{name}: states upgraded to version {version}: {upgraded}; left for later: {left}"
+        self.is_new = false;
+        self.backlog = self.backlog.max(seen);
+        if upgraded + failed < seen {
+            return result;
+        }
+        // This includes the upgrades whose results came too late.
+        let total = mem::take(&mut self.backlog) - failed;
+        if total > 0 {
+            info!("{name}: states upgraded to version {version}: {total}");
+        }
+        if let Some(example) = example {
+            warn!(
+                "{name}: states that can't be upgraded to version {version}: {failed}, such as {example}. \
+                 `find` leaves them out, and `chatroom entity keys --stuck` lists them"
             );
         }
-        Ok(())
+        result
     }
 
-    /// Returns whether the call has succeeded.
-    fn upgrade(&self, name: &str, key: &str) -> Result<bool, Error> {
-        // Each search would add a call to the mailbox of a stuck key.
-        if matches!(&*self.client.show(name, key)?.status, "retrying" | "parked") {
-            return Ok(false);
-        }
-        match self.client.call(name, key, UPGRADE, "{}", None) {
-            Ok(_) => Ok(true),
-            // If the new code can't read old states, going on would block each of their keys.
-            Err(error) if matches!(error.code, Code::Unavailable | Code::Uncertain) => Err(error),
-            Err(error) => {
-                debug!("{name} {key}: not upgraded: {error}");
-                Ok(false)
+    /// Returns whether `find` has no upgrade to wait for.
+    fn can_find(&self) -> bool {
+        let client = self.client.with_timeout(RESULT_TIMEOUT);
+        client
+            .find(&self.name, &Find::new().order_by(&self.field).limit(1))
+            .is_ok()
+    }
+
+    fn upgrade_each<'a>(
+        &self,
+        keys: &'a [String],
+        overtakes: bool,
+    ) -> Vec<(&'a str, Result<Outcome, Error>)> {
+        let next = AtomicUsize::new(0);
+        let work = || {
+            let mut outcomes = Vec::new();
+            while self.is_running()
+                && let Some(key) = keys.get(next.fetch_add(1, Ordering::Relaxed))
+            {
+                thread::sleep(PAUSE);
+                outcomes.push((key.as_str(), self.upgrade(key, overtakes)));
             }
+            outcomes
+        };
+        thread::scope(|scope| {
+            // If the system lacks threads, fewer do the work.
+            let spawn = |_| thread::Builder::new().spawn_scoped(scope, work).ok();
+            let others: Vec<_> = (1..CONCURRENCY.min(keys.len())).map_while(spawn).collect();
+            let mut outcomes = work();
+            for other in others {
+                outcomes.extend(other.join().expect("an upgrade does not panic"));
+            }
+            outcomes
+        })
+    }
+
+    fn upgrade(&self, key: &str, overtakes: bool) -> Result<Outcome, Error> {
+        // Each search would otherwise add a call to a mailbox that does not move.
+        let summary = self.client.show(&self.name, key)?;
+        let is_stuck = matches!(&*summary.status, "retrying" | "parked");
+        let is_upgrading = summary.handler == UPGRADE;
+        if self.is_new && is_upgrading && summary.status == "retrying" {
+            // This code may read the state, and `find` would leave it out until the backoff ends.
+            return match self.client.retry(&self.name, key) {
+                Err(error) if error.code != Code::Rejected => Err(error),
+                Ok(()) | Err(_) => Ok(Outcome::Pending),
+            };
+        }
+        if is_stuck && is_upgrading {
+            return Ok(Outcome::Failed(summary.reason));
+        }
+        if is_upgrading || is_stuck && !overtakes {
+            return Ok(Outcome::Pending);
+        }
+        let client = self.client.with_timeout(RESULT_TIMEOUT);
+        match client.call(&self.name, key, UPGRADE, "{}", None) {
+            Ok(_) => Ok(Outcome::Upgraded),
+            Err(error) if matches!(error.code, Code::Unavailable | Code::Uncertain) => {
+                Ok(Outcome::Pending)
+            }
+            Err(error) => Err(error),
         }
     }
 }

@@ -52,6 +52,8 @@ mod sizes;
 mod tests;
 mod timers;
 pub(crate) mod traces;
+mod upgrades;
+mod versions;
 
 pub(crate) use findings::Findings;
 #[cfg(not(feature = "_server-only"))]
@@ -69,6 +71,7 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::job::Ending;
 use chatroom_entity_protocol::job_messages::JobRequest;
 use chatroom_entity_protocol::{
@@ -141,7 +144,7 @@ impl Entities {
                     return self.cancel_for_operator(turn, request.key, request.name);
                 }
                 let command = Command::parse(message, turn.format.into())?;
-                self.handle_command(turn, command)?;
+                self.handle_command(turn, command, message)?;
             }
             Origin::Agent(_, reply_port) if reply_port.is_empty() => {
                 self.receive_reply(turn, message);
@@ -164,7 +167,12 @@ impl Entities {
     }
 
     /// Handles what a server has logged for a client or a supervisor.
-    fn handle_command(&mut self, turn: &mut Turn<'_>, command: Command<'_>) -> Result<(), Failure> {
+    fn handle_command(
+        &mut self,
+        turn: &mut Turn<'_>,
+        command: Command<'_>,
+        message: &[u8],
+    ) -> Result<(), Failure> {
         match command {
             Command::Client { key, operation } => return self.operate(turn, key, operation),
             Command::Report { key, ticket, .. } | Command::NoRoom { key, ticket, .. }
@@ -176,7 +184,14 @@ impl Entities {
             },
             Command::NoRoom { key, reason, .. } => self.hold_off(turn, key, reason),
             Command::Early { key, run } => self.commit_early(turn, key, run),
-            Command::Index(index) => self.add_index(turn, index),
+            Command::Index(index) => {
+                let description = Description::in_command(message);
+                self.add_index(
+                    turn,
+                    index,
+                    description.filter(|_| turn.format >= Format::V4),
+                );
+            }
             Command::Unindex { field } => self.drop_index(turn, field),
             Command::Date { today } => self.fire_dates(turn, today),
             Command::Plan { key, plan } => self.plan(turn, key, plan),

@@ -59,10 +59,12 @@ use alloc::vec::Vec;
 use batches::entity_of;
 use calls::{Calls, EntityRequest, Unlogged};
 use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
     Access, Cancel, Code, Failure, Inbound, Operation, RawRequest, Report, Request, Syntax, TaskId,
+    Verb,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use connections::{Connections, send};
@@ -82,6 +84,7 @@ use supervisors::{Supervisors, Work};
 const SWEEP: Duration = Duration::from_millis(1_000);
 /// The size in bytes at which the answer to a handler's read takes no more items or events.
 const READ_PAGE: usize = 128 << 10;
+const TOO_OLD: &str = "the grid is starting, or not all of its servers have version 0.1.1 or later";
 
 #[derive(Debug, Default)]
 pub(crate) struct EntityHost {
@@ -157,9 +160,14 @@ impl EntityHost {
         match Inbound::parse(message) {
             Ok(Inbound::Request { tag, request }) => {
                 let waiter = Waiter::new(client, tag);
-                let request = self.connections.open(client).and(request);
-                match request.and_then(|request| self.handle_request(cx, server, &waiter, request))
-                {
+                let handled = self.connections.open(client).and_then(|()| match request {
+                    Ok(request) => self.handle_request(cx, server, &waiter, request),
+                    Err(unknown) => {
+                        let request = IndexRequest::parse(message).unwrap_or(Err(unknown))?;
+                        self.handle_index_request(cx, server, &waiter, request)
+                    }
+                });
+                match handled {
                     Ok(unknown) => return unknown,
                     Err(failure) => self.connections.fail(cx, &waiter, &failure),
                 }
@@ -216,7 +224,12 @@ impl EntityHost {
             Request::Find { entity_type, find } => {
                 let declared = self.declarations.indexes(entity_type);
                 let fields = declared.map(|all| all.into_keys().map(String::from).collect());
-                let finding = Finding::new(&find, fields)?;
+                let deployed = if server.format() >= Format::V4 {
+                    self.declarations.version(entity_type)
+                } else {
+                    1
+                };
+                let finding = Finding::new(&find, fields, deployed)?;
                 self.listings.find(cx, server, waiter, agent(), finding)?;
             }
             Request::Declare(declaration) => {
@@ -255,6 +268,35 @@ impl EntityHost {
                 self.supervisors.enlist(waiter.client, window, &types);
                 connections.answer(cx, waiter, OK);
             }
+        }
+        Ok(None)
+    }
+
+    fn handle_index_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        waiter: &Waiter,
+        request: IndexRequest<'_>,
+    ) -> Result<Option<UnknownType>, Failure> {
+        check_role(cx, waiter.client, request.prepares())?;
+        match request {
+            IndexRequest::Describe(descriptions) => {
+                self.declarations.describe(waiter.client, descriptions);
+                self.connections.answer(cx, waiter, OK);
+            }
+            IndexRequest::Indexes(_) if server.format() < Format::V3 || !server.runs_agents() => {
+                return Err(Failure::new(Code::Unavailable, TOO_OLD));
+            }
+            // Clients need not tell this from the answer of the older server itself.
+            IndexRequest::Indexes(_) if server.format() < Format::V4 => {
+                let reason = "`indexes` needs a version after 0.1.2 on all servers";
+                return Err(Failure::new(Code::Invalid, reason));
+            }
+            IndexRequest::Indexes(name) => match server.directory().find_entity(name) {
+                Some(agent) => self.listings.indexes(cx, server, waiter, agent)?,
+                None => return Ok(Some(unknown_type(server.directory(), waiter, name))),
+            },
         }
         Ok(None)
     }
@@ -554,24 +596,28 @@ fn check_request(
     client: Conn,
     request: RawRequest<'_>,
 ) -> Result<(), Failure> {
-    let role = match request.verb.access() {
-        Access::Read => Role::Read,
-        Access::Write => Role::Speak,
-        Access::Admin => Role::Admin,
-    };
-    if let Some(reason) = cx.refusal(client, role, request.verb.name().as_bytes()) {
-        return Err(Failure::new(Code::Forbidden, reason));
-    }
+    check_role(cx, client, request.verb)?;
     let syntax = server.format().into();
     if request.verb.since() > syntax || syntax < Syntax::V3 && has_caller(request) {
-        let reason = "the grid is starting, or not all of its servers have version 0.1.1 or later";
-        return Err(Failure::new(Code::Unavailable, reason));
+        return Err(Failure::new(Code::Unavailable, TOO_OLD));
     }
     if request.entity_type().is_some() && (server.format() < Format::V2 || !server.runs_agents()) {
         let reason = "the grid is starting, or not all of its servers support entities";
         return Err(Failure::new(Code::Unavailable, reason));
     }
     Ok(())
+}
+
+fn check_role(cx: &Cx<'_>, client: Conn, verb: Verb) -> Result<(), Failure> {
+    let role = match verb.access() {
+        Access::Read => Role::Read,
+        Access::Write => Role::Speak,
+        Access::Admin => Role::Admin,
+    };
+    match cx.refusal(client, role, verb.name().as_bytes()) {
+        Some(reason) => Err(Failure::new(Code::Forbidden, reason)),
+        None => Ok(()),
+    }
 }
 
 /// Version 0.1.0 would ignore the caller, on which a handler may rely.

@@ -37,7 +37,12 @@ pub(crate) enum Query {
     /// A scan of some buckets of a sharded store or an entity type.
     Scan { scan: Scan, buckets: Vec<u16> },
     /// An encoded `find` in all buckets of entities, beyond the position `after`. Needs format 3.
-    Find { request: String, after: Vec<u8> },
+    Find {
+        request: String,
+        after: Vec<u8>,
+        /// The version of the code at the asking server. One above 1 needs format 4.
+        deployed: u64,
+    },
     /// A look at the entity that the `command` of a client's call names. Needs format 3.
     Entity { bucket: u16, command: String },
 }
@@ -133,7 +138,7 @@ impl Query {
                 Self::Scan { scan, buckets } => {
                     scan.prefix.len() + scan.after.len() + size_of_val(&**buckets)
                 }
-                Self::Find { request, after } => request.len() + after.len(),
+                Self::Find { request, after, .. } => request.len() + after.len(),
                 Self::Entity { command, .. } => command.len(),
             }
     }
@@ -177,8 +182,17 @@ impl Query {
                 out.bytes(&scan.after);
                 out.numbers(buckets);
             }
-            Self::Find { request, after } => {
-                out.push(3);
+            Self::Find {
+                request,
+                after,
+                deployed,
+            } => {
+                if *deployed > 1 {
+                    out.push(9);
+                    out.number(*deployed);
+                } else {
+                    out.push(3);
+                }
                 out.bytes(request.as_bytes());
                 out.bytes(after);
             }
@@ -208,7 +222,8 @@ impl Query {
                 },
                 buckets: from.numbers()?,
             },
-            3 => Self::Find {
+            tag @ (3 | 9) => Self::Find {
+                deployed: if tag == 9 { from.number()? } else { 1 },
                 request: from.text()?.into(),
                 after: from.bytes()?.into(),
             },

@@ -33,6 +33,7 @@ mod batch;
 mod cancel;
 mod command;
 pub mod dates;
+pub mod descriptions;
 mod effect;
 mod fields;
 pub mod find;

@@ -2,7 +2,8 @@
 
 use super::{Stop, print};
 use crate::commands::client_options::ClientOptions;
-use chatroom_client::entities::{Comparison, Entities, Find};
+use chatroom_client::entities::{Code, Comparison, Entities, Error, Find};
+use chatroom_manifest::Kind;
 use clap::Args;
 use serde_json::Value;
 
@@ -23,8 +24,8 @@ pub(super) struct Search {
     /// The entities' type.
     #[arg(value_name = "TYPE")]
     entity_type: String,
-    /// A condition on an indexed field, such as owner=ann or 'total>=5'. A value that is no JSON
-    /// is a string. Of several values after `=` for one field, any may match.
+    /// A condition on an indexed field, such as owner=ann or 'total>=5'. A value is null, or
+    /// has the field's type. Of several values after `=` for one field, any may match.
     #[arg(value_name = "CONDITION", value_parser = condition)]
     conditions: Vec<Condition>,
     /// Order the keys by this indexed field.
@@ -44,7 +45,7 @@ pub(super) struct Search {
 struct Condition {
     field: String,
     comparison: Comparison,
-    json: String,
+    value: String,
 }
 
 fn condition(text: &str) -> Result<Condition, &'static str> {
@@ -54,24 +55,78 @@ fn condition(text: &str) -> Result<Condition, &'static str> {
         .find_map(|(operator, comparison)| Some((*comparison, rest.strip_prefix(operator)?)))
         .filter(|_| !field.is_empty())
         .ok_or("expected a field, then =, <, <=, > or >=, then a value")?;
-    let json = match serde_json::from_str::<Value>(value) {
-        // Serialising the parsed value would round long numbers.
-        Ok(_) => value.trim().to_owned(),
-        Err(_) => Value::from(value).to_string(),
-    };
     Ok(Condition {
         field: field.into(),
         comparison,
-        json,
+        value: value.into(),
     })
 }
 
+impl Condition {
+    /// Returns the JSON of the value, which is read by its field's kind as in the gateway.
+    ///
+    /// Command lines may also spell a value as JSON, and states may have values that the code no longer
+    /// names. So what the gateway would refuse or read otherwise holds if it `is_stored`.
+    fn json(
+        &self,
+        kind: &Kind,
+        is_stored: impl FnOnce(&str) -> Result<bool, Error>,
+    ) -> Result<String, Error> {
+        let Self {
+            field,
+            comparison,
+            value,
+        } = self;
+        let parsed = serde_json::from_str(value).unwrap_or_else(|_| Value::from(&**value));
+        let (literal, reading) = match &parsed {
+            Value::Null => return Ok(parsed.to_string()),
+            Value::String(_) if *kind == Kind::Unknown => return Ok(parsed.to_string()),
+            Value::String(text) => (parsed.to_string(), kind.read(text)),
+            // Serialising the parsed value would round long numbers.
+            Value::Bool(_) | Value::Number(_) => (value.trim().to_owned(), kind.read(value)),
+            Value::Array(_) | Value::Object(_) => {
+                (Value::from(&**value).to_string(), kind.read(value))
+            }
+        };
+        let holds = if *comparison == Comparison::Equal {
+            reading.as_ref() == Ok(&literal) || is_stored(&literal)?
+        } else {
+            reading.is_err() && kind.is_bounded_by(&parsed)
+        };
+        if holds {
+            return Ok(literal);
+        }
+        reading.map_err(|expected| {
+            let message = format!("the value for {field:?}, {value:?}: expected {expected}");
+            Error::new(Code::Invalid, message)
+        })
+    }
+}
+
 impl Search {
-    pub(super) fn run(&self, client: &Entities) -> Result<(), Stop> {
+    fn filter(&self, client: &Entities) -> Result<Find, Error> {
+        let descriptions = client.indexes(&self.entity_type)?.unwrap_or_default();
         let mut find = Find::new();
         for condition in &self.conditions {
-            find = find.filter(&condition.field, condition.comparison, &condition.json);
+            let field = &condition.field;
+            // Shards differ during a deploy, and the latest version comes last.
+            let description = descriptions.iter().rfind(|each| each.field == *field);
+            let kind = description.and_then(|each| serde_json::from_str(&each.kind).ok());
+            let is_stored = |json: &str| {
+                let equal = Find::new().filter(field, Comparison::Equal, json).limit(1);
+                match client.find(&self.entity_type, &equal) {
+                    Err(error) if error.code == Code::Invalid => Ok(false),
+                    page => Ok(!page?.keys.is_empty()),
+                }
+            };
+            let json = condition.json(&kind.unwrap_or(Kind::Unknown), is_stored)?;
+            find = find.filter(field, condition.comparison, &json);
         }
+        Ok(find)
+    }
+
+    pub(super) fn run(&self, client: &Entities) -> Result<(), Stop> {
+        let mut find = self.filter(client)?;
         if let Some(field) = &self.sort {
             find = find.order_by(field);
         }

@@ -3,6 +3,7 @@
 use super::find::{Find, one_field};
 use super::numbering::{Numbering, Slot};
 use super::{Code, Error, Position};
+use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::limits::{self, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{
     self as protocol, After, CallId, Cancellation, ClientCall, Invocation, Lineage, Numbers,
@@ -91,6 +92,7 @@ pub struct Request {
 #[derive(Debug)]
 enum Body {
     Types,
+    Indexes(String),
     Keys {
         entity_type: String,
         filter: protocol::Filter,
@@ -188,6 +190,13 @@ impl Request {
         find.check()?;
         let entity_type = name("type", entity_type)?;
         Ok(Self::new(Kind::Read, Body::Find { entity_type, find }))
+    }
+
+    pub(super) fn indexes(entity_type: &str) -> Result<Self, Error> {
+        Ok(Self::new(
+            Kind::Read,
+            Body::Indexes(name("type", entity_type)?),
+        ))
     }
 
     pub(super) fn pending(entity_type: &str, key: &str, after: &str) -> Result<Self, Error> {
@@ -310,6 +319,9 @@ impl Request {
     /// Returns the message. A call without an idempotency key takes a slot of `numbering`.
     pub(super) fn encode(&self, tag: u64, numbering: &mut Numbering) -> (String, Option<Slot>) {
         let (request, slot) = match &self.body {
+            Body::Indexes(entity_type) => {
+                return (IndexRequest::Indexes(entity_type).encode(tag), None);
+            }
             Body::Types => (protocol::Request::Types, None),
             Body::Keys {
                 entity_type,

@@ -36,7 +36,9 @@ impl Entities {
         key: &'a str,
     ) -> impl Iterator<Item = Task<'a>> {
         // A call that has failed runs alone, so that it gets the blame if it fails again.
-        let is_stuck = self.head(key).is_some_and(|head| head.is_stuck());
+        let is_stuck = self
+            .head(key)
+            .is_some_and(|head| head.is_stuck() || head.has_overtaken());
         let calls = self.records.numbered(Kind::Call, key, 0..=u64::MAX);
         (calls.skip(1).map(|(_, call)| Call::decode(call)))
             .take_while(move |call| !is_stuck && may_follow(call))
@@ -121,6 +123,7 @@ impl Entities {
                     call.details.lineage,
                 )
             && self.head(key).is_some_and(|head| !head.is_stuck())
+            && self.upgrade_error(turn, key, &effects).is_none()
             && self.check_limits(key, &effects).is_ok();
         if holds {
             let call = self.take_call(&Kind::Call.key(key));

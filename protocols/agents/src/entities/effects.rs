@@ -1,7 +1,7 @@
 //! Commits the effects of a handler: all of them, or none if one is invalid.
 
 use super::dead_letters::Work;
-use super::mailbox::{Call, Caller};
+use super::mailbox::{Call, Caller, Setback};
 use super::post_record::{History, Post, Target};
 use super::records::Kind;
 use super::timers::{Timer, due_time};
@@ -24,6 +24,9 @@ impl Entities {
         let mut runs = CallEffects::parse_each(effects);
         match runs.next().expect("there is a first call") {
             Ok(first) => {
+                if let Some(reason) = self.upgrade_error(turn, key, &first.effects) {
+                    return self.back_off(turn, key, Setback::Postponed, reason);
+                }
                 let call = self.take_call(&Kind::Call.key(key));
                 self.end_call(turn, key, Call::decode(&call), &first.effects);
                 self.commit_further(turn, key, runs.flatten());

@@ -3,21 +3,27 @@
 //! A key's *position* is its place in the requested order, as bytes: the shortened sort key of the
 //! ordering field, if there is one, and then the key.
 
+use super::indexes::{read_description, write_description};
 use crate::codec::{Read, Write};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::read::Direction;
 use chatroom_entity_protocol::{Code, Failure};
 use core::cmp::Ordering;
 
 /// The size in bytes of the positions at which a page takes no more keys.
 const MAX_BYTES: usize = 256 << 10;
+/// Precedes descriptions, where the flag of the page would be. Only format 4 has any.
+const DESCRIBED: u8 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Findings {
     /// Each field that some bucket indexes, with the fingerprint of that index.
     pub(crate) indexes: BTreeSet<(String, u64)>,
+    /// Those of all buckets, if the search names no field.
+    pub(crate) descriptions: BTreeSet<Description>,
     pub(crate) page: Result<Page, Failure>,
 }
 
@@ -86,6 +92,7 @@ impl Default for Findings {
     fn default() -> Self {
         Self {
             indexes: BTreeSet::new(),
+            descriptions: BTreeSet::new(),
             page: Ok(Page::default()),
         }
     }
@@ -94,6 +101,7 @@ impl Default for Findings {
 impl Findings {
     pub(crate) fn merge(&mut self, other: &Self, direction: Direction, limit: usize) {
         self.indexes.extend(other.indexes.iter().cloned());
+        self.descriptions.extend(other.descriptions.iter().cloned());
         match (&mut self.page, &other.page) {
             (Ok(page), Ok(other)) => page.merge(other, direction, limit),
             // Any other failure says more, since it does not pass by itself.
@@ -105,7 +113,10 @@ impl Findings {
 
     pub(crate) fn size(&self) -> usize {
         let rows = self.page.iter().flat_map(|page| &page.rows);
-        rows.map(|row| row.position.len() + row.key.len()).sum()
+        let kinds = self.descriptions.iter().map(|each| each.kind.len());
+        rows.map(|row| row.position.len() + row.key.len())
+            .chain(kinds)
+            .sum()
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
@@ -113,6 +124,10 @@ impl Findings {
             out.bytes(field.as_bytes());
             out.checksum(*fingerprint);
         });
+        if !self.descriptions.is_empty() {
+            out.push(DESCRIBED);
+            out.list(&self.descriptions, write_description);
+        }
         out.push(self.page.is_ok().into());
         match &self.page {
             Ok(page) => {
@@ -131,6 +146,11 @@ impl Findings {
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
         let indexes = from.list(|from| Some((from.text()?.into(), from.checksum()?)))?;
+        let mut descriptions = BTreeSet::new();
+        if let Some(rest) = from.strip_prefix(&[DESCRIBED]) {
+            *from = rest;
+            descriptions.extend(from.list(read_description)?);
+        }
         let page = if from.flag()? {
             Ok(Page {
                 rows: from.list(|from| {
@@ -146,6 +166,7 @@ impl Findings {
         };
         Some(Self {
             indexes: indexes.into_iter().collect(),
+            descriptions,
             page,
         })
     }

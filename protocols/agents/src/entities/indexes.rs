@@ -14,6 +14,7 @@ use crate::types::Store;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::find::{Collation, Index};
 use chatroom_store::Pair;
 
@@ -63,6 +64,8 @@ pub(crate) struct Definition {
     default: Vec<u8>,
     /// The key of the record at which the backfill goes on. It is empty once that has ended.
     backfill: Vec<u8>,
+    /// There is none before format 4, nor from the supervisor of an earlier release.
+    pub(crate) description: Option<Description>,
 }
 
 impl Definition {
@@ -73,22 +76,32 @@ impl Definition {
             collation: index.collation,
             default: sort_key(index.collation, index.default).unwrap_or_else(|| NULL.into()),
             backfill: [Kind::State as u8].into(),
+            description: None,
         }
     }
 
-    fn decode(field: &[u8], mut from: &[u8]) -> Option<Self> {
+    /// Leaves the description unread, which every change of a state would otherwise copy.
+    fn decode(field: &[u8], from: &mut &[u8]) -> Option<Self> {
         Some(Self {
             field: text(field).into(),
             id: from.number()?,
             collation: Collation::parse(from.text()?)?,
             default: from.bytes()?.into(),
             backfill: from.bytes()?.into(),
+            description: None,
         })
     }
 
     /// Is equal for two indexes of a field if they have the same entries.
     pub(crate) fn fingerprint(&self) -> u64 {
         mix(hash(self.collation.name().as_bytes()), hash(&self.default))
+    }
+
+    /// Returns the version of the code that has declared it last.
+    pub(super) fn version(&self) -> u64 {
+        self.description
+            .as_ref()
+            .map_or(1, |description| description.version)
     }
 
     pub(super) const fn is_built(&self) -> bool {
@@ -126,6 +139,16 @@ impl Definition {
     }
 }
 
+pub(super) fn write_description(out: &mut Vec<u8>, description: &Description) {
+    out.bytes(description.field.as_bytes());
+    out.number(description.version);
+    out.bytes(description.kind.as_bytes());
+}
+
+pub(super) fn read_description(from: &mut &[u8]) -> Option<Description> {
+    Some(Description::new(from.text()?, from.number()?, from.text()?))
+}
+
 #[derive(PartialEq, Eq)]
 struct Entry {
     record: Vec<u8>,
@@ -146,11 +169,22 @@ pub(super) fn read_entry(mut entry: Pair<'_>) -> (&[u8], &str) {
 
 impl Entities {
     pub(crate) fn definitions(&self) -> impl Iterator<Item = Definition> {
-        let prefix = [Kind::Index as u8, 0];
-        self.records.starting_at(&prefix).map_while(move |pair| {
-            let definition = Definition::decode(pair.key.strip_prefix(&prefix)?, pair.value);
-            Some(definition.expect("the index was encoded here"))
+        self.bare_definitions().map(|(index, mut rest)| Definition {
+            description: read_description(&mut rest),
+            ..index
         })
+    }
+
+    /// Returns each index, and apart from it its encoded description.
+    fn bare_definitions(&self) -> impl Iterator<Item = (Definition, &[u8])> {
+        let prefix = [Kind::Index as u8, 0];
+        self.records
+            .starting_at(&prefix)
+            .map_while(move |mut pair| {
+                let definition =
+                    Definition::decode(pair.key.strip_prefix(&prefix)?, &mut pair.value);
+                Some((definition.expect("the index was encoded here"), pair.value))
+            })
     }
 
     fn definition(&self, field: &str) -> Option<Definition> {
@@ -163,6 +197,9 @@ impl Entities {
         value.bytes(index.collation.name().as_bytes());
         value.bytes(&index.default);
         value.bytes(&index.backfill);
+        if let Some(description) = &index.description {
+            write_description(&mut value, description);
+        }
         self.records
             .put(&Kind::Index.with("", &index.field), &value);
     }
@@ -170,7 +207,7 @@ impl Entities {
     /// Stores the state of an entity, or removes it if it is empty. Every change of a state must
     /// come through here.
     pub(super) fn set_state(&mut self, key: &str, state: &str) {
-        let indexes = Vec::from_iter(self.definitions());
+        let indexes: Vec<_> = self.bare_definitions().map(|(index, _)| index).collect();
         if !indexes.is_empty() {
             let old = entries(&indexes, key, self.state(key));
             let new = entries(&indexes, key, state);
@@ -191,12 +228,18 @@ impl Entities {
     }
 
     /// Begins to build an index, unless the bucket has just that one.
-    pub(super) fn add_index(&mut self, turn: &Turn<'_>, index: Index<'_>) {
+    pub(super) fn add_index(
+        &mut self,
+        turn: &Turn<'_>,
+        index: Index<'_>,
+        description: Option<Description>,
+    ) {
         let mut new = Definition::new(index);
         let old = self.definition(index.field);
-        if old.is_some_and(|old| old.fingerprint() == new.fingerprint()) {
-            return;
+        if let Some(old) = old.filter(|old| old.fingerprint() == new.fingerprint()) {
+            return self.store_definition(&Definition { description, ..old });
         }
+        new.description = description;
         self.drop_index(turn, index.field);
         // A number of `next_number` would make an empty type count as used, which prevents a restore.
         while self.is_discarded(&new.prefix()) || self.definitions().any(|old| old.id == new.id) {

@@ -11,6 +11,7 @@ use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
 use crate::codec::{Read, Write};
 use crate::format::Format;
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -218,11 +219,22 @@ pub(super) struct Head {
     crashes: u64,
     /// Why the last attempt has failed.
     pub(super) reason: String,
+    /// The number of the stuck call that this one has overtaken, and the attempts at that.
+    overtaken: Option<(u64, Box<Self>)>,
 }
 
 impl Head {
     pub(super) const fn is_stuck(&self) -> bool {
         self.failures > 0
+    }
+
+    /// A single failure may be that of the worker, or of another call in it.
+    pub(super) const fn keeps_failing(&self) -> bool {
+        self.failures >= MAX_CRASHES
+    }
+
+    pub(super) const fn has_overtaken(&self) -> bool {
+        self.overtaken.is_some()
     }
 
     pub(super) const fn status(&self) -> Status {
@@ -242,20 +254,34 @@ impl Head {
             out.number(number);
         }
         out.bytes(self.reason.as_bytes());
+        if let Some((number, head)) = &self.overtaken {
+            out.number(*number);
+            out.extend(head.encode());
+        }
         out
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            ticket: NonZeroU64::new(from.number()?),
+            failures: from.number()?,
+            crashes: from.number()?,
+            reason: from.text()?.into(),
+            overtaken: match from.number() {
+                Some(number) => Some((number, Self::read(from)?.into())),
+                None => None,
+            },
+        })
     }
 }
 
 impl Entities {
     pub(super) fn head(&self, key: &str) -> Option<Head> {
-        self.records.read(&Kind::Head.key(key), |from| {
-            Some(Head {
-                ticket: NonZeroU64::new(from.number()?),
-                failures: from.number()?,
-                crashes: from.number()?,
-                reason: from.text()?.into(),
-            })
-        })
+        self.records.read(&Kind::Head.key(key), Head::read)
+    }
+
+    fn oldest_number(&self, key: &str) -> Option<u64> {
+        Some(number_of(self.records.first(&Kind::Call.key(key))?.key))
     }
 
     pub(super) fn oldest_call(&self, key: &str) -> Option<Call<'_>> {
@@ -409,15 +435,54 @@ impl Entities {
         })
     }
 
-    /// Forgets the attempts at a key, and lets its oldest call run, if it has one.
+    /// Moves the call `number` ahead of the stuck one, and lets it run.
+    pub(super) fn overtake(&mut self, key: &str, number: u64) {
+        let Some(stuck @ 1..) = self.oldest_number(key) else {
+            return;
+        };
+        let (_, call) = self
+            .records
+            .pop_first(&Kind::Call.numbered(key, number))
+            .expect("the call exists");
+        self.records
+            .put(&Kind::Call.numbered(key, stuck - 1), &call);
+        self.records.remove(&Kind::Stuck.key(key));
+        let overtaken = Some((stuck, self.void_ticket(key).into()));
+        self.issue_ticket(
+            key,
+            Head {
+                overtaken,
+                ..Head::default()
+            },
+        );
+    }
+
+    /// Forgets the attempts at a key, and lets its oldest call run, if it has one. A call that was
+    /// overtaken is as stuck as before.
     pub(super) fn start_oldest(&mut self, key: &str) {
-        if self.void_ticket(key).is_stuck() {
+        let ended = self.void_ticket(key);
+        if ended.is_stuck() {
             self.records.remove(&Kind::Stuck.key(key));
         }
-        if self.records.first(&Kind::Call.key(key)).is_some() {
-            self.issue_ticket(key, Head::default());
-        } else {
-            self.records.remove(&Kind::Head.key(key));
+        let Some(oldest) = self.oldest_number(key) else {
+            return self.records.remove(&Kind::Head.key(key));
+        };
+        match ended.overtaken.filter(|(number, _)| *number >= oldest) {
+            Some((number, head)) if number == oldest => {
+                self.records.put(&Kind::Stuck.key(key), &[]);
+                if head.status() == Status::Parked {
+                    self.records.put(&Kind::Head.key(key), &head.encode());
+                } else {
+                    self.issue_ticket(key, *head);
+                }
+            }
+            overtaken => self.issue_ticket(
+                key,
+                Head {
+                    overtaken,
+                    ..Head::default()
+                },
+            ),
         }
     }
 

@@ -183,7 +183,10 @@ impl Entities {
                 return Err(Failure::new(Code::Rejected, reason));
             }
             None => {
-                self.check_room(turn, key)?;
+                let overtakes = self.may_overtake(turn, key, call.invocation.handler);
+                if !overtakes {
+                    self.check_room(turn, key)?;
+                }
                 if awaits == Awaits::Admission {
                     self.check_room_for_result(turn, record)?;
                 }
@@ -191,7 +194,10 @@ impl Entities {
                     record,
                     uses_reserve: self.is_full(turn),
                 };
-                self.enqueue(turn, key, call.invocation, caller, call.lineage.into());
+                let number = self.enqueue(turn, key, call.invocation, caller, call.lineage.into());
+                if overtakes {
+                    self.overtake(key, number);
+                }
                 Kept {
                     fingerprint,
                     result: None,

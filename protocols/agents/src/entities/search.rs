@@ -18,6 +18,7 @@ use super::{Bug, Entities};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::VERSION_FIELD;
 use chatroom_entity_protocol::find::{Comparison, Condition, Find};
 use chatroom_entity_protocol::read::Direction;
 use chatroom_entity_protocol::{Code, Failure};
@@ -31,12 +32,13 @@ const MAX_WORK: usize = 16_384;
 /// Follows a sort key to make a bound above all of its entries. No key begins with it.
 const ABOVE: u8 = u8::MAX;
 
-/// Searches `buckets` beyond the position `after`, which is empty for the first page. Also returns
-/// the work that this took.
+/// Searches `buckets` beyond the position `after`, which is empty for the first page, for a server
+/// whose code has the version `deployed`. Also returns the work that this took.
 pub(crate) fn search(
     buckets: &[&Entities],
     find: &Find<'_>,
     after: &[u8],
+    deployed: u64,
     usage: Usage,
 ) -> (Findings, usize) {
     let buckets = Vec::from_iter(buckets.iter().map(|entities| Bucket {
@@ -44,26 +46,40 @@ pub(crate) fn search(
         indexes: entities.definitions().collect(),
     }));
     let all = buckets.iter().flat_map(|bucket| &bucket.indexes);
-    let indexes = BTreeSet::from_iter(all.map(|index| (&*index.field, index.fingerprint())));
+    let indexes = BTreeSet::from_iter(
+        all.clone()
+            .map(|index| (&*index.field, index.fingerprint())),
+    );
+    let mut descriptions = BTreeSet::new();
+    if find.fields().next().is_none() {
+        descriptions.extend(all.filter_map(|index| index.description.clone()));
+    }
     let work = Cell::new(0);
     let filters = find
         .fields()
         .filter_map(|field| Filter::new(&buckets, field, &find.conditions, usage).transpose());
-    let page = filters.collect::<Result<_, _>>().map(|filters| {
+    let page = filters.collect::<Result<_, _>>().and_then(|filters| {
+        let mut unreadable = BTreeSet::new();
+        for bucket in &buckets {
+            unreadable.extend(bucket.check_versions(find, deployed)?);
+        }
+        work.set(unreadable.len());
         let search = Search {
             buckets: &buckets,
             find,
             after,
             filters,
+            unreadable,
             work: &work,
         };
-        search.run()
+        Ok(search.run())
     });
     let indexes = indexes.into_iter();
     let findings = Findings {
         indexes: indexes
             .map(|(field, print)| (field.into(), print))
             .collect(),
+        descriptions,
         page,
     };
     (findings, buckets.len() + work.get())
@@ -75,6 +91,15 @@ struct Bucket<'a> {
 }
 
 impl Bucket<'_> {
+    /// Returns the keys that a search must leave out, unless it must wait.
+    fn check_versions(&self, find: &Find<'_>, deployed: u64) -> Result<Vec<&str>, Failure> {
+        // The version means the same in all states, and upgrades find their work by it.
+        let fields = find.fields().filter(|field| *field != VERSION_FIELD);
+        let searched: Vec<_> = fields.filter_map(|field| self.index(field)).collect();
+        self.entities
+            .check_versions(&searched, self.index(VERSION_FIELD), deployed)
+    }
+
     fn index(&self, field: &str) -> Option<&Definition> {
         self.indexes.iter().find(|index| index.field == field)
     }
@@ -227,6 +252,8 @@ struct Search<'a> {
     find: &'a Find<'a>,
     after: &'a [u8],
     filters: Vec<Filter<'a>>,
+    /// The keys whose upgrade has failed.
+    unreadable: BTreeSet<&'a str>,
     work: &'a Cell<usize>,
 }
 
@@ -350,6 +377,9 @@ impl Search<'_> {
     /// Returns the row of a candidate, if it meets all conditions.
     fn examine(&self, driver: &Driver<'_>, candidate: Candidate<'_>) -> Option<Row> {
         self.spend(1);
+        if self.unreadable.contains(candidate.key) {
+            return None;
+        }
         let state = core::cell::LazyCell::new(|| {
             let state = candidate.entities.state(candidate.key);
             self.spend(work_for(state) - 1);

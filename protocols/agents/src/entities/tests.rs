@@ -8,6 +8,7 @@ mod find;
 mod jobs;
 mod maps;
 mod quota;
+mod upgrades;
 
 use super::Entities;
 use super::timers::{HOUR, MINUTE};

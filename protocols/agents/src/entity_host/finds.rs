@@ -1,4 +1,4 @@
-//! Turns the merged findings of all shards into the reply to `find`.
+//! Turns the merged findings of all shards into the reply to `find` or `indexes`.
 //!
 //! A *cursor* is the position at which a page has ended, and a checksum, in hexadecimal. The checksum
 //! ties it to one order, in which alone the position has a meaning. It is no secret, since any
@@ -11,7 +11,10 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::find::{Find, Found};
+use chatroom_entity_protocol::read::Direction;
+use chatroom_entity_protocol::reply::OK;
 use chatroom_entity_protocol::{Failure, Fields};
 
 /// The size of a cursor's checksum in bytes.
@@ -24,6 +27,8 @@ pub(super) struct Finding {
     after: Vec<u8>,
     /// The indexed fields, if a supervisor of this server has declared the type.
     declared: Option<BTreeSet<String>>,
+    /// The version of the code at this server.
+    deployed: u64,
     findings: Findings,
 }
 
@@ -42,10 +47,31 @@ fn wrong_cursor(cursor: &str) -> Failure {
     Failure::unexpected("cursor", cursor, expected)
 }
 
+/// Returns the least search that shards answer with the descriptions of their indexes.
+pub(super) fn query_for_descriptions() -> Query {
+    let find = Find {
+        order: "",
+        direction: Direction::Ascending,
+        limit: 1,
+        after: "",
+        conditions: Vec::new(),
+    };
+    Query::Find {
+        request: find.to_string(),
+        after: Vec::new(),
+        deployed: 1,
+    }
+}
+
+pub(super) fn encode_descriptions(all: &BTreeSet<Description>) -> String {
+    Description::append(OK.into(), all)
+}
+
 impl Finding {
     pub(super) fn new(
         find: &Find<'_>,
         declared: Option<BTreeSet<String>>,
+        deployed: u64,
     ) -> Result<Self, Failure> {
         let after = match find.after {
             "" => Vec::new(),
@@ -55,6 +81,7 @@ impl Finding {
             request: find.to_string(),
             after,
             declared,
+            deployed,
             findings: Findings::default(),
         })
     }
@@ -63,6 +90,7 @@ impl Finding {
         Query::Find {
             request: self.request.clone(),
             after: self.after.clone(),
+            deployed: self.deployed,
         }
     }
 

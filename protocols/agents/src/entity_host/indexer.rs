@@ -18,6 +18,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::Command;
+use chatroom_entity_protocol::descriptions::Description;
 
 /// For how many sweeps an index outlives its declaration, so that a rollback need not rebuild it.
 const GRACE: u32 = 600;
@@ -90,6 +91,11 @@ impl Indexer {
         let agent = server.directory().agent_of(group);
         let id = server.directory().group(group).id;
         let declared = declarations.indexes(&agent.name).unwrap_or_default();
+        let description = |field: &str| {
+            declarations
+                .description(&agent.name, field)
+                .filter(|_| state.format >= Format::V4)
+        };
         let before = self.undeclared.remove(&id).unwrap_or_default();
         let undeclared = self.undeclared.entry(id).or_default();
         let mut commands = Vec::new();
@@ -106,7 +112,9 @@ impl Indexer {
             for kept in entities.iter().flat_map(|entities| entities.definitions()) {
                 let field = &*kept.field;
                 if let Some(index) = declared.get(field) {
-                    if Definition::new(*index).fingerprint() == kept.fingerprint() {
+                    if Definition::new(*index).fingerprint() == kept.fingerprint()
+                        && description(field) == kept.description.as_ref()
+                    {
                         missing.remove(field);
                     }
                     continue;
@@ -117,8 +125,13 @@ impl Indexer {
                 }
                 undeclared.insert(kept.field, sweeps);
             }
-            let additions = missing.into_values().map(Command::Index);
-            commands.extend(additions.map(|command| (address, command.to_string())));
+            for index in missing.into_values() {
+                let command = Command::Index(index).to_string();
+                commands.push((
+                    address,
+                    Description::append(command, description(index.field)),
+                ));
+            }
         }
         Some(commands)
     }

@@ -2,7 +2,7 @@
 
 use super::Waiter;
 use super::connections::Connections;
-use super::finds::Finding;
+use super::finds::{Finding, encode_descriptions, query_for_descriptions};
 use super::server::Server;
 use crate::entities::list_prefix;
 use crate::event::Cx;
@@ -11,6 +11,7 @@ use crate::query::{Query, QueryResult};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::reply::encode_keys;
 use chatroom_entity_protocol::{Code, Failure, Filter};
 use chatroom_store::{Scan, ScanPage};
@@ -52,6 +53,7 @@ impl Listing {
 enum Pages {
     Keys(ScanPage),
     Found(Finding),
+    Indexes(BTreeSet<Description>),
 }
 
 impl Listings {
@@ -89,6 +91,18 @@ impl Listings {
         let query = finding.query();
         let listing = Listing::new(waiter, Pages::Found(finding), buckets);
         self.start(cx, server, agent, listing, &query)
+    }
+
+    pub(super) fn indexes(
+        &mut self,
+        cx: &mut Cx<'_>,
+        server: &mut impl Server,
+        waiter: &Waiter,
+        agent: usize,
+    ) -> Result<(), Failure> {
+        let buckets = entity_buckets(server.directory().agents[agent].is_sharded);
+        let listing = Listing::new(waiter, Pages::Indexes(BTreeSet::new()), buckets);
+        self.start(cx, server, agent, listing, &query_for_descriptions())
     }
 
     fn start(
@@ -131,6 +145,9 @@ impl Listings {
             match (&mut listing.pages, result) {
                 (Pages::Keys(keys), QueryResult::Pairs { page, .. }) => keys.merge(page),
                 (Pages::Found(found), QueryResult::Found { findings, .. }) => found.merge(findings),
+                (Pages::Indexes(all), QueryResult::Found { findings, .. }) => {
+                    all.extend(findings.descriptions.iter().cloned());
+                }
                 _ => return,
             }
             for bucket in buckets {
@@ -158,6 +175,7 @@ impl Listings {
                 let pairs = page.pairs().iter().map(|(key, detail)| (&**key, &**detail));
                 connections.answer(cx, &waiter, encode_keys(pairs));
             }
+            Pages::Indexes(all) => connections.answer(cx, &waiter, encode_descriptions(&all)),
             Pages::Found(finding) => match finding.result() {
                 Ok(result) => connections.answer(cx, &waiter, result),
                 Err(failure) => connections.fail(cx, &waiter, &failure),

@@ -350,7 +350,11 @@ impl Replica {
                 }
             }
             Query::Scan { scan, buckets } => self.state.scan(env.scope, &scan, buckets),
-            Query::Find { request, after } => self.state.find(env.scope, &request, &after),
+            Query::Find {
+                request,
+                after,
+                deployed,
+            } => self.state.find(env.scope, &request, &after, deployed),
             Query::Entity { bucket, command } if self.state.holds(env.scope, bucket) => {
                 let sighting = self.state.sight(bucket, &command, self.queries.leader_time);
                 sighting.map_or(QueryResult::Declined, QueryResult::Entity)

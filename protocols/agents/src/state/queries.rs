@@ -210,14 +210,20 @@ impl State {
     }
 
     /// Runs an encoded `find` in the buckets of entities that this group holds.
-    pub(crate) fn find(&self, scope: Scope<'_>, request: &str, after: &[u8]) -> QueryResult {
+    pub(crate) fn find(
+        &self,
+        scope: Scope<'_>,
+        request: &str,
+        after: &[u8],
+        deployed: u64,
+    ) -> QueryResult {
         let (Ok(find), Some(usage)) = (Find::parse(Fields::new(request)), self.usage(scope)) else {
             return QueryResult::Declined;
         };
         let buckets = entity_buckets(scope.agent.is_sharded).filter(|id| self.holds(scope, *id));
         let buckets = Vec::from_iter(buckets);
         let entities = Vec::from_iter(buckets.iter().filter_map(|id| self.entities(*id)));
-        let (findings, work) = search(&entities, &find, after, usage);
+        let (findings, work) = search(&entities, &find, after, deployed, usage);
         QueryResult::Found {
             findings,
             buckets,

@@ -32,7 +32,7 @@ fn page(shards: &[&[Bucket]], request: &str, after: &[u8]) -> (Result<Page, Fail
             used: buckets.iter().map(|bucket| bucket.used()).sum(),
             quota: Store::quota(&shard[0].attributes),
         };
-        let (findings, work) = search(&buckets, &find, after, usage);
+        let (findings, work) = search(&buckets, &find, after, 1, usage);
         merged.merge(&findings, find.direction, find.limit as usize);
         total += work;
     }
@@ -40,7 +40,7 @@ fn page(shards: &[&[Bucket]], request: &str, after: &[u8]) -> (Result<Page, Fail
 }
 
 /// Returns the keys of all pages.
-fn find_in(shards: &[&[Bucket]], request: &str) -> Result<Vec<String>, Failure> {
+pub(super) fn find_in(shards: &[&[Bucket]], request: &str) -> Result<Vec<String>, Failure> {
     let mut keys = Vec::new();
     let mut after = Some(Vec::new());
     while let Some(position) = after {

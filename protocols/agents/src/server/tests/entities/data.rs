@@ -94,6 +94,50 @@ fn an_index_is_added_to_old_states_and_dropped_ten_minutes_after_its_declaration
 }
 
 #[test]
+fn find_waits_for_upgrades_at_each_server_that_can_know_of_them() {
+    let mut grid = Grid::with_entities();
+    let client = grid.greet(0);
+    let executor = grid.declare(1, "n|plain|0");
+    grid.commit(client, executor, "ann", r#"state|{"n":1}"#);
+    let find = |grid: &mut Grid| grid.exchange(client, "find|f|A||asc|9||n|lt|5").concat();
+    let deploy = |grid: &mut Grid, supervisor| {
+        grid.exchange(supervisor, "describe|w|n|2|kind|$version|2|kind");
+        grid.exchange(supervisor, "declare|w|A||1|n|plain|0|$version|plain|1");
+    };
+    let roll_back =
+        |grid: &mut Grid, supervisor| grid.exchange(supervisor, "declare|w|A||1|n|plain|0");
+    // First only the client's server knows of the new code, and then only the shards do.
+    let near = grid.supervise(0);
+    for (supervisor, indexes) in [(near, "i|ok"), (executor, "i|ok|$version|2|kind|n|2|kind")] {
+        deploy(&mut grid, supervisor);
+        assert_eq!(grid.exchange(client, "indexes|i|A"), [indexes]);
+        assert!(find(&mut grid).starts_with("f|unavailable|"));
+        roll_back(&mut grid, supervisor);
+        assert_eq!(find(&mut grid), "f|ok||ann");
+    }
+    deploy(&mut grid, executor);
+    grid.commit(client, executor, "ann", r#"state|{"$version":2,"n":100}"#);
+    assert_eq!(find(&mut grid), "f|ok");
+}
+
+#[test]
+fn an_accepted_field_can_become_invalid_unless_the_shards_describe_it() {
+    let mut grid = Grid::with_entities();
+    let client = grid.greet(2);
+    let executor = grid.supervise(1);
+    grid.declare(0, "n|plain|0");
+    let find = |grid: &mut Grid| grid.exchange(client, "find|f|A|n|asc|9").concat();
+    assert_eq!(find(&mut grid), "f|ok");
+    assert_eq!(grid.exchange(client, "indexes|i|A"), ["i|ok"]);
+    grid.commit(client, executor, "ann", "state|{}");
+    assert!(find(&mut grid).starts_with("f|invalid|"));
+    grid.exchange(executor, "describe|w|n|1|kind");
+    grid.exchange(executor, "declare|w|A||1|n|plain|0");
+    assert_eq!(grid.exchange(client, "indexes|i|A"), ["i|ok|n|1|kind"]);
+    assert_eq!(find(&mut grid), "f|ok||ann");
+}
+
+#[test]
 fn a_call_reads_while_its_ticket_is_valid() {
     let mut grid = Grid::with_entities();
     let (client, supervisor) = (grid.greet(0), grid.supervise(1));

@@ -1,0 +1,87 @@
+//! Keeps `find` from judging a state by the fields of another version.
+//!
+//! An index has what is stored, and code sees what its `upgrade` makes of that. So a search waits
+//! until no state is older than the code, which the index of the version tells. It does not wait for
+//! a state whose [upgrade](super::upgrades) fails. The code can't read that one, so it matches nothing.
+
+use super::collation::sort_key;
+use super::indexes::{Definition, read_entry};
+use super::search::still_building;
+use super::{Entities, json};
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use chatroom_entity_protocol::descriptions::VERSION_FIELD;
+use chatroom_entity_protocol::read::Direction;
+use chatroom_entity_protocol::{Code, Failure};
+
+impl Entities {
+    /// Fails unless the `searched` indexes are right about all states but those of the returned keys.
+    /// `versions` is the index of the version. The asking server has code of the version `deployed`,
+    /// of which this bucket may not know yet.
+    pub(super) fn check_versions(
+        &self,
+        searched: &[&Definition],
+        versions: Option<&Definition>,
+        deployed: u64,
+    ) -> Result<Vec<&str>, Failure> {
+        if searched.is_empty() || self.count_keys() == 0 {
+            return Ok(Vec::new());
+        }
+        let declared = searched.iter().map(|index| index.version());
+        let version = declared.fold(deployed, u64::max);
+        match versions.filter(|index| index.is_built()) {
+            Some(versions) => {
+                // An earlier release's supervisor does not tell which states are newer than its code.
+                if versions.description.is_some() {
+                    self.check_newest(searched, versions)?;
+                }
+                self.check_older(versions, version)
+            }
+            None if version > 1 => Err(still_building(VERSION_FIELD)),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the keys of the states below `version`, if the upgrade of each has failed.
+    fn check_older(&self, versions: &Definition, version: u64) -> Result<Vec<&str>, Failure> {
+        let ranks = self.records.rank(&versions.prefix())..self.rank_of(versions, version);
+        let mut unreadable = Vec::new();
+        for entry in self.records.ranked(ranks, Direction::Ascending) {
+            let (_, key) = read_entry(entry);
+            if !self.has_failed_upgrade(key) {
+                // The gateway passes this on, so it names no key.
+                let reason = format!("states are still being upgraded to version {version}");
+                return Err(Failure::new(Code::Unavailable, reason));
+            }
+            unreadable.push(key);
+        }
+        Ok(unreadable)
+    }
+
+    /// Fails if a later version has dropped a field, whose index then lists all states of that
+    /// version under its default. Workers store every field, so one such state tells.
+    fn check_newest(&self, searched: &[&Definition], versions: &Definition) -> Result<(), Failure> {
+        let end = self.rank_of(versions, u64::MAX);
+        for index in searched {
+            let field = &index.field;
+            let version = index.version();
+            let newer = self.rank_of(versions, version.saturating_add(1))..end;
+            if let Some(newest) = self.records.ranked(newer, Direction::Descending).next()
+                && json::member(self.state(read_entry(newest).1), field).is_none()
+            {
+                let reason = format!(
+                    "{field:?} is a field of version {version}, and states of a later version lack it: expected code that reads those, and one of its fields"
+                );
+                return Err(Failure::new(Code::Unavailable, reason));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the rank at which the entries of a version begin.
+    fn rank_of(&self, versions: &Definition, version: u64) -> usize {
+        let key = sort_key(versions.collation, &version.to_string()).expect("it is a number");
+        self.records.rank(&[versions.prefix(), key].concat())
+    }
+}
