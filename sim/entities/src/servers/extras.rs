@@ -44,6 +44,11 @@ pub(super) fn effects(
     if let Some(concurrency) = features.jobs {
         let jobs = 0..pick(choice.on("jobs"), [0, 0, 1, 1, 2]);
         effects.extend(jobs.map(|index| any_job(choice.on("job").at(index), concurrency)));
+        if let Some(Effect::Errand(last)) = effects.last()
+            && choice.on("replaces").chance(200)
+        {
+            effects.push(quick_successor(choice.on("successor"), &last.name));
+        }
     }
     if features.dates && choice.on("dates").chance(500) {
         effects.push(any_date(task, choice.on("date"), date));
@@ -107,6 +112,17 @@ fn any_post(choice: Choice, depth: u64) -> Effect {
         }
     }
     Effect::Errand(post)
+}
+
+/// Returns a post that may time out before the errand that had its name has stopped.
+fn quick_successor(choice: Choice, name: &str) -> Effect {
+    Effect::Errand(Errand {
+        name: name.into(),
+        delay: 0,
+        call: call("step", 0, choice),
+        callback: unheard_handler(choice),
+        ..any_errand(choice, ErrandKind::Post { timeout: Some(MS) })
+    })
 }
 
 fn any_job(choice: Choice, concurrency: u64) -> Effect {
