@@ -14,7 +14,7 @@ const MAX_BACKOFF: u64 = HOUR / 6;
 pub(crate) struct Begun {
     pub(crate) errand: Errand,
     pub(crate) tag: u64,
-    /// The id that it has if it is a job.
+    /// The id of a job, or empty for a post.
     pub(crate) id: String,
     /// The delivery that has begun it.
     pub(crate) set_by: usize,
@@ -154,7 +154,10 @@ impl History {
         });
         let begun = Begun {
             tag: errand_tag(&delivery.task.id, position),
-            id: format!("{}.{}", delivery.task.id, starts.count()),
+            id: match errand.kind {
+                ErrandKind::Job(_) => format!("{}.{}", delivery.task.id, starts.count()),
+                ErrandKind::Post { .. } => String::new(),
+            },
             set_by,
             due: at + errand.delay,
             cancelled: None,
