@@ -35,6 +35,10 @@ pub const MAX_WINDOW: usize = 4_096;
 pub const MAX_BATCH: usize = 256;
 /// How many requests one connection may have open.
 pub const MAX_OPEN: usize = 1 << 16;
+/// The size of the events that an entity retains, unless its type has the attribute `history`.
+pub const DEFAULT_HISTORY: usize = 1 << 20;
+/// The size that an event counts towards the history, in addition to its text.
+pub const EVENT_OVERHEAD: usize = 32;
 /// How long a server holds a request for events while there are none.
 pub const EVENTS_WAIT: Duration = Duration::from_secs(30);
 /// How many keys, items or events a page may be asked for.

@@ -28,6 +28,9 @@ MAX_WINDOW = 4096
 MAX_PENDING = 1024
 # How many keys, items or events one request returns.
 MAX_PAGE = 1000
+# How many bytes of events an entity retains by default, and how many each counts beside its text.
+DEFAULT_HISTORY = 1 << 20
+EVENT_OVERHEAD = 32
 # How many fields of a type have an index.
 MAX_INDEXES = 16
 # In milliseconds: the longest delay of a timer, which is a century, and the first and longest pause after `again`.

@@ -21,6 +21,7 @@ use crate::format::Format;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::limits::{DEFAULT_HISTORY, EVENT_OVERHEAD};
 use chatroom_entity_protocol::read::History;
 use chatroom_entity_protocol::reply::Events;
 use chatroom_entity_protocol::{After, Code, Failure, Position};
@@ -29,9 +30,6 @@ use chatroom_replica::units::parse_size;
 
 /// The attribute that says how many bytes of events each entity retains.
 pub(super) const HISTORY: &str = "history";
-const DEFAULT_HISTORY: usize = 1 << 20;
-/// The bytes that an event counts towards the history, in addition to its text.
-const OVERHEAD: usize = 32;
 /// The size in bytes at which a reply takes no more events.
 const PAGE: usize = 32 << 10;
 /// How long a poll is kept. Its server gives it up sooner, and polls again if it has subscribers.
@@ -124,7 +122,7 @@ impl Entities {
         }
         for event in events {
             stream.last += 1;
-            stream.bytes += event.len() + OVERHEAD;
+            stream.bytes += event.len() + EVENT_OVERHEAD;
             self.records
                 .put(&Kind::Event.numbered(key, stream.last), event.as_bytes());
         }
@@ -147,7 +145,7 @@ impl Entities {
         let oldest = self.records.pop_first(&Kind::Event.key(key));
         let (_, event) = oldest.expect("the stream has it");
         stream.trimmed += 1;
-        stream.bytes -= event.len() + OVERHEAD;
+        stream.bytes -= event.len() + EVENT_OVERHEAD;
         stream.is_whole = false;
     }
 

@@ -1,10 +1,7 @@
 //! The events of an entity in a harness.
 
+use chatroom_entity_protocol::limits::{DEFAULT_HISTORY, EVENT_OVERHEAD};
 use chatroom_entity_protocol::read::History;
-
-/// How many bytes of events servers retain by default, and how many each counts beside its text.
-const HISTORY: usize = 1 << 20;
-const OVERHEAD: usize = 32;
 
 /// A test sees all that were published. Handlers see those that servers would retain.
 #[derive(Clone, Default)]
@@ -20,16 +17,16 @@ impl Events {
     pub(super) fn publish(&mut self, events: Vec<String>) {
         let earlier = self.published.len();
         for event in events {
-            self.bytes += event.len() + OVERHEAD;
+            self.bytes += event.len() + EVENT_OVERHEAD;
             self.published.push(event);
-            while self.bytes > HISTORY && self.trimmed < earlier {
+            while self.bytes > DEFAULT_HISTORY && self.trimmed < earlier {
                 self.trim_oldest();
             }
         }
     }
 
     fn trim_oldest(&mut self) {
-        self.bytes -= self.published[self.trimmed].len() + OVERHEAD;
+        self.bytes -= self.published[self.trimmed].len() + EVENT_OVERHEAD;
         self.trimmed += 1;
     }
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-# How many bytes of events servers retain by default, and how many each counts beside its text.
-_HISTORY = 1 << 20
-_OVERHEAD = 32
+from ..protocol import DEFAULT_HISTORY, EVENT_OVERHEAD
 
 
 class Events:
@@ -30,7 +28,7 @@ class Events:
         earlier = len(self.published)
         self.published += events
         self._bytes += sum(map(_size, events))
-        while events and self._bytes > _HISTORY and self.trimmed < earlier:
+        while events and self._bytes > DEFAULT_HISTORY and self.trimmed < earlier:
             self.trim(self.trimmed + 1)
 
     def trim(self, last: int) -> None:
@@ -44,4 +42,4 @@ class Events:
 
 
 def _size(event: str) -> int:
-    return len(event.encode()) + _OVERHEAD
+    return len(event.encode()) + EVENT_OVERHEAD
