@@ -130,6 +130,7 @@ THREADS = """
 """
 SAVES = """
     import sqlite3, threading
+    SETTINGS = sqlite3.connect(":memory:")
     def save(): ...
     def act():
         return save().execute("select 5").fetchone()[0]
@@ -176,7 +177,20 @@ class Threads(unittest.TestCase):
                 return sqlite3.connect(":memory:")
             testing.mock("app.save")(lambda: asyncio.get_event_loop().run_until_complete(connect()))
         """
-        sources = [connection, of_class, local, lazy, loop]
+        alarm = """
+            import signal
+            @testing.mock("app.save")
+            def fake():
+                signal.signal(signal.SIGALRM, signal.SIG_IGN)
+                return sqlite3.connect(":memory:")
+        """
+        late_local = """
+            LOCAL = threading.local()
+            testing.mock("app.save")(lambda: vars(LOCAL).setdefault("db", sqlite3.connect(":memory:")))
+            testing.at_rest(lambda world: LOCAL.db is not None)
+        """
+        imported = 'import app; testing.mock("app.save")(lambda: app.SETTINGS.cursor() and app.SETTINGS)'
+        sources = [connection, of_class, local, lazy, loop, alarm, late_local, imported]
         for source, is_apart in itertools.product(map(textwrap.dedent, sources), [True, False]):
             with self.subTest(source, is_apart=is_apart):
                 files = {"app.py": app(SAVES) + ("" if is_apart else source)}
@@ -184,13 +198,26 @@ class Threads(unittest.TestCase):
                     files["test_app.py"] = tests("import sqlite3, threading\n" + source)
                 worker = Worker(self, files)
                 self.assertEqual(worker.act(), 5)
-                worker.summary()
+                self.assertEqual(worker.summary()["warnings"], [])
 
     def test_the_database_of_a_mock_does_not_excuse_that_of_the_application(self):
         source = app(SAVES) + 'DB = sqlite3.connect(":memory:")\nact = lambda: DB.execute("select 1") and 1'
         mocks = tests('import sqlite3\nDB = sqlite3.connect(":memory:")\ntesting.mock("app.save")(lambda: DB)')
-        error = Worker(self, {"app.py": source, "test_app.py": mocks}).run()[4]
-        self.assertIn("created in thread MainThread and this is thread handlers", error)
+        worker = Worker(self, {"app.py": source, "test_app.py": mocks})
+        worker.run()
+        self.assertRegex(" ".join(worker.rest()), "^violated no-exception .*DB is an sqlite3 connection of the importing")
+
+    def test_a_connection_for_each_thread_is_right_with_and_without_mocks(self):
+        source = app(SAVES + """
+    LOCAL = threading.local()
+    def save(): return vars(LOCAL).setdefault("db", sqlite3.connect(":memory:"))
+    def mail(): ...
+    AT_IMPORT = save()
+    testing.at_rest(lambda world: act() == 5)
+""")
+        for mock in ("", 'testing.mock("app.mail")(lambda: None)'):
+            worker = Worker(self, {"app.py": source + mock})
+            self.assertEqual((worker.act(), worker.summary()["warnings"]), (5, []))
 
 
 ROOM = """

@@ -9,7 +9,7 @@ from pathlib import Path
 from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, App, without_progress
 
 BILLING = """\
-import random
+import random, time
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -83,6 +83,9 @@ UPGRADES_LINES = {
                      "def whole(account): assert all(line.amount == 900 for line in account.lines.values())\n"
                      "testing.mock(",
 }
+SLEEPS = {"    return TEMPLATES": "    time.sleep(60)\n    return TEMPLATES"}
+OVERSLEEPS = {"    return TEMPLATES": "    time.sleep(6000)\n    return TEMPLATES"}
+POLLS = {ANSWER: ANSWER + '    while answer["status"] != 201: time.sleep(100)\n'}
 
 # What is replaced, the options that must each find it, and what they say.
 HARMFUL = [
@@ -96,9 +99,11 @@ HARMFUL = [
     ({"renew": "extend"}, [BOTH], "violates stuck"),
     ({"charged": "settled"}, [BOTH], "violates stuck"),
     ({"mail": "send_mail"}, [BOTH], "violates stuck"),
-    ({'"dunning":': '"reminder":'}, [OLD, FROM, BOTH], r"violates no-exception: the task mail .*KeyError.*app.py:\d+"),
+    ({'"dunning":': '"reminder":'}, [OLD, BOTH], r"violates no-exception: the task mail .*KeyError.*app.py:\d+"),
     ({'answer["id"]': 'answer["ID"]'}, [OLD, BOTH], "violates no-exception: the task charge .*KeyError"),
     ({'answer["id"]': 'answer["ID"]'}, [FROM], r"warning: the task charge .*KeyError: 'ID' \(app.py:\d+\)"),
+    (OVERSLEEPS, [OLD, BOTH], "violates no-exception: the task mail .*no result within"),
+    (POLLS, [OLD], "violates no-exception: the task charge .*no result within"),
     (UNKNOWN_TEMPLATE, [OLD], "warning: the task mail .*KeyError: 'welcome'"),
     ({"lambda text: {": "lambda text: int(text) and {", "str(bill.total)": "'nine'"}, [OLD], "charge"),
 ]
@@ -108,6 +113,7 @@ HARMLESS = [
     {"    paid: str": "    note: str = ''\n    paid: str", "attempts=3": "attempts=4"},
     {ANSWER: WRAPS},
     UPGRADES_LINES,
+    {ANSWER: ANSWER + "    time.sleep(random.choice([1, 6000]))\n"},
 ]
 
 
@@ -165,6 +171,16 @@ class Python(Rehearsals):
                 self.assertNotIn("warning", self.rehearse(edits, *BOTH, "--deny-warnings", old=edits, status=0))
                 self.assertRegex(self.rehearse(edits, *BOTH, status=0), f"warning: the task .*{exception}")
                 self.assertRegex(self.rehearse(edits, status=0), f"warning: the task .*{exception}")
+
+    def test_without_old_code_a_pending_task_that_never_passes_gets_a_warning(self):
+        for edits, reason in [({'"dunning":': '"reminder":'}, "KeyError"), (OVERSLEEPS, "no result within")]:
+            with self.subTest(edits):
+                self.assertRegex(self.rehearse(edits, *FROM, status=0), f"warning: the task mail .*{reason}")
+
+    def test_a_timeout_counts_only_against_the_deploy_that_causes_it(self):
+        hurried = {**SLEEPS, "attempts=2": "attempts=2, timeout=30"}
+        self.assertIn("not in the old code: no result within", self.rehearse(hurried, *OLD, old=SLEEPS, status=1))
+        self.rehearse(hurried, *OLD, "--deny-warnings", old=hurried, status=0)
 
     def test_a_task_is_broken_although_it_shares_a_failure_with_the_old_code(self):
         said = self.rehearse({**CHECKS_STATUS, 'answer["id"]': 'answer["ID"]'}, *OLD, old=CHECKS_STATUS, status=1)
@@ -225,7 +241,7 @@ class Rust(Rehearsals):
     def setUpClass(cls):
         cls.programs = Path(tempfile.mkdtemp(prefix="chatroom-"))
         cls.addClassCleanup(shutil.rmtree, cls.programs)
-        for name in ("billing", "billing-renamed", "billing-aliased", "billing-upgraded", "billing-broken"):
+        for name in ("billing", "billing-renamed", "billing-aliased", "billing-upgraded", "billing-broken", "billing-slow"):
             shutil.copy(ROOT / "target/debug/examples/studio", cls.programs / name)
         cls.back_up(cls.programs / "billing")
 
@@ -234,10 +250,13 @@ class Rust(Rehearsals):
         return self.run_test(self.programs / name, "--seeds", "2", "--deny-warnings", *options, status=status)
 
     def test_harmful_edits_fail(self):
-        for options in (OLD, FROM):
+        for options, verdict in [(OLD, "violates no-exception"), (FROM, "warning")]:
             with self.subTest(options):
-                self.assertRegex(self.rehearse("billing-renamed", options, 1), "warning: .*in cents.*upgrade_item")
-                self.assertRegex(self.rehearse("billing-broken", options, 1), "violates no-exception: .*template")
+                said = self.rehearse("billing-renamed", options, 1)
+                self.assertRegex(said, "warning: .*lines has data in cents.*upgrade_item")
+                self.assertIn("warning: a stored Account has data in cents", said)
+                self.assertRegex(self.rehearse("billing-broken", options, 1), f"{verdict}: .*template")
+                self.assertRegex(self.rehearse("billing-slow", options, 1), f"{verdict}: .*no result within")
 
     def test_harmless_edits_pass(self):
         for name in ("billing", "billing-aliased", "billing-upgraded"):

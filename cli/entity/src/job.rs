@@ -12,6 +12,7 @@ use chatroom_entity_protocol::limits::{MAX_TYPE_NAME, MAX_WINDOW};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
+use std::cell::Cell;
 use std::time::Duration;
 
 /// Outside work of seconds or hours, during which its entity handles other calls.
@@ -61,6 +62,7 @@ pub struct TaskContext<'a> {
     attempt: Attempt<'a>,
     supervisor: &'a dyn Supervisor,
     mocks: Option<&'a mut Mocks>,
+    slept: Cell<Duration>,
 }
 
 impl<'a> TaskContext<'a> {
@@ -75,7 +77,18 @@ impl<'a> TaskContext<'a> {
             attempt,
             supervisor,
             mocks,
+            slept: Cell::default(),
         }
+    }
+
+    /// Fails if the attempt's sleeps, which take no time in a test, add up to its timeout.
+    pub(crate) fn check_simulated_timeout(&self) -> Result<()> {
+        let timeout = self.attempt.timeout;
+        if self.mocks.is_some() && self.slept.get() >= Duration::from_millis(timeout) {
+            let reason = format!("no result within {timeout} ms");
+            return Err(Error::new(ErrorKind::Timeout, reason));
+        }
+        Ok(())
     }
 
     /// Returns the task's unique id, which is the same in all attempts.
@@ -131,6 +144,7 @@ impl<'a> TaskContext<'a> {
     /// # Errors
     /// [`ErrorKind::Cancelled`], as soon as the attempt is cancelled.
     pub fn sleep(&self, time: Duration) -> Result<()> {
+        self.slept.set(self.slept.get().saturating_add(time));
         if self.supervisor.wait_for_cancel(time) {
             return Err(Error::new(ErrorKind::Cancelled, "the attempt must stop"));
         }

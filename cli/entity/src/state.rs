@@ -19,9 +19,9 @@ const VERSION: &str = "$version";
 /// A state as it was before a handler ran.
 pub(crate) struct Original {
     /// What the server has stored, after upgrades.
-    stored: Object,
+    pub(crate) stored: Object,
     /// The part of `stored` that this code knows, with defaults.
-    known: Object,
+    pub(crate) known: Object,
     /// The same as [`Json::typed`] has it, which shows the changes that JSON would lose.
     typed: Object,
     maps: Maps,

@@ -136,7 +136,8 @@ pub(crate) fn attempt(
     let handler = task.invocation.handler;
     let is_job = matches!(task.origin, Origin::Job(_));
     // A callback may pass on a code that no call can end with.
-    let is_allowed = Code::OF_HANDLERS.contains(&code) || is_job && code == Code::Cancelled;
+    let is_allowed = Code::OF_HANDLERS.contains(&code)
+        || is_job && matches!(code, Code::Cancelled | Code::Timeout);
     let code = if is_allowed { code } else { Code::Failed };
     // Jobs have attempts because those fail, so only a panic is a test's finding.
     let is_expected = is_test && is_job && backtrace.is_none();
@@ -168,9 +169,10 @@ fn dispatch(attempt: Attempt<'_>, link: &Link, mocks: Option<&mut Mocks>) -> Res
             .functions
             .get(name)
             .ok_or_else(|| lacks("task", name))?;
-        Effects::of_value(&(function.run)(&mut TaskContext::new(
-            task, job, link, mocks,
-        ))?)
+        let mut context = TaskContext::new(task, job, link, mocks);
+        let result = (function.run)(&mut context);
+        context.check_simulated_timeout()?;
+        Effects::of_value(&result?)
     } else if task.origin == Origin::Authorize {
         let hook = registry
             .hook

@@ -4,6 +4,12 @@
 use crate::fields::Fields;
 use core::fmt;
 
+/// Returns whether a value, as compact JSON, would be missed if a renamed field lost it.
+#[must_use]
+pub fn has_data(json: &str) -> bool {
+    !["null", "false", "0", "0.0", "\"\"", "[]", "{}"].contains(&json)
+}
+
 /// What the simulator asks beside a [`ToWorker`](crate::ToWorker).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question<'a> {

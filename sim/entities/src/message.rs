@@ -270,6 +270,7 @@ impl Task {
     pub(crate) const CODE: usize = 11;
     const DATE: usize = 15;
     pub(crate) const ATTEMPT: usize = 18;
+    pub(crate) const TIMEOUT: usize = 19;
 
     /// The number of fields of a further call, with its `then`.
     const FURTHER: usize = 11;

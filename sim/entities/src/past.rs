@@ -16,7 +16,7 @@ pub(crate) use stage::{STAGEHAND, Stage};
 use crate::calendar::START;
 use crate::directive::Directive;
 use crate::effect::JOB_TYPE;
-use crate::message::{Address, Call, Task, excerpt, fields};
+use crate::message::{Address, Call, excerpt, fields};
 use crate::{MS, SECOND};
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Plan, PlanError, ScheduledChange, fault};
@@ -120,17 +120,6 @@ impl Past {
             Directive::Past(format!("{kind}\t{key}\tnew")).add_to(&mut plan, 0, Host(0));
         }
         plan
-    }
-
-    /// Returns whether a task is for a job of the backup that has had no failed attempt there.
-    pub(crate) fn has_untried_job(&self, owner: &str, task: &Task) -> bool {
-        let shown_id = task.line.split('\t').nth(Task::ID);
-        let owners = self
-            .entities
-            .iter()
-            .filter(|(entity, _)| entity.key == owner);
-        let mut work = owners.flat_map(|(_, saved)| &saved.work);
-        work.any(|(_, item)| matches!(item, Item::Job { id, failures: 0, .. } if Some(&**id) == shown_id))
     }
 
     pub(crate) const fn is_from_backup(&self) -> bool {

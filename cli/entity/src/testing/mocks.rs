@@ -29,9 +29,8 @@ pub(crate) struct Mocks {
     /// Each distinct call has its own randomness, so that shrinking can remove other calls without
     /// changing what the mocks answer to this one.
     randoms: BTreeMap<String, Random>,
-    /// What the worker reports of the current attempt: `None` before any call, and then whether one
-    /// has failed.
-    pub(crate) has_failed: Option<bool>,
+    /// Whether a call has failed in the current attempt.
+    pub(crate) has_failed: bool,
     /// How a type without I/O has called a service. Its handler may have caught the panic.
     pub(crate) undeclared_io: Option<String>,
 }
@@ -97,7 +96,7 @@ impl Mocks {
             .entry(seed)
             .or_insert_with_key(|seed| Random::new(seed));
         let response = mock(request, &mut self.memories, random);
-        self.has_failed = self.has_failed.max(Some(response.is_err()));
+        self.has_failed |= response.is_err();
         let mut usages = self.usages.iter_mut();
         if let Some(usage) = usages.find(|usage| usage.service == type_name::<S>()) {
             usage.calls += 1;

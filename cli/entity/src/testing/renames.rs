@@ -1,12 +1,14 @@
-//! Notices a field of a map's values that may have been renamed: a stored object has a field that
-//! the code ignores, and lacks one that it writes.
+//! Notices a field that may have been renamed: a stored object has a field that the code ignores,
+//! and lacks one that it writes.
 //!
 //! Only a map's methods know the type of its values, so a map is looked at from the first time in a
 //! run that a handler uses it.
 
 use crate::json::{self, Json};
 use crate::lazy_map::versions::Versions;
+use crate::state::Original;
 use crate::{Result, Value};
+use chatroom_entity_protocol::testing::has_data;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::RefCell;
@@ -82,6 +84,21 @@ impl Renames {
     }
 }
 
+/// Returns the warnings for the fields of a state other than its maps, at any depth.
+pub(super) fn in_state(entity_type: &str, state: &Original) -> BTreeSet<String> {
+    let mut warnings = BTreeSet::new();
+    if state.stored != state.known {
+        let stored = Json::Object(state.stored.clone()).to_value();
+        let known = Json::Object(state.known.clone()).to_value();
+        compare(&stored, &known, &mut |field, missing| {
+            warnings.insert(format!(
+                "a stored {entity_type} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, move its data in `upgrade`"
+            ));
+        });
+    }
+    warnings
+}
+
 /// Reports each field whose data is lost, with the fields that its object lacks.
 fn compare(stored: &Value, known: &Value, report: &mut dyn FnMut(&str, &str)) {
     match (stored, known) {
@@ -97,20 +114,20 @@ fn compare(stored: &Value, known: &Value, report: &mut dyn FnMut(&str, &str)) {
                 let is_moved = missing
                     .iter()
                     .any(|name| json::is_spelling_of(value, &known[*name]));
-                if has_data(value) && !missing.is_empty() && !is_moved {
+                if has_data(&value.to_string()) && !missing.is_empty() && !is_moved {
                     report(name, &missing.join(" and "));
                 }
             }
         }
         (Value::Array(stored), Value::Array(known)) => {
+            // A set may come back in another order.
+            let kept: BTreeSet<_> = known.iter().map(Value::to_string).collect();
             for (stored, known) in stored.iter().zip(known) {
-                compare(stored, known, report);
+                if !kept.contains(&stored.to_string()) {
+                    compare(stored, known, report);
+                }
             }
         }
         _ => {}
     }
-}
-
-fn has_data(value: &Value) -> bool {
-    !["null", "false", "0", "0.0", "\"\"", "[]", "{}"].contains(&&*value.to_string())
 }

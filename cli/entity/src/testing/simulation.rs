@@ -1,7 +1,7 @@
 //! Answers the messages of `chatroom test`, one at a time and deterministically.
 
 use super::mocks::Mocks;
-use super::renames::Renames;
+use super::renames::{self, Renames};
 use super::session::Sessions;
 use super::{Random, Workload, World, generator};
 use crate::call::Call;
@@ -65,13 +65,21 @@ pub(super) fn violated_by(name: &str, panic: &panics::Panic) -> String {
     violated(&plain(name), &(plain(&message) + &plain(&panic.location)))
 }
 
+fn holds(warnings: &BTreeSet<String>) -> String {
+    let report = (!warnings.is_empty()).then(|| json!(warnings).to_string());
+    Answer::Holds(report.as_deref()).to_string()
+}
+
 fn violated(name: &str, reason: &str) -> String {
     Answer::Violated { name, reason }.to_string()
 }
 
+/// An entity, and the state from which it was read.
+type Loaded = (Box<dyn Any>, state::Original);
+
 /// What a test needs of an entity type.
 struct Type {
-    load: fn(&str) -> Result<Box<dyn Any>>,
+    load: fn(&str) -> Result<Loaded>,
     handlers: fn() -> BTreeSet<String>,
 }
 
@@ -114,7 +122,10 @@ pub(crate) struct Simulation {
 impl Simulation {
     pub(crate) fn add_type<E: Entity>(&mut self) {
         let entity_type = Type {
-            load: |text| Ok(Box::new(state::load::<E>(text, None)?.0)),
+            load: |text| {
+                let (entity, original) = state::load::<E>(text, None)?;
+                Ok((Box::new(entity), original))
+            },
             handlers: handlers::<E>,
         };
         self.types.insert(E::NAME, entity_type);
@@ -149,7 +160,7 @@ impl Simulation {
         registry: &Registry,
         link: &Arc<Link>,
     ) -> Result<String> {
-        self.mocks.has_failed = None;
+        self.mocks.has_failed = false;
         let entity_type = Batch::parse(assignment.task).map_or("", |batch| batch.first.entity_type);
         let run = || batch::answer(assignment, registry, link, Some(&mut self.mocks));
         let (answer, failures) = self.renames.watch(entity_type, run)?;
@@ -235,10 +246,10 @@ impl Simulation {
 
     fn check_entity(&mut self, entity_type: &str, key: &str, state: &str) -> String {
         if entity_type == NO_TYPE {
-            let mocks = match self.mocks.has_failed {
-                None => "unused",
-                Some(false) => "used",
-                Some(true) => "failed",
+            let mocks = if self.mocks.has_failed {
+                "failed"
+            } else {
+                "ok"
             };
             return Answer::Holds(Some(&json!({ "mocks": mocks }).to_string())).to_string();
         }
@@ -248,20 +259,19 @@ impl Simulation {
         {
             warnings = self.renames.warnings(entity_type, &state);
         }
-        let report = (!warnings.is_empty()).then(|| json!(warnings).to_string());
-        let holds = || Answer::Holds(report.as_deref()).to_string();
         let Some(known) = self.types.get(entity_type).filter(|_| !state.is_empty()) else {
-            return holds();
+            return holds(&warnings);
         };
-        let state = match task::try_to_load(|| (known.load)(state)) {
-            Ok(state) => state,
+        let (state, original) = match task::try_to_load(|| (known.load)(state)) {
+            Ok(loaded) => loaded,
             Err(error) => return violated(SERVABLE, &plain(error.reason())),
         };
+        warnings.extend(renames::in_state(entity_type, &original));
         self.invariants
             .iter_mut()
             .filter(|(name, _)| *name == entity_type)
             .find_map(|(_, invariant)| invariant.evaluate(|check| check(key, &*state)))
-            .unwrap_or_else(holds)
+            .unwrap_or_else(|| holds(&warnings))
     }
 
     fn check_world(&mut self, json: Json, registry: &Registry) -> String {

@@ -31,7 +31,7 @@ _UNLUCKY_SHARES = (0.2, 0.4, 0.7)
 _FAILURE_PROBABILITY = 0.5
 
 # Whether a mock is running. What it calls is no request of the application.
-_IS_INSIDE = contextvars.ContextVar("chatroom.mock", default=False)
+IS_IN_MOCK = contextvars.ContextVar("chatroom.mock", default=False)
 _WRAPPERS: set[Function] = set()
 
 
@@ -51,6 +51,8 @@ class Attempt:
         self.has_used_mocks = may_use_mocks
         self.has_mock_failed = False
         self.injected: list[BaseException] = []
+        # The global variable, if any, through which it has used an `sqlite3` connection of the application's import.
+        self.imported_connection = ""
         self._place = ""
 
     def end_with(self, error: BaseException) -> bool:
@@ -60,7 +62,7 @@ class Attempt:
 
     def report(self) -> str:
         """Returns the answer to a `check` of no type."""
-        mocks = "failed" if self.has_mock_failed else "used" if self.has_used_mocks else "unused"
+        mocks = "failed" if self.has_mock_failed else "ok"
         return "holds\t" + json.dumps({"mocks": mocks, "place": self._place})
 
 
@@ -176,7 +178,7 @@ class Service:
         activity = TRAFFIC.activity
         if activity is Activity.TESTS:
             TRAFFIC.inspected.add(self)
-        if activity is Activity.TESTS or _IS_INSIDE.get():
+        if activity is Activity.TESTS or IS_IN_MOCK.get():
             if activity is Activity.HANDLER and is_request:
                 # Only another mock may ever call this one.
                 self.calls = self.calls or 1
@@ -251,7 +253,7 @@ class _Request:
     @contextlib.contextmanager
     def _inside(self, *, is_remote: bool = False) -> Iterator[None]:
         TRAFFIC.attempt.has_used_mocks = True
-        _IS_INSIDE.set(True)
+        IS_IN_MOCK.set(True)
         IS_REMOTE.set(is_remote)
         try:
             yield
@@ -262,7 +264,7 @@ class _Request:
                 raise
             raise converted from None
         finally:
-            _IS_INSIDE.set(False)
+            IS_IN_MOCK.set(False)
             IS_REMOTE.set(False)
 
     def _fail(self, *, has_had_effect: bool) -> None:
@@ -320,7 +322,7 @@ def _watch_attributes(cls: Any) -> None:
 
     def read_converted(owner: object, name: str) -> Any:
         value = read(owner, name)
-        if name.startswith("_") or id(owner) not in TRAFFIC.objects or _IS_INSIDE.get():
+        if name.startswith("_") or id(owner) not in TRAFFIC.objects or IS_IN_MOCK.get():
             return value
         service = TRAFFIC.objects[id(owner)][1]
         return value if service.version is Version.active else service.crossing().convert(value)

@@ -5,21 +5,14 @@ The threads take turns, so a seed still determines the run. The tests themselves
 
 from __future__ import annotations
 
-import contextlib
-import gc
-import sys
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from .._entities.process import exit_if_forked
-from ._suite import Suite
 
 T = TypeVar("T")
-
-# The position of `check_same_thread` among the arguments of `sqlite3.connect`.
-_CHECK_SAME_THREAD = 4
 
 
 class Thread:
@@ -78,62 +71,6 @@ def name_threads(text: str) -> str:
     return text
 
 
-class Sharing:
-    """Keeps these threads from failing what mocks and invariants share with handlers, since servers have neither."""
-
-    def __init__(self) -> None:
-        # How many connections `sqlite3` has opened for one thread, and whether it now opens them for all.
-        self._bound_connections = 0
-        self._shares_connections = False
-        self._own_locals: list[threading.local] = []
-
-    def before_application(self) -> None:
-        # Python may be built without it.
-        with contextlib.suppress(ImportError):
-            import sqlite3
-
-            self._real_connect: Callable[..., object] = sqlite3.connect
-            vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = self.connect
-            # A call of the class `Connection` does not pass through that function.
-            sys.addaudithook(self._count_connection)
-
-    def before_tests(self, declared: Suite) -> None:
-        """What the import has bound to its thread is the application's own, unless it has also declared mocks."""
-        self._shares_connections = True
-        if not declared.mocks:
-            self._bound_connections = 0
-            self._own_locals = _filled_locals()
-
-    def before_runs(self, suites: list[Suite]) -> None:
-        """Leaves handlers on the importing thread if a mock, which must have been made, may depend on that."""
-        self._shares_connections = any(suite.declarations for suite in suites)
-        if any(suite.mocks for suite in suites):
-            foreign = set(map(id, _filled_locals())) - set(map(id, self._own_locals))
-            HANDLERS.is_enabled = EXECUTOR.is_enabled = not foreign and self._bound_connections <= 0
-            # A mock may call `get_event_loop`, which makes a loop only for the main thread.
-            if HANDLERS.is_enabled and (asyncio := sys.modules.get("asyncio")):
-                HANDLERS.run(lambda: asyncio.set_event_loop(asyncio.new_event_loop()))
-
-    def connect(self, *args: Any, **kwargs: Any) -> object:
-        if len(args) > _CHECK_SAME_THREAD:
-            is_bound = args[_CHECK_SAME_THREAD] and not self._shares_connections
-            args = (*args[:_CHECK_SAME_THREAD], is_bound, *args[_CHECK_SAME_THREAD + 1 :])
-        else:
-            is_bound = kwargs.get("check_same_thread", True) and not self._shares_connections
-            kwargs["check_same_thread"] = is_bound
-        if not is_bound:
-            self._bound_connections -= 1
-        return self._real_connect(*args, **kwargs)
-
-    def _count_connection(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "sqlite3.connect":
-            self._bound_connections += 1
-
-
-def _filled_locals() -> list[threading.local]:
-    """Returns each `threading.local` in which this thread has a value."""
-    found = (each for each in gc.get_objects() if issubclass(type(each), threading.local))
-    return [each for each in found if threading.local.__getattribute__(each, "__dict__")]
-
-
-SHARING = Sharing()
+def stay_on_importing_thread() -> None:
+    """For tests with mocks. One may need that thread in any way, and may hand a handler what is bound to it."""
+    HANDLERS.is_enabled = EXECUTOR.is_enabled = False

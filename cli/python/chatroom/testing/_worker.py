@@ -33,8 +33,8 @@ from ._modules import OneModulePerFile, import_file
 from ._outside import Outside
 from ._services import TRAFFIC
 from ._session import SESSIONS
-from ._suite import SUITE
-from ._threads import HANDLERS, SHARING, name_threads
+from ._sqlite import CONNECTIONS
+from ._threads import HANDLERS, name_threads, stay_on_importing_thread
 from ._versions import Version
 from ._workload import add_generated, as_sent, make_calls
 
@@ -51,7 +51,7 @@ def prepare() -> None:
         sys.exit("PYTHONOPTIMIZE is set, so Python would skip each `assert`: expected it to be unset")
     sys.dont_write_bytecode = True
     isolate()
-    SHARING.before_application()
+    CONNECTIONS.install()
     watch_files()
     restore_path()
     Version.prepare()
@@ -62,7 +62,7 @@ def serve(connection: socket.socket, code: Code, greeting: str, file: str) -> No
     simulator = _Simulator(connection)
     try:
         sys.meta_path.insert(sys.meta_path.index(PathFinder), OneModulePerFile())
-        SHARING.before_tests(SUITE)
+        CONNECTIONS.are_shared = True
         new = Version.loaded(Path(file), code)
         simulator.send(greeting)
         _answer_all(new, simulator)
@@ -135,7 +135,10 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
         if old is None or not old.has_loaded(file)
     ]
     current = _Run(new, old, simulator, "0", outside, warnings)
-    SHARING.before_runs([new.suite] if old is None else [new.suite, old.suite])
+    suites = [new.suite] if old is None else [new.suite, old.suite]
+    CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
+    if any(suite.mocks for suite in suites):
+        stay_on_importing_thread()
     for message in itertools.chain([line], simulator.lines):
         if message.startswith("check\t"):
             simulator.send(current.check(*message.split("\t")[1:]))
@@ -301,6 +304,14 @@ class _Run(Host):
             answer = self._finish(host, task)
             if DEADLINE.has_overslept and task.origin != protocol.JOB:
                 self._note_lapse(task)
+        if (name := TRAFFIC.attempt.imported_connection) and self._version is self._new:
+            problem = f"{name} is an sqlite3 connection of the importing thread, where servers run no handler or task"
+            problem += ": expected one that the call opens"
+            # A mock may have put it there, or have returned the code that uses it.
+            if TRAFFIC.attempt.has_used_mocks:
+                self.warn(task, problem, fails_test=False)
+            else:
+                self.report(task, wire.Mismatch(problem))
         if self._version is self._old and answer.startswith("again\t"):
             # Old code may leave to the new code what it does not understand. If that never comes, the call is stuck.
             self._violation = earlier

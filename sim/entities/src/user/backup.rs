@@ -122,7 +122,7 @@ impl Backup {
     pub fn warnings(&self, seeds: Range<u64>) -> Vec<String> {
         let mut summary = Summary::default();
         self.add_findings(seeds, &mut summary);
-        [summary.notes(), summary.warnings()].concat()
+        summary.warnings()
     }
 
     /// Adds [those sentences](Self::warnings) to a summary, each as a warning or as a note.

@@ -252,9 +252,16 @@ impl Summary {
         notes
     }
 
-    /// Returns sentences about what may be wrong, and is up to the user.
+    /// Returns sentences about what the runs have not judged, or what may be wrong. They include
+    /// the [notes](Self::notes).
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
+        [self.notes(), self.warnings_without_notes()].concat()
+    }
+
+    /// Returns sentences about what may be wrong, and is up to the user.
+    #[must_use]
+    pub fn warnings_without_notes(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(coverage) = &self.coverage {
             // In a rehearsal it may also have been set aside, which has a sentence of its own.
@@ -342,7 +349,7 @@ impl Summary {
                 .map(|text| wrap("note: ", text, columns)),
         );
         lines.extend(
-            self.warnings()
+            self.warnings_without_notes()
                 .iter()
                 .map(|text| wrap("warning: ", text, columns)),
         );

@@ -2,10 +2,9 @@
 //!
 //! Tasks have attempts because outside services fail, and a task may raise any exception on
 //! purpose. So a failure alone says nothing. After a run that passes, each task that has failed is
-//! tried again by itself. It is *broken* if it never gets through, although there is evidence that
-//! it should: the old code gets it through or, without old code, it waits in the backup, has never
-//! failed there, and needs no mock. The plan then runs again, and that task's failure is a
-//! violation. Any other failure that neither a mock nor the old code accounts for gets a warning.
+//! tried again by itself. It is *broken* if it never gets through, although the old code gets it
+//! through. The plan then runs again, and that task's exception or timeout is a violation. Any
+//! other failure that neither a mock nor the old code accounts for gets a warning.
 
 use super::ApplicationTest;
 use super::worker::{CHECK_NOTHING, INVARIANT, NO_EXCEPTION, Worker};
@@ -14,7 +13,7 @@ use crate::history::{Attempt, History};
 use crate::message::{Reply, Task, fields};
 use crate::read::Read;
 use crate::rollout::Code;
-use crate::{Checked, violated};
+use crate::{Checked, MS, violated};
 use chatroom_sim::plan::Plan;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -42,20 +41,21 @@ impl TaskCall {
     }
 }
 
-/// The part that mocks have had in an attempt.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mocks {
-    Unused,
-    /// They have answered, perhaps with an error's status.
-    Used,
-    /// One has raised an exception or may have been too slow, or the worker does not tell.
-    Failed,
+/// What has ended an attempt, the most telling first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    /// An exception or a wrong result, although no mock has failed.
+    Exception,
+    /// The timeout, likewise. It says less, since a mock may be slow on purpose.
+    Timeout,
+    /// A mock has raised an exception, or the worker does not tell.
+    Mock,
 }
 
 /// A worker's account of an attempt that has failed.
 #[derive(Clone)]
 pub(super) struct Cause {
-    mocks: Mocks,
+    kind: Kind,
     pub(super) exception: String,
     place: String,
 }
@@ -65,14 +65,14 @@ impl Cause {
     pub(super) fn parse(answer: &str, reply: &Reply) -> Self {
         let [_, report] = fields(answer);
         let report: Value = serde_json::from_str(report).unwrap_or_default();
-        let mocks = match report["mocks"].as_str().filter(|_| has_raised(reply)) {
-            Some("unused") => Mocks::Unused,
-            Some("used") => Mocks::Used,
-            Some(_) | None => Mocks::Failed,
+        let kind = match (report["mocks"].as_str(), &*reply.code) {
+            (Some("ok"), _) if has_raised(reply) => Kind::Exception,
+            (Some("ok"), "timeout") => Kind::Timeout,
+            _ => Kind::Mock,
         };
         let place = report["place"].as_str().unwrap_or_default();
         Self {
-            mocks,
+            kind,
             exception: match place {
                 "" => reply.value.clone(),
                 place => format!("{} ({place})", reply.value),
@@ -83,7 +83,12 @@ impl Cause {
 
     /// Returns whether the task has failed although no mock has.
     pub(super) fn is_own(&self) -> bool {
-        self.mocks != Mocks::Failed
+        self.kind != Kind::Mock
+    }
+
+    /// Returns whether the failure deserves a look even if another attempt gets through.
+    fn is_exception(&self) -> bool {
+        self.kind == Kind::Exception
     }
 }
 
@@ -102,7 +107,7 @@ pub(super) struct FailedAttempt {
 #[derive(Default)]
 struct Tries {
     has_passed: bool,
-    /// The reasons of the failures that no mock has caused.
+    /// The exceptions that no mock has caused.
     failures: BTreeSet<String>,
 }
 
@@ -115,7 +120,7 @@ pub(super) fn has_raised(reply: &Reply) -> bool {
     ["failed", "invalid"].contains(&&*reply.code)
 }
 
-fn has_failed(reply: &Reply) -> bool {
+pub(super) fn has_failed(reply: &Reply) -> bool {
     has_raised(reply) || reply.code == "timeout"
 }
 
@@ -138,20 +143,20 @@ impl Worker {
             let TaskCall {
                 function, owner, ..
             } = call;
-            let contrast = if self.has_old() {
-                ", but not in the old code"
-            } else {
-                ""
-            };
             let exception = cause.exception;
             return violated(
                 NO_EXCEPTION,
-                format!("the task {function} of {owner:?} always fails{contrast}: {exception}"),
+                format!(
+                    "the task {function} of {owner:?} always fails, but not in the old code: {exception}"
+                ),
             );
         }
         let failed = &mut self.run.failed_attempts;
         let key = (code, call);
-        if cause.is_own() || !failed.contains_key(&key) {
+        if failed
+            .get(&key)
+            .is_none_or(|known| cause.kind <= known.cause.kind && cause.is_own())
+        {
             let attempt = FailedAttempt {
                 task: attempt.task.clone(),
                 number: attempt.offer.number,
@@ -196,7 +201,7 @@ impl Worker {
                 tries.has_passed = true;
             } else if self
                 .ask_for_cause(code, reply)
-                .is_ok_and(|cause| cause.is_own())
+                .is_ok_and(|cause| cause.is_exception())
             {
                 tries.failures.insert(reply.value.clone());
             }
@@ -213,9 +218,15 @@ impl ApplicationTest {
         failed.retain(|(code, call), failed| {
             let attempts = history.attempts_with(&failed.task.id);
             let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
-            // Only the old code can show that a mock need not fail.
-            let is_doubtful =
-                failed.cause.is_own() || self.worker.has_old() && !answers.any(has_passed);
+            let is_doubtful = match failed.cause.kind {
+                Kind::Exception => true,
+                Kind::Timeout => {
+                    (self.worker.has_old() || history.past.is_from_backup())
+                        && !answers.any(has_passed)
+                }
+                // Only the old code can show that a mock need not fail.
+                Kind::Mock => self.worker.has_old() && !answers.any(has_passed),
+            };
             is_doubtful
                 && (*code == Code::New || self.rolls_back)
                 && !self.worker.broken_tasks.contains_key(call)
@@ -233,12 +244,11 @@ impl ApplicationTest {
                     failed.has_recovered || self.passes_later(&failed, history, plan.seed)?;
                 self.compare_with_old(&call, &failed, &control, plan.seed)?
             } else {
-                self.warn_of_task(&call, &failed.cause);
-                // A mock knows nothing of the past, so it may rightly reject a real task.
-                let is_broken = failed.cause.mocks == Mocks::Unused
-                    && history.past.has_untried_job(&call.owner, &failed.task)
-                    && !self.gets_through(&failed, history, plan.seed)?;
-                is_broken.then(BTreeSet::new)
+                // Nothing tells whether it has ever worked, or can work on this computer.
+                if failed.cause.is_exception() || !self.gets_through(&failed, history, plan.seed)? {
+                    self.warn_of_task(&call, &failed.cause);
+                }
+                None
             };
             if let Some(usual_failures) = usual_failures {
                 self.worker.broken_tasks.insert(call, usual_failures);
@@ -254,10 +264,7 @@ impl ApplicationTest {
         history: &History,
         seed: u64,
     ) -> io::Result<bool> {
-        let attempts = history.attempts_with(&failed.task.id);
-        let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
-        Ok(answers.any(has_passed)
-            || self.worker.try_alone(Code::New, failed, seed)?.has_passed
+        Ok(self.worker.try_alone(Code::New, failed, seed)?.has_passed
             || self.passes_later(failed, history, seed)?)
     }
 
@@ -293,15 +300,24 @@ impl ApplicationTest {
             attempt.task.call.target.handler == call.function
                 && attempt.answer.as_ref() == Some(&failed.reply)
         };
-        if (control.iter()).any(|attempt| is_same_call(attempt) && fails_alike(attempt)) {
+        // All timeouts look alike, so one of the old code excuses none.
+        if failed.cause.kind != Kind::Timeout
+            && (control.iter()).any(|attempt| is_same_call(attempt) && fails_alike(attempt))
+        {
             return Ok(None);
         }
         let new = self.worker.try_alone(Code::New, failed, seed)?;
-        if new.has_passed && !failed.cause.is_own() {
+        let never_passes = !new.has_passed && !failed.has_recovered;
+        if !never_passes && !failed.cause.is_exception() {
             return Ok(None);
         }
-        let old = self.worker.try_alone(Code::Old, failed, seed)?;
-        let never_passes = !new.has_passed && !failed.has_recovered;
+        // The deploy may have shortened the timeout.
+        let mut as_before = failed.clone();
+        if let Some(attempt) = control.iter().find(|attempt| is_same_call(attempt)) {
+            let millis = attempt.offer.timeout / MS;
+            as_before.task.show(Task::TIMEOUT, &millis.to_string());
+        }
+        let old = self.worker.try_alone(Code::Old, &as_before, seed)?;
         let is_worse = old.has_passed && never_passes;
         let is_usual = old.failures.contains(&failed.reply.value);
         // New mocks may lack what the run has put there, so that neither version passes by itself.
@@ -312,7 +328,15 @@ impl ApplicationTest {
         // The old code may fail on the same arguments, and yet never start the task with them.
         let is_as_before = control.iter().any(fails_alike)
             || (is_usual || may_be_usual) && control.iter().any(is_same_call);
-        if is_worse || failed.cause.is_own() && !is_as_before {
+        let is_new = match failed.cause.kind {
+            Kind::Exception => !is_as_before,
+            // With new mocks, a task may wait in vain in both versions.
+            Kind::Timeout => !control
+                .iter()
+                .any(|attempt| fails_alike(attempt) || is_same_call(attempt)),
+            Kind::Mock => false,
+        };
+        if is_worse || is_new {
             self.warn_of_task(call, &failed.cause);
         }
         Ok((is_worse && failed.cause.is_own() && !is_usual).then_some(old.failures))
@@ -329,7 +353,7 @@ impl ApplicationTest {
         // The deploy may mend a task that has failed before it.
         let fails_too = |attempt: &Attempt| {
             attempt.task.call.target.handler == *function
-                && (attempt.answer.as_ref()).is_some_and(has_raised)
+                && (attempt.answer.as_ref()).is_some_and(|reply| reply.code == failed.reply.code)
         };
         if failed.cause.is_own()
             && !failed.has_recovered

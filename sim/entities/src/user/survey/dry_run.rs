@@ -9,7 +9,7 @@ use crate::message::{Reply, Task, tagged};
 use crate::read::Read;
 use crate::rollout::Code;
 use crate::user::shapes::Shape;
-use crate::user::tasks::{Cause, has_raised};
+use crate::user::tasks::{Cause, has_failed};
 use crate::user::worker::{CHECK_NOTHING, NO_EXCEPTION, SERVABLE};
 use chatroom_agents::backup::saved::{Due, SavedEntity, Waiter, Work};
 use chatroom_entity_protocol::job::{Attempt, JOB_TYPE_PREFIX};
@@ -389,7 +389,7 @@ impl Surveyor<'_> {
                 .worker
                 .check_request(code, trial.kind, trial.key, &version),
             (None, [Effect::Return(reply)]) if reply.code == "failed" => CHECK_NOTHING.into(),
-            (None, [Effect::Return(reply)]) if is_job && has_raised(reply) => CHECK_NOTHING.into(),
+            (None, [Effect::Return(reply)]) if is_job && has_failed(reply) => CHECK_NOTHING.into(),
             (None, []) => CHECK_NOTHING.into(),
             (None, _) => return Ending::Done(answer),
         };

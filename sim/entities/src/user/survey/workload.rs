@@ -8,6 +8,7 @@ use crate::directive::{ClientCall, Directive};
 use crate::rollout::Code;
 use crate::user::samples::Samples;
 use chatroom_agents::backup::saved::SavedEntity;
+use chatroom_entity_protocol::testing::has_data;
 use chatroom_entity_protocol::{Invocation, Lineage, Origin};
 use chatroom_manifest::VERSION_FIELD;
 use serde_json::{Map, Value};
@@ -49,10 +50,6 @@ fn trial(ClientCall { call, lineage, .. }: &ClientCall) -> Trial<'_> {
 
 fn members(state: Option<&str>) -> Map<String, Value> {
     serde_json::from_str(state.unwrap_or_default()).unwrap_or_default()
-}
-
-fn has_data(value: &Value) -> bool {
-    !["null", "false", "0", "0.0", "\"\"", "[]", "{}"].contains(&&*value.to_string())
 }
 
 impl Surveyor<'_> {
@@ -137,7 +134,7 @@ impl Surveyor<'_> {
     /// Warns if a field may have been renamed. A worker keeps a field that it does not know, so the
     /// sign is a field that a call leaves in a stored state, and does not write into a new one.
     fn compare_fields(&mut self, entity: SavedEntity<'_>, own: &Calls, ending: &Ending) {
-        // Python's worker tells by itself, and at any depth.
+        // Workers tell by themselves, and at any depth, except for executables of 0.1.1 or before.
         if !self.findings.reported.is_empty() {
             return;
         }
@@ -155,7 +152,7 @@ impl Surveyor<'_> {
         }
         for (field, value) in &before {
             let was_known = own.old_fields.is_empty() || own.old_fields.contains(field);
-            let is_kept = after.get(field) == Some(value) && has_data(value);
+            let is_kept = after.get(field) == Some(value) && has_data(&value.to_string());
             if was_known && is_kept && !own.new_fields.contains(field) {
                 let concern = Concern::Renamed(field.clone(), added.clone());
                 self.findings.note(entity, concern, "");
