@@ -1,6 +1,7 @@
 //! `chatroom test`: runs an application's entities in the simulator.
 
 pub(crate) mod confinement;
+mod descriptors;
 mod export;
 mod git;
 mod hint;
@@ -186,8 +187,8 @@ impl Test {
         // Only a plan that begins with entities of a backup has a date.
         let is_from_backup = |plan: &Plan| plan.notes.contains_key("date");
         let has_real_data = self.from.is_some() || plan.as_ref().is_some_and(is_from_backup);
-        let workers =
-            Workers::new(export.cloned(), has_real_data).map_err(|error| self.unusable(error))?;
+        let workers = Workers::new(&self.application, export.cloned(), has_real_data)
+            .map_err(|error| self.unusable(error))?;
         let progress = Progress::new();
         let work = || {
             progress.set("reading the backup", None);
@@ -254,15 +255,14 @@ impl Test {
                     is_python(&self.application),
                     columns,
                 )))?;
-                if let Some(note) = workers.written_files() {
+                for note in workers.written_files() {
                     print_line(hide(note))?;
                 }
-                let warnings = summary.warnings();
-                if self.deny_warnings && !warnings.is_empty() {
+                if self.deny_warnings && !summary.warnings_without_notes().is_empty() {
                     print_line("failed: --deny-warnings allows no warning")?;
                     return Ok(ExitCode::FAILURE);
                 }
-                pass_on_warnings(&hide([summary.notes(), warnings].concat().join("\n")))?;
+                pass_on_warnings(&hide(summary.warnings().join("\n")))?;
                 Ok(ExitCode::SUCCESS)
             }
         }

@@ -255,11 +255,13 @@ class Confinement(unittest.TestCase):
 
     def test_harmless_code_works_at_every_level(self):
         at_import = """
-            import concurrent.futures, os, pathlib, shutil, socket, sqlite3, tempfile
+            import concurrent.futures, logging.handlers, os, pathlib, shutil, socket, sqlite3, tempfile
+            LOG = logging.handlers.RotatingFileHandler("real/append", backupCount=1)
             socket.socket(socket.AF_INET, socket.SOCK_DGRAM).close()
         """
         handler = """
             assert sqlite3.connect("real/sqlite").execute("select count(*) from ledger").fetchone() == (0,)
+            LOG.doRollover()
             os.makedirs("real", exist_ok=True)
             with tempfile.TemporaryDirectory() as folder, concurrent.futures.ThreadPoolExecutor() as pool:
                 copy = pathlib.Path(pool.submit(shutil.copy2, "real/write", folder).result())
@@ -274,6 +276,15 @@ class Confinement(unittest.TestCase):
             with self.subTest(forbidden=forbidden):
                 self.prepare(handler, at_import)
                 self.assertIn("all is well", self.chatroom("app.py", *FROM, forbidden=forbidden))
+                self.assertEqual(self.real.affected(), set())
+
+    def test_a_lock_of_processes_works_or_is_refused_with_its_path(self):
+        for forbidden in ([], [UNSHARE], [UNSHARE, LANDLOCK]):
+            with self.subTest(forbidden=forbidden):
+                self.prepare(at_import="import multiprocessing; LOCK = multiprocessing.Lock()")
+                is_refused = self.level(forbidden) == READ_ONLY
+                said = self.chatroom("app.py", *FROM, forbidden=forbidden, status=2 if is_refused else 0)
+                self.assertEqual("allow user namespaces: '/dev/shm'" in said, is_refused, said)
 
     def test_a_database_in_wal_mode_is_read_whether_or_not_a_writer_has_it_open(self):
         handler = """
@@ -295,7 +306,7 @@ class Confinement(unittest.TestCase):
                 self.assertLessEqual(self.real.affected(), {"sqlite-shm"} if is_open else set())
 
     def test_a_write_goes_to_the_copy_or_is_refused_with_its_path(self):
-        at_import = "import effects, logging, sqlite3; logging.basicConfig(filename='real/append')"
+        at_import = "import effects, logging, sqlite3; logging.basicConfig(stream=open('real/append', 'a'))"
         handler = """
             logging.error("expired")
             effects.insert("real/sqlite")
@@ -313,10 +324,10 @@ class Confinement(unittest.TestCase):
                 self.assertEqual(self.real.affected(), set())
 
     def test_each_run_begins_with_the_files_as_they_really_are(self):
-        # A mock is made anew for each run.
+        # A mock is made anew for each run. The log has the name of the file that changes.
         at_import = """
             import logging, os
-            logging.basicConfig(filename="real/append")
+            logging.basicConfig(filename="real/tree/write")
             print("loaded")
             unused = None
 
@@ -403,6 +414,16 @@ class Confinement(unittest.TestCase):
         self.assertIn("7 real files: real/0, real/1, real/2, real/3, real/4, …\n", self.chatroom("app.py"))
         self.prepare()
         self.assertNotIn("real file", self.chatroom("app.py"))
+
+    def test_the_summary_names_what_an_executable_or_a_c_library_wrote(self):
+        self.prepare("effects.write_in_c(b'real/write')", "import effects")
+        self.assertIn("wrote or deleted a real file: real/write\n", self.chatroom("app.py"))
+        far = self.folder / "tmp/far"
+        self.prepare()
+        script = f"rm real/tree/leaf; echo >real/new; exec 7>>{far} 8>>real/append; echo >&7"
+        (self.folder / "executable").write_text(EXECUTABLE.replace("python3 effects.py", script))
+        names = re.search("3 real files: (.*)", self.chatroom("./executable"))[1]
+        self.assertCountEqual(names.split(", "), ["real/new", "real/tree/leaf", str(far)])
 
 
 if CAN_SWITCH:

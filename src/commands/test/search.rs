@@ -221,7 +221,10 @@ impl Search<'_> {
         // The first thread gets the same error.
         self.survey(&mut test, &capture).ok()?;
         Some(match self.work(&mut test, &capture, seeds, turns) {
-            Ok(None) => Ok(Verdict::Passed(test.summary().into())),
+            Ok(None) => {
+                self.workers.note_open_files();
+                Ok(Verdict::Passed(test.summary().into()))
+            }
             Ok(Some(found)) => Ok(Verdict::Violated(found.into())),
             Err(error) => {
                 self.close(test, &capture);
@@ -271,6 +274,7 @@ impl Search<'_> {
 
     /// Ends a test's workers, and shows their last words.
     fn close(&self, test: ApplicationTest, capture: &Capture) {
+        self.workers.note_open_files();
         drop(test);
         self.show(capture.take());
     }

@@ -3,7 +3,7 @@
 use super::confinement::Confinement;
 use super::export::Export;
 use super::scratch::{self, Folder};
-use super::written;
+use super::written::{Baseline, JOURNAL};
 use chatroom_run::{Mode, Program};
 use chatroom_serve::output::{print, print_error};
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 
@@ -20,28 +20,41 @@ use std::sync::{Arc, Mutex};
 const MAX_PRINTED: u64 = 16 << 20;
 
 pub(super) struct Workers {
-    /// The socket of each spawner's latest worker, or `None` once the test is stopped.
-    sockets: Mutex<Option<Vec<Option<UnixStream>>>>,
+    /// Each spawner's latest worker, or `None` once the test is stopped.
+    latest: Mutex<Option<Vec<Option<Worker>>>>,
     export: Option<Arc<Export>>,
     scratch: Folder,
     /// Present if the test has real data.
     confinement: Option<Confinement>,
+    /// Present if it has none, so that its writes are real.
+    baseline: Option<Baseline>,
+}
+
+struct Worker {
+    process: u32,
+    socket: UnixStream,
 }
 
 impl Workers {
     /// Prepares for workers, and says so if those with real data can't be fully confined.
-    pub(super) fn new(export: Option<Arc<Export>>, has_real_data: bool) -> io::Result<Arc<Self>> {
+    pub(super) fn new(
+        application: &Path,
+        export: Option<Arc<Export>>,
+        has_real_data: bool,
+    ) -> io::Result<Arc<Self>> {
         let scratch = Folder::new()?;
         let confinement = has_real_data.then(|| Confinement::probe(scratch.path()));
         let confinement = confinement.transpose()?;
         if let Some(notice) = confinement.as_ref().and_then(Confinement::notice) {
             print_error(notice.as_bytes());
         }
+        let baseline = (!has_real_data).then(|| Baseline::take(application, scratch.path()));
         Ok(Arc::new(Self {
-            sockets: Mutex::new(Some(Vec::new())),
+            latest: Mutex::new(Some(Vec::new())),
             export,
             scratch,
             confinement,
+            baseline: baseline.transpose()?,
         }))
     }
 
@@ -53,13 +66,19 @@ impl Workers {
         matches!(self.confinement, Some(Confinement::Copy))
     }
 
-    /// Returns a line that names the real files which the workers have changed, if there are any.
-    pub(super) fn written_files(&self) -> Option<String> {
-        written::note(&self.journal()).filter(|_| !self.has_real_data())
+    /// Remembers for [`Self::written_files`] what the running workers have open.
+    pub(super) fn note_open_files(&self) {
+        if let Some(baseline) = &self.baseline {
+            let latest = self.latest.lock().expect("no panic");
+            for worker in latest.iter().flatten().flatten() {
+                baseline.add_open_files(worker.process);
+            }
+        }
     }
 
-    fn journal(&self) -> PathBuf {
-        self.scratch.path().join("journal")
+    /// Returns lines that name the real files which the workers have changed.
+    pub(super) fn written_files(&self) -> Vec<String> {
+        self.baseline.iter().flat_map(Baseline::notes).collect()
     }
 
     /// Removes the temporary folders, for a process that ends without dropping them.
@@ -79,23 +98,27 @@ impl Workers {
         let (workers, program, capture) = (self.clone(), program.clone(), capture.clone());
         let mut slot = None;
         move || {
-            let mut sockets = workers.sockets.lock().expect("no panic");
-            let sockets = sockets.as_mut().ok_or(io::ErrorKind::Interrupted)?;
+            let mut latest = workers.latest.lock().expect("no panic");
+            let latest = latest.as_mut().ok_or(io::ErrorKind::Interrupted)?;
             let stdout = capture.stdout.try_clone()?;
             let stderr = capture.stderr.as_ref().unwrap_or(&stdout).try_clone()?;
             let (child, socket) = program.spawn_with(Mode::Test, |command| {
-                match &workers.confinement {
-                    Some(confinement) => confinement.confine(command, workers.scratch.path()),
-                    None => {
-                        command.env(written::JOURNAL, workers.journal());
-                    }
+                if let Some(confinement) = &workers.confinement {
+                    confinement.confine(command, workers.scratch.path());
+                }
+                if let Some(baseline) = &workers.baseline {
+                    command.env(JOURNAL, &baseline.journal);
                 }
                 command.stdout(stdout).stderr(stderr);
                 command.envs(workers.export.as_deref().map(Export::variable));
             })?;
-            let slot = *slot.get_or_insert(sockets.len());
-            sockets.resize_with(sockets.len().max(slot + 1), || None);
-            sockets[slot] = socket.try_clone().ok();
+            let slot = *slot.get_or_insert(latest.len());
+            latest.resize_with(latest.len().max(slot + 1), || None);
+            let process = child.id();
+            latest[slot] = socket
+                .try_clone()
+                .ok()
+                .map(|socket| Worker { process, socket });
             Ok((child, socket))
         }
     }
@@ -103,16 +126,16 @@ impl Workers {
     /// Disconnects all workers, and starts no more. Each thread then finds its worker crashed, even
     /// one that hangs, and ends it.
     pub(super) fn stop(&self) {
-        let sockets = self.sockets.lock().expect("no panic").take();
-        for socket in sockets.into_iter().flatten().flatten() {
-            let _ = socket.shutdown(Shutdown::Both);
+        let latest = self.latest.lock().expect("no panic").take();
+        for worker in latest.into_iter().flatten().flatten() {
+            let _ = worker.socket.shutdown(Shutdown::Both);
         }
     }
 
     /// Fails once the test is stopped.
     pub(super) fn check_running(&self) -> io::Result<()> {
-        let sockets = self.sockets.lock().expect("no panic");
-        sockets
+        let latest = self.latest.lock().expect("no panic");
+        latest
             .as_ref()
             .map(drop)
             .ok_or(io::ErrorKind::Interrupted.into())

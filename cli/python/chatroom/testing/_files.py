@@ -41,6 +41,10 @@ _EVENTS = {"open", "sqlite3.connect", *_OF_ENTRIES, *_OF_FILES}
 _STREAMS = ("/dev/stdout", "/dev/stderr", "/dev/fd/1", "/dev/fd/2", "/proc/self/fd/1", "/proc/self/fd/2")
 # Bytes 18 and 19 of an SQLite database in WAL mode.
 _WAL_VERSIONS = b"\2\2"
+_REFUSAL = (
+    "a test on real data can't change real files: use tempfile's folder, or replace the function "
+    'that writes, with @chatroom.testing.mock("MODULE.FUNCTION")'
+)
 
 
 def watch_files() -> None:
@@ -49,6 +53,8 @@ def watch_files() -> None:
         _record_in(journal)
     if folder := os.environ.pop(_WRITABLE, None):
         _refuse_outside(folder)
+        _divert_logs(folder)
+        _explain_locks()
 
 
 def _record_in(journal: str) -> None:
@@ -82,11 +88,7 @@ def _refuse_outside(folder: str) -> None:
             # These fail by themselves, with errors that callers expect.
             if event == ("os.mkdir" if _find(path) else "os.remove"):
                 continue
-            reason = (
-                "a test on real data can't change real files: use tempfile's folder, or replace the function "
-                'that writes, with @chatroom.testing.mock("MODULE.FUNCTION")'
-            )
-            raise PermissionError(errno.EACCES, reason, path)
+            raise PermissionError(errno.EACCES, _REFUSAL, path)
 
     sys.addaudithook(refuse)
     try:
@@ -105,6 +107,45 @@ def _refuse_outside(folder: str) -> None:
         return connect(database, *args, **kwargs)
 
     vars(sqlite3)["connect"] = vars(sqlite3.dbapi2)["connect"] = connect_read_only
+
+
+def _divert_logs(folder: str) -> None:
+    """Moves the real files of `logging` into the folder. They are opened at import, before any mock applies."""
+    import logging
+
+    construct = logging.FileHandler.__init__
+
+    @functools.wraps(construct)
+    def construct_diverted(self: logging.FileHandler, filename: Any, *args: Any, **kwargs: Any) -> None:
+        for path in _changed("open", (filename, None, os.O_WRONLY)):
+            if not path.startswith(f"{folder}/"):
+                filename = f"{folder}/logs{path}"
+                os.makedirs(os.path.dirname(filename), exist_ok=True)
+        construct(self, filename, *args, **kwargs)
+
+    type.__setattr__(logging.FileHandler, "__init__", construct_diverted)
+
+
+def _explain_locks() -> None:
+    """Names the path at which the kernel denies a lock of `multiprocessing`. It has no audit event."""
+    try:
+        from multiprocessing.synchronize import SemLock
+    except ImportError:
+        return
+    construct = SemLock.__init__
+
+    @functools.wraps(construct)
+    def construct_or_explain(*args: Any, **kwargs: Any) -> None:
+        try:
+            construct(*args, **kwargs)
+        except PermissionError:
+            reason = (
+                "a test on real data can't create the files of multiprocessing's locks here: "
+                "use threads, mock the function that needs them, or allow user namespaces"
+            )
+            raise PermissionError(errno.EACCES, reason, "/dev/shm") from None
+
+    type.__setattr__(SemLock, "__init__", construct_or_explain)
 
 
 def _lacks_log(database: str) -> bool:
