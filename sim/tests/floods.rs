@@ -1,7 +1,6 @@
-//! A run in which servers flood ends with a violation, and a heavy run that the plan explains does
-//! not.
+//! A run in which servers flood ends with a violation, and one that is only heavy does not.
 
-use crate::toy::{ECHO, Toys};
+use crate::toy::{ECHO, InjectedBug, Toys};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::run;
 use chatroom_sim::failure::Failure;
@@ -25,20 +24,36 @@ fn plan_with_limit(limit: &str) -> Plan {
     plan
 }
 
+fn answering(factor: u64) -> Toys {
+    Toys {
+        bug: InjectedBug::Answers(factor),
+        size: 1,
+        ..Toys::default()
+    }
+}
+
 #[test]
-fn a_timer_that_is_always_nearly_due_is_a_flood() {
-    let toys = toys(1, 0);
-    let outcome = run(&toys, &toys.plan(1, Profile::Calm), ());
-    let violation = outcome.violation.expect("a flood");
-    assert_eq!(violation.property, "flood");
-    let report = "server 2 sent 0 lines, 0 bytes, and had 4";
-    assert!(violation.text.contains(report), "{}", violation.text);
-    assert!(outcome.events < 300_000, "{}", outcome.events);
+fn heavy_work_is_a_flood_only_if_answers_multiply() {
+    let mut plan = plan_with_limit("100");
+    plan.phases.warm_up = Instant::ZERO;
+    plan.phases.trouble = Instant::ZERO;
+    plan.phases.heal = Instant::from_micros(300_000);
+    plan.phases.end = plan.phases.heal;
+    plan.net.jitter = Duration::ZERO;
+    for (latency, buffer) in [(20, 512), (50, 65_536), (200, 4_096)] {
+        plan.net.latency = Duration::from_micros(latency);
+        plan.net.buffer = buffer;
+        let property = |toys| run(&toys, &plan, ()).violation.map(|it| it.property);
+        for steady in [toys(50, 0), toys(1_000, 500), answering(1)] {
+            assert_eq!(property(steady), None, "{steady:?} with {buffer}");
+        }
+        assert_eq!(property(answering(2)), Some("flood"), "{buffer}");
+    }
 }
 
 #[test]
 fn a_flood_names_its_senders_and_its_commonest_line() {
-    let outcome = run(&toys(1_000, 5_000), &plan_with_limit("10000"), ());
+    let outcome = run(&answering(2), &plan_with_limit("10000"), ());
     let text = outcome.violation.expect("a flood").text;
     // A toy's stream counts up, so a line begins with the byte after the newline.
     for part in ["server 0 sent", "server 2 sent", r#"like "\x0b\x0c\r"#] {
@@ -48,7 +63,7 @@ fn a_flood_names_its_senders_and_its_commonest_line() {
 
 #[test]
 fn a_flood_shrinks_to_a_plan_that_floods_under_the_same_limit() {
-    let toys = toys(1, 0);
+    let toys = answering(2);
     let plan = plan_with_limit("20000");
     let budget = Budget {
         time: std::time::Duration::MAX,
@@ -56,19 +71,10 @@ fn a_flood_shrinks_to_a_plan_that_floods_under_the_same_limit() {
     };
     let failure = Failure::of_plan(&toys, &plan, budget, "").unwrap();
     let failure = failure.expect("a flood");
-    assert_eq!((failure.plan.hosts, failure.plan.events.len()), (1, 1));
+    assert_eq!((failure.plan.hosts, failure.plan.events.len()), (2, 2));
     assert_eq!(failure.plan.notes, plan.notes);
     let replayed = run(&toys, &failure.plan, ());
     assert_eq!(replayed.violation, Some(failure.violation));
-}
-
-#[test]
-fn steady_work_may_go_on_for_any_time() {
-    let mut plan = plan_with_limit("100");
-    plan.phases.end = Instant::from_micros(100_000_000);
-    let outcome = run(&toys(10_000, 20), &plan, ());
-    assert_eq!(outcome.violation, None);
-    assert!(outcome.events > 50_000, "{}", outcome.events);
 }
 
 #[test]
@@ -85,12 +91,8 @@ fn work_that_clients_ask_for_is_no_flood() {
 
 #[test]
 fn a_plan_can_raise_the_limit() {
-    let floods = |limit| {
-        let outcome = run(&toys(100, 0), &plan_with_limit(limit), ());
-        outcome.violation.is_some()
-    };
-    assert!(floods("1000"));
-    assert!(!floods(&u64::MAX.to_string()));
+    let ended = |limit| run(&answering(2), &plan_with_limit(limit), ()).ended;
+    assert!(ended("1000") < ended("20000"));
     let error = plan_with_limit("many").check().unwrap_err();
     assert!(error.text.ends_with(r#"is "many", expected a number"#));
 }

@@ -1,15 +1,22 @@
-//! Detects a *flood*: servers that do far more work than the plan's requests and faults explain.
+//! Detects a *flood*: messages that multiply, far beyond what the plan's requests and faults explain.
 //!
 //! Work is counted in the simulation, so every computer gives the same verdict. An event of the
 //! engine is one unit, and so is a line, or every 256 bytes, that a server sends. The work fills a
 //! leaky bucket. The leak lets timers and heartbeats go on for any length of time. The capacity
 //! grows with the input so far, since every server may tell every other about each request, and may
-//! repeat all of that after a fault. A run is a flood when the bucket overflows.
+//! repeat all of that after a fault.
+//!
+//! A correct protocol can overflow the bucket too. But where work is steady, servers read what they
+//! write to each other, so their answers can't exceed what they read. An overflow is a flood if they
+//! clearly do. Any other gets a warning, since it makes the run slow.
 
+use super::Run;
+use super::host::Slot;
 use crate::plan::{Change, FLOOD_LIMIT_NOTE, Plan};
-use chatroom_machine::Instant;
+use chatroom_machine::{Instant, Machine};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Once;
 
 /// The name of the property.
 pub(crate) const FLOOD: &str = "flood";
@@ -20,6 +27,8 @@ const UNIT: u64 = 256;
 const LEAK: u64 = 5_000;
 /// The capacity that a unit of input adds for each ordered pair of hosts.
 const AMPLIFICATION: u64 = 10;
+/// The size of the answers beyond which messages multiply, in percent of what was read.
+const MAX_ANSWERS: u64 = 125;
 /// How many bytes of a line are shown.
 const SHOWN: usize = 48;
 
@@ -28,6 +37,8 @@ pub(super) struct FloodDetector {
     hosts: u64,
     /// The plan's [`flood_limit`](Plan::flood_limit).
     limit: u64,
+    /// False if the plan sets that limit, and so expects heavy work.
+    warns: bool,
     capacity: u64,
     level: u64,
     /// When the bucket last leaked, in microseconds.
@@ -40,6 +51,11 @@ pub(super) struct FloodDetector {
 #[derive(Default)]
 struct Tally {
     since: u64,
+    /// The bytes that they have read, and those that they have written to each other in answer.
+    read: u64,
+    answered: u64,
+    /// The bytes that each stream had sent or queued at the last look.
+    written: BTreeMap<(u64, usize), u64>,
     hosts: BTreeMap<usize, Activity>,
     /// The start of the current line, by link and sending side, from the first newline on.
     unfinished: BTreeMap<(u64, usize), Vec<u8>>,
@@ -60,6 +76,7 @@ impl FloodDetector {
         Self {
             hosts: plan.hosts.into(),
             limit,
+            warns: !plan.notes.contains_key(FLOOD_LIMIT_NOTE),
             capacity: limit.saturating_mul(UNIT),
             level: 0,
             leaked_at: 0,
@@ -97,7 +114,7 @@ impl FloodDetector {
     }
 
     /// Counts the event that the engine is about to handle. Returns the text of a violation if the
-    /// bucket overflows.
+    /// run is a flood.
     pub(super) fn event(&mut self, now: u64) -> Option<String> {
         let elapsed = now - self.leaked_at;
         let leaked = elapsed.saturating_mul(LEAK * UNIT * self.hosts) / 1_000_000;
@@ -106,7 +123,25 @@ impl FloodDetector {
         if self.level <= self.capacity / 2 {
             self.tally = None;
         }
-        (self.level > self.capacity).then(|| self.describe())
+        if self.level <= self.capacity {
+            return None;
+        }
+        self.overflow()
+    }
+
+    #[cold]
+    fn overflow(&mut self) -> Option<String> {
+        // A sweep would repeat it for each seed.
+        static WARNING: Once = Once::new();
+        let tally = self.tally.take().unwrap_or_default();
+        if tally.answered * 100 > tally.read * MAX_ANSWERS {
+            return Some(self.describe("messages multiply", &tally));
+        }
+        if self.warns {
+            WARNING.call_once(|| eprintln!("warning: {}", self.describe("a run is slow", &tally)));
+        }
+        self.level = 0;
+        None
     }
 
     fn tally(&mut self) -> Option<&mut Tally> {
@@ -119,31 +154,73 @@ impl FloodDetector {
         self.tally.as_mut()
     }
 
-    #[cold]
-    fn describe(&self) -> String {
-        let mut text = "the servers do far more work than the plan's requests explain".to_owned();
-        if let Some(tally) = &self.tally {
-            let since = Instant::from_micros(tally.since);
-            let now = Instant::from_micros(self.leaked_at);
-            let _ = write!(text, ". From {since} to {now}:");
-            for (host, activity) in &tally.hosts {
-                let _ = write!(
-                    text,
-                    "\n    server {host} sent {} lines, {} bytes, and had {} timeouts",
-                    activity.lines, activity.bytes, activity.timeouts
-                );
-            }
-            if let Some((example, count)) = tally.lines.values().max_by_key(|(_, count)| count) {
-                let cut = if example.len() == SHOWN { "…" } else { "" };
-                let example = example.escape_ascii();
-                let _ = write!(text, "\n    {count} lines were like \"{example}{cut}\"");
-            }
+    fn describe(&self, finding: &str, tally: &Tally) -> String {
+        let mut text =
+            format!("{finding}: the servers do far more work than the plan's requests explain");
+        let since = Instant::from_micros(tally.since);
+        let now = Instant::from_micros(self.leaked_at);
+        let _ = write!(text, ". From {since} to {now}:");
+        for (host, activity) in &tally.hosts {
+            let _ = write!(
+                text,
+                "\n    server {host} sent {} lines, {} bytes, and had {} timeouts",
+                activity.lines, activity.bytes, activity.timeouts
+            );
+        }
+        if let Some((example, count)) = tally.lines.values().max_by_key(|(_, count)| count) {
+            let cut = if example.len() == SHOWN { "…" } else { "" };
+            let example = example.escape_ascii();
+            let _ = write!(text, "\n    {count} lines were like \"{example}{cut}\"");
         }
         format!(
             "{text}\n  Look for messages or timers that cause each other without end. If the work \
              is intended, raise the plan's note `{FLOOD_LIMIT_NOTE}` from {}.",
             self.limit
         )
+    }
+}
+
+impl Run<'_> {
+    /// While a flood is suspected, looks at what a host has written to other servers. What is new
+    /// since the last look is its answer to the bytes that it has `read`, if there are any.
+    pub(super) fn watch_output(&mut self, host: usize, read: Option<usize>) {
+        if self
+            .flood
+            .as_ref()
+            .is_none_or(|flood| flood.tally.is_none())
+        {
+            return;
+        }
+        let slots = self.hosts[host].slots.iter().flatten().copied();
+        let slots: Vec<_> = slots.filter(|slot| self.reaches_server(*slot)).collect();
+        let tally = self.flood.as_mut().and_then(|flood| flood.tally.as_mut());
+        let (Some(tally), Some(machine)) = (tally, &self.machines[host]) else {
+            return;
+        };
+        let mut added = 0;
+        for Slot { conn, link, side } in slots {
+            let stream = (self.links[link].serial, side);
+            let sent = self.links[link].pipes[side].sent;
+            let before = tally.written.get(&stream).copied();
+            let mut written = before.unwrap_or_default().max(sent);
+            while let piece @ [_, ..] = machine.pending(conn, (written - sent) as usize) {
+                written += piece.len() as u64;
+            }
+            tally.written.insert(stream, written);
+            added += written - before.unwrap_or(written);
+        }
+        if let Some(read) = read {
+            tally.read += read as u64;
+            tally.answered += added;
+        }
+    }
+
+    /// Behind a fault, even steady work piles up.
+    fn reaches_server(&self, Slot { link, side, .. }: Slot) -> bool {
+        let reader = self.holder(link, 1 - side);
+        reader.is_some_and(|(reader, _)| self.hosts[reader].is_awake())
+            && !self.blocked(link, side)
+            && !self.links[link].pipes[side].severed
     }
 }
 

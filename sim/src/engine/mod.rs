@@ -186,7 +186,7 @@ impl<'a, O: 'a> Engine<'a, O> {
     /// Runs to the end of the plan or to the first violation. Where panics unwind, a panic of a
     /// machine or an observer is caught and reported as a violation of `panic`.
     ///
-    /// Machines that do far more work than the plan's changes explain violate `flood`. The plan's
+    /// Messages that multiply far beyond what the plan's changes explain violate `flood`. The plan's
     /// note `flood-limit` allows more. A caller of [`step`](Self::step) or
     /// [`run_until`](Self::run_until) has no such limit, and decides itself when to give up.
     pub fn run(mut self) -> Outcome<O> {

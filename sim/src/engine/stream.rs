@@ -217,7 +217,8 @@ impl Run<'_> {
                 break;
             }
             let who = self.who(host);
-            let pipe = &held.pipes[1 - side];
+            self.watch_output(host, None);
+            let pipe = &self.links[link].pipes[1 - side];
             for fault in [&mut self.damage, &mut self.rollback] {
                 fault.read(host, serial, 1 - side, pipe.read + count as u64);
             }
@@ -239,6 +240,7 @@ impl Run<'_> {
             self.links[link].pipes[1 - side].consume(count);
             self.notify_writer(link, 1 - side);
             self.drain(host)?;
+            self.watch_output(host, Some(count));
         }
         if self.links[link].pipes[1 - side].at_end(self.now) {
             self.links[link].pipes[1 - side].take_end();

@@ -48,6 +48,8 @@ pub(crate) enum InjectedBug {
     NoTimeout,
     /// It crashes after a second.
     Crashes,
+    /// Every host answers each byte of a peer with this many.
+    Answers(u64),
 }
 
 /// An event of a toy: a stream was wrong, or accepting failed.
@@ -249,7 +251,13 @@ impl Machine for Toy {
                 "ten bytes are too many"
             );
         }
-        if bug == InjectedBug::SendsAfterClose && connection.received > 50 {
+        if let InjectedBug::Answers(factor) = bug {
+            let from = connection.written;
+            let answer: Vec<u8> = (from..from + factor * bytes.len() as u64)
+                .map(byte)
+                .collect();
+            self.send(conn, &answer);
+        } else if bug == InjectedBug::SendsAfterClose && connection.received > 50 {
             self.remove(conn);
             self.actions.push_back(Action::Close(conn));
             self.actions.push_back(Action::Send(conn));
@@ -379,10 +387,11 @@ impl World for Toys {
     type Machine = Toy;
 
     fn spawn(&self, args: &Spawn) -> Toy {
-        let last = args.host == Host(args.hosts - 1);
+        let has_bug =
+            args.host == Host(args.hosts - 1) || matches!(self.bug, InjectedBug::Answers(_));
         Toy {
             args: *args,
-            bug: if last { self.bug } else { InjectedBug::None },
+            bug: if has_bug { self.bug } else { InjectedBug::None },
             every: self.every,
             size: self.size,
             connections: Vec::new(),
