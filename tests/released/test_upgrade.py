@@ -124,8 +124,3 @@ class TestFrom2b7bf95(unittest.TestCase):
 
 class TestFromB91f4b6(TestFrom2b7bf95):
     commit = "b91f4b6"
-
-    def go_back(self):
-        """Its format is still the newest, so it serves all that is stored."""
-        for number in range(3):
-            self.grid.serve(number, self.old)
