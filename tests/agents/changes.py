@@ -265,6 +265,23 @@ def lost_disk(program: str) -> None:
         assert int(grid.ask(0, "lock door 1").split()[1]) > token
 
 
+def quota(program: str) -> None:
+    """A plan warns of a shard that would be full, also at a server without a replica."""
+    with Servers(2, program) as grid:
+        store = '[agent.store]\ntype = "kv"\nservers = [1]\nshards = %d\nattrs.quota = "%s"\n'
+        grid.write(tail=store % (4, "1MiB"))
+        grid.start_all("--state", "state", "--log", "error")
+        grid.await_ready(PATIENCE)
+        # What is overwritten fills the log, but not the quota.
+        for key in 3 * list(range(150)):
+            assert grid.ask(0, f"put key{key} {'x' * 10_000}") == "ok"
+        for shards, size, warns in [(1, "1MiB", True), (4, "256KiB", True), (1, "3MiB", False), (3, "1MiB", False)]:
+            grid.write(tail=store % (shards, size), name="next.toml")
+            command = [program, "grid", "plan", "next.toml", "--server", grid.addresses[0]]
+            plan = subprocess.check_output(command, cwd=grid.folder, text=True)
+            assert ("of its quota" in plan) == warns, (shards, size, plan)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default=PROGRAM)
@@ -274,6 +291,7 @@ def main() -> int:
         run(grid, *((5_000, 1_248, 1_000) if options.full else (1_000, 256, 20)))
     groups(options.program)
     lost_disk(options.program)
+    quota(options.program)
     return 0
 
 

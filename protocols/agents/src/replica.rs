@@ -49,7 +49,7 @@ use crate::event::AgentsEvent;
 use crate::journal::ToStore;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
-use crate::state::{ALL_RECEIVED, Garbage, State, bucket_address};
+use crate::state::{ALL_RECEIVED, Garbage, Scope, State, bucket_address};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -95,7 +95,7 @@ pub(crate) struct Replica {
     pub(crate) paired: BTreeMap<u32, u64>,
     reconfiguration: Reconfiguration,
     /// An estimate of the state's size in bytes: the last snapshot plus all values applied since.
-    pub(crate) size: u64,
+    size: u64,
     /// The first slot that was not applied.
     pub(crate) next: u64,
     proposals: Proposals,
@@ -818,6 +818,13 @@ impl Replica {
                 self.sent.remove(&(bucket, to));
             }
         }
+    }
+
+    /// Returns the state's size in bytes for operators, as its quota counts it if there is one.
+    pub(crate) fn reported_size(&self, scope: Scope<'_>) -> u64 {
+        self.state
+            .usage(scope)
+            .map_or(self.size, |usage| usage.used as u64)
     }
 }
 

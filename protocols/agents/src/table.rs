@@ -29,7 +29,7 @@ pub use outline::Placement;
 pub(crate) use register::{
     REPLACEMENT, Register, VERSION_QUERY, put, register_disk, reported_version,
 };
-pub(crate) use steps::{amount, servers};
+pub(crate) use steps::{Sizes, amount, servers};
 
 use crate::codec::Write;
 use crate::composition::{AgentSpec, Composition};

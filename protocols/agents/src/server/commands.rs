@@ -168,9 +168,8 @@ impl Agents {
                 let mut items = self.gateway.wants(client).lines();
                 let is_typed = items.any(|item| item == TYPED_STEPS);
                 self.prepare(client).map(|next| {
-                    let size = |group| self.groups.sizes.get(&group).copied().unwrap_or_default();
                     let table = &self.groups.directory.table;
-                    let steps = next.steps(table, &size);
+                    let steps = next.steps(table, &self.groups);
                     let steps: String = steps.iter().map(|step| step.encode(is_typed)).collect();
                     format!("plan {}{steps}", table.version)
                 })

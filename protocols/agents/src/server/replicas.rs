@@ -66,7 +66,8 @@ impl Agents {
         } else {
             self.groups.timers.ticking.remove(&group);
         }
-        let (size, due, elects) = (replica.size, replica.due(env.now), replica.elects());
+        let due = replica.due(env.now);
+        let elects = replica.elects();
         self.groups
             .announce_election(cx, &mut self.peers, group, elects);
         self.versions
@@ -77,7 +78,9 @@ impl Agents {
         let before = core::mem::replace(&mut self.groups.leaders[group], leader);
         let has_grown = || {
             let told = self.groups.sizes.get(&id).copied().unwrap_or_default();
-            size.abs_diff(told) > told / 4 + SIZE_SLACK
+            self.groups.replicas[group].as_ref().is_some_and(|replica| {
+                replica.reported_size(env.scope).abs_diff(told) > told / 4 + SIZE_SLACK
+            })
         };
         let (led, leads) = (before == Some(self.setup.id), leader == Some(self.setup.id));
         if led != leads || leads && has_grown() {

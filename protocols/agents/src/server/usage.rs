@@ -3,7 +3,9 @@
 
 use super::groups::Groups;
 use crate::event::{AgentsEvent, Cx};
+use crate::keys::GroupId;
 use crate::state::Scope;
+use crate::table::Sizes;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,6 +38,17 @@ impl Peak {
         self.0 = used;
         let bytes = freed as u64;
         cx.emit(AgentsEvent::Shrunk { bytes });
+    }
+}
+
+impl Sizes for Groups {
+    fn size(&self, group: GroupId) -> u64 {
+        self.sizes.get(&group).copied().unwrap_or_default()
+    }
+
+    fn has_quota(&self, agent: &str) -> bool {
+        let mut agents = self.directory.agents.iter();
+        agents.any(|known| *known.name == *agent && known.kind.has_quota())
     }
 }
 

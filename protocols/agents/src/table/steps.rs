@@ -4,10 +4,21 @@ use super::change::distribute;
 use super::placement::same;
 use super::{Group, GroupId, TABLE, Table, TableEntry};
 use crate::composition::AgentSpec;
+use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use chatroom_replica::usage::Usage;
+
+/// What a server knows of the size of the agents' states.
+pub(crate) trait Sizes {
+    /// Returns the size of a group's state in bytes, within a quarter.
+    fn size(&self, group: GroupId) -> u64;
+
+    /// Returns whether `attrs.quota` limits each of the agent's groups.
+    fn has_quota(&self, agent: &str) -> bool;
+}
 
 /// What a step does, as far as programs decide by it.
 #[derive(Clone, Copy, Debug)]
@@ -88,13 +99,56 @@ impl TableEntry {
         }
     }
 
+    /// Estimates the size of the largest group once the buckets are divided among `shards`.
+    fn largest_size(&self, shards: Option<u32>, sizes: &dyn Sizes) -> u64 {
+        let Some(shards) = shards else {
+            return self.groups.iter().map(|group| sizes.size(group.id)).sum();
+        };
+        let mut buckets = BTreeMap::<_, u64>::new();
+        for home in &self.homes {
+            *buckets.entry(home).or_default() += 1;
+        }
+        let mut planned = BTreeMap::<_, u64>::new();
+        for (home, owner) in self
+            .homes
+            .iter()
+            .zip(distribute(&self.homes, shards as usize))
+        {
+            let size = sizes.size(self.groups[usize::from(*home)].id);
+            *planned.entry(owner).or_default() += size / buckets[home];
+        }
+        planned.into_values().max().unwrap_or_default()
+    }
+
+    /// Returns a warning if a group would be full under `spec`, or so nearly that the error of the
+    /// estimate could hide it.
+    fn quota_warning(&self, spec: &AgentSpec, sizes: &dyn Sizes) -> Option<String> {
+        if !sizes.has_quota(&spec.name) {
+            return None;
+        }
+        let used = self.largest_size(spec.shards, sizes);
+        let quota = Store::quota(&spec.attributes);
+        let usage = Usage {
+            used: usize::try_from(used).unwrap_or(usize::MAX),
+            quota,
+        };
+        usage.level().map(|_| {
+            let percent = used.saturating_mul(100) / quota.max(1) as u64;
+            format!(
+                "; warning: a shard of {} would use about {percent} % of its quota of {quota} bytes, \
+                 and a full one refuses writes: raise attrs.quota",
+                spec.name
+            )
+        })
+    }
+
     /// Describes the steps that change this agent to `spec`, while the agents `added` join the grid.
     fn steps(
         &self,
         spec: &AgentSpec,
         added: &[&AgentSpec],
         zones: &[String],
-        size: &dyn Fn(GroupId) -> u64,
+        sizes: &dyn Sizes,
     ) -> Vec<Step> {
         let (name, mut steps) = (&spec.name, Vec::new());
         let mut was = self.spec.clone();
@@ -149,7 +203,7 @@ impl TableEntry {
                 .filter(|id| group.since(*id).is_none())
                 .collect();
             if !new.is_empty() {
-                let bytes = amount(size(group.id) * new.len() as u64);
+                let bytes = amount(sizes.size(group.id) * new.len() as u64);
                 step.estimate = format!(": copies {bytes}; waits for {}", servers(new));
             }
             steps.push(step);
@@ -166,7 +220,7 @@ impl TableEntry {
                 .zip(&owners)
                 .filter(|(from, to)| from != to)
                 .count();
-            let all: u64 = self.groups.iter().map(|group| size(group.id)).sum();
+            let all: u64 = self.groups.iter().map(|group| sizes.size(group.id)).sum();
             let bytes = amount(all * moved as u64 / now.len() as u64);
             let verb = if to > from { "split" } else { "merge" };
             let mut step = Step::new(format!("{verb} {name} from {from} to {to} shards"));
@@ -175,6 +229,12 @@ impl TableEntry {
                 step.estimate += &format!("; waits for {initial_voters}");
             }
             steps.push(step);
+        }
+        if (spec.shards != was.shards || spec.attributes != was.attributes)
+            && let Some(warning) = self.quota_warning(spec, sizes)
+            && let Some(step) = steps.last_mut()
+        {
+            step.estimate += &warning;
         }
         if steps.is_empty() && *spec != was {
             steps.push(Step::new(format!(
@@ -187,9 +247,8 @@ impl TableEntry {
 
 impl Table {
     /// Describes the steps from the cluster metadata `before` to the configuration that this
-    /// version [prepares](Self::prepare). Deletions come last. `size` returns a group's state size
-    /// in bytes.
-    pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<Step> {
+    /// version [prepares](Self::prepare). Deletions come last.
+    pub(crate) fn steps(&self, before: &Self, sizes: &dyn Sizes) -> Vec<Step> {
         let mut by_name: BTreeMap<_, _> = self
             .agents
             .iter()
@@ -212,7 +271,7 @@ impl Table {
         let new: Vec<_> = self.goal.iter().filter(is_new).collect();
         for spec in &self.goal {
             if let Some(agent) = by_name.remove(&*spec.name) {
-                steps.extend(agent.steps(spec, &new, &self.zones, size));
+                steps.extend(agent.steps(spec, &new, &self.zones, sizes));
             }
         }
         if !before.is_settled() {
@@ -236,7 +295,7 @@ impl Table {
         let removed = before.servers().filter(|id| !self.has_server(*id));
         steps.extend(removed.map(|id| Step::new(format!("remove server {id}"))));
         for (name, agent) in by_name.into_iter().filter(|(name, _)| *name != TABLE) {
-            let bytes = amount(agent.groups.iter().map(|group| size(group.id)).sum());
+            let bytes = amount(agent.groups.iter().map(|group| sizes.size(group.id)).sum());
             let mut step = Step::of(Kind::Delete, format!("delete {name} with its state"));
             step.estimate = format!(", {bytes}");
             steps.push(step);

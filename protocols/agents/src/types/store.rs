@@ -10,12 +10,12 @@ use crate::keys::bucket_of;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_replica::escape::{escape, escaped_len};
 use chatroom_replica::units::parse_size;
 use chatroom_replica::{Origin, Reply, Request, StateMachine};
 use chatroom_store::{Host, KeyValue};
+use core::borrow::Borrow;
 use core::fmt;
 
 /// The maximum length of a [`Machine`]'s command in bytes.
@@ -160,10 +160,10 @@ impl Store {
     /// The name of the attribute that sets the quota.
     pub(crate) const QUOTA: &'static str = "quota";
 
-    pub(crate) fn quota(attributes: &BTreeMap<Arc<str>, Arc<str>>) -> usize {
+    pub(crate) fn quota<T: Borrow<str> + Ord>(attributes: &BTreeMap<T, T>) -> usize {
         attributes
             .get(Self::QUOTA)
-            .and_then(|size| parse_size(size))
+            .and_then(|size| parse_size(size.borrow()))
             .unwrap_or(DEFAULT_QUOTA)
     }
 

@@ -16,6 +16,7 @@ use crate::keys::GroupId;
 use crate::message::{Endpoint, Entry};
 use crate::query::Response;
 use crate::server::peers::Peers;
+use crate::state::Scope;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -240,10 +241,8 @@ impl Groups {
         let Some(replica) = self.replicas[group].as_ref().filter(|_| leads) else {
             return peers.push(cx, peer, &Item::Follows(id));
         };
-        let (size, reshards) = (
-            replica.size,
-            !self.directory.table_entry(group).owners.is_empty(),
-        );
+        let size = replica.reported_size(Scope::new(&self.directory, group));
+        let reshards = !self.directory.table_entry(group).owners.is_empty();
         let moves = replica.state.moves.last.iter().take_while(|_| reshards);
         let taken = moves
             .filter(|(_, (_, came))| *came)
