@@ -103,6 +103,10 @@ impl Watch {
                 self.link.fail_over();
             }
         }
+        if self.reply_due.is_none() {
+            // While the caller is busy, only a waiting request keeps up with other keys.
+            self.send_long_request(call);
+        }
         Ok(changes)
     }
 
@@ -151,24 +155,32 @@ impl Watch {
         }
     }
 
+    /// Makes the server wait for changes, if there is a connection and the server can.
+    fn send_long_request(&mut self, call: &mut Call) {
+        let request = self.long_request();
+        let Some(connection) = self
+            .link
+            .connection
+            .as_mut()
+            .filter(|connection| connection.has_long_watches)
+        else {
+            return;
+        };
+        match connection.send(&request, call.attempt()) {
+            Ok(()) => self.reply_due = Some(self.next_reply_due()),
+            Err(_) => self.link.fail_over(),
+        }
+    }
+
     /// Returns the server's next reply to the watch, or `None` if the server still waits for a
     /// change at the time `ends`.
     fn next_reply(&mut self, call: &mut Call, ends: Instant) -> Result<Option<Vec<u8>>, Error> {
-        let (due, request) = match self.reply_due.take() {
-            Some(due) => (due, Vec::new()),
-            None => {
-                let request = self.long_request();
-                (self.next_reply_due(), request)
-            }
-        };
-        let connection = self.link.connection.as_mut();
-        if let Some(connection) = connection.filter(|connection| connection.has_long_watches) {
-            let sent = connection.send(&request, call.attempt());
+        if let Some(due) = self.reply_due.take()
+            && let Some(connection) = &mut self.link.connection
+        {
             connection.is_subscribed = false;
             connection.wait_until(ends);
-            let received = sent
-                .map_err(Error::from)
-                .and_then(|()| connection.try_receive());
+            let received = connection.try_receive();
             match received.map(|reply| reply.map(|reply| connection.accept(reply))) {
                 Ok(None) if Instant::now() < due => {
                     self.reply_due = Some(due);
@@ -180,6 +192,7 @@ impl Watch {
                 }
                 Ok(Some(Err(error))) if error.may_be_unsupported() => {
                     connection.has_long_watches = std::mem::take(&mut connection.has_subscriptions);
+                    self.send_long_request(call);
                     return self.next_reply(call, ends);
                 }
                 Ok(Some(Err(error))) if error.code == ErrorCode::Expired => return Err(error),

@@ -1,7 +1,7 @@
 //! Plays the server of each dialogue in dialogues.txt.
 
 use chatroom_client::{Agent, Chat, Config, ErrorCode, Lease, Store};
-use chatroom_kit::{repeat_if_stalled, within};
+use chatroom_kit::{repeat_if_stalled, until, within};
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -122,6 +122,11 @@ fn play(dialogue: &'static str) {
         title.starts_with(&format!("{name}: ")),
         "{title}: {outcome:?}"
     );
+    if dialogue.ends_with("(nothing)") {
+        until("the last request arrives", || {
+            script.lock().unwrap().left.is_empty()
+        });
+    }
     let script = script.lock().unwrap();
     assert_eq!(script.unexpected, [""; 0], "{title}");
     assert_eq!(script.left.len(), usize::from(waits), "{title}");

@@ -78,8 +78,18 @@ class WatchCore(StreamCore[Change]):
                 break
             if self._received or monotonic() >= ends:
                 return
-        # A short wait finds a server that works within the time limit. Agents of release
-        # 502d186 answer a plain `watch` at once, and earlier releases of `--protocol kv` know no other.
+        yield from self._poll()
+        # While the caller is busy, only a waiting request keeps up with the changes to other keys.
+        if (connection := self.link.connection) and connection.has_long_watches:
+            try:
+                yield from self._send_long_request(connection)
+            except Error:
+                self.link.leave()
+
+    def _poll(self) -> Steps[None]:
+        """Waits only briefly, and so finds a server that works within the time limit."""
+        # Agents of release 502d186 answer a plain `watch` at once, and earlier releases of `--protocol kv` know
+        # no other.
         if self.link.service.agent is not None:
             try:
                 self._handle((yield from self.link.ask(self._request(b"wait 1000 watch"), Repeat.FREELY)))
@@ -88,17 +98,21 @@ class WatchCore(StreamCore[Change]):
                 yield from sleep(_POLL_INTERVAL)
         self._handle((yield from self.link.ask(self._request(b"watch"), Repeat.FREELY)))
 
+    def _send_long_request(self, connection: Connection) -> Steps[None]:
+        """Subscribes or, if the server has refused that, begins a long poll."""
+        if connection.has_subscriptions:
+            self._wait = min(2 * self.held, self._max_wait())
+            head = b"wait %d subscribe" % int(self._max_wait() * 1000)
+        else:
+            head = b"wait %d watch" % int(self._wait * 1000)
+        self._reply_due = Call(self.link.call.timeout, self._wait).attempt()
+        yield from connection.channel.send(self._request(head), self.link.call.attempt())
+        self._waits_on = connection
+
     def _listen(self, connection: Connection, ends: float, *, may_wait_longer: bool) -> Steps[None]:
         """Waits for a reply to a subscription or long watch, which goes on if the call `ends` first."""
         if self._waits_on is not connection:
-            if connection.has_subscriptions:
-                self._wait = min(2 * self.held, self._max_wait())
-                head = b"wait %d subscribe" % int(self._max_wait() * 1000)
-            else:
-                head = b"wait %d watch" % int(self._wait * 1000)
-            self._reply_due = Call(self.link.call.timeout, self._wait).attempt()
-            yield from connection.channel.send(self._request(head), self.link.call.attempt())
-            self._waits_on = connection
+            yield from self._send_long_request(connection)
         while (reply := connection.take_reply()) is None:
             until = self._reply_due if may_wait_longer and not self.is_shared else ends
             if not (yield from connection.read_more(min(until, self._reply_due))):

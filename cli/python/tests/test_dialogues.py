@@ -100,6 +100,8 @@ class Dialogues:
         except chatroom.Error as error:
             outcome = error.code
         within(title, time.monotonic() - began, 2 * client.timeout)
+        if dialogue.endswith("(nothing)"):
+            support.until(lambda: not server.left, "the last request arrives")
         expected = (title.partition(":")[0], [], waits)
         self.assertEqual((outcome, server.unexpected, len(server.left)), expected)
 

@@ -55,6 +55,19 @@ class Services:
         watch.close()
         self.assertEqual(list(watch), [])
 
+    def test_watch_of_a_quiet_prefix_outlasts_the_history_and_its_server(self):
+        grid = Service(self, KV)
+        store = self.client("Store", grid.addresses)
+        watch = self.closing(self.client("Store", grid.addresses[0]).watch("quiet"))
+        store.put("quiet", "1")
+        self.assertEqual(next(watch).value, b"1")
+        for _ in range(120):
+            store.put("busy", "x" * 50_000)
+        grid.kill(0)
+        grid.start(0, "--log", "error", "--state", ".")
+        store.put("quiet", "2")
+        self.assertEqual(next(watch).value, b"2")
+
     @first_attempt(1)
     def test_client_follows_the_leader_and_leaves_a_stopped_one(self):
         grid = Service(self, KV)

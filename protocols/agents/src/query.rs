@@ -69,6 +69,10 @@ pub(crate) enum QueryResult {
         revision: u64,
         is_confirmed: bool,
     },
+    /// No watched key has changed up to `revision`, and the watch goes on waiting. Needs format 4.
+    Progress {
+        revision: u64,
+    },
     /// One page of a scan. It covers `buckets`: those of the requested buckets that the group
     /// holds.
     Pairs {
@@ -239,7 +243,7 @@ impl Query {
 impl QueryResult {
     pub(crate) fn size(&self) -> usize {
         match self {
-            Self::Declined | Self::Quiet { .. } => 0,
+            Self::Declined | Self::Quiet { .. } | Self::Progress { .. } => 0,
             Self::Replies(replies) => replies.iter().map(|reply| reply.text.len()).sum(),
             Self::Changes(page) => page.len(),
             Self::Pairs { page, buckets } => page.size() + buckets.len() * OVERHEAD,
@@ -288,6 +292,10 @@ impl Response {
                 out.push(3);
                 out.number(*revision);
                 out.push((*is_confirmed).into());
+            }
+            QueryResult::Progress { revision } => {
+                out.push(7);
+                out.number(*revision);
             }
             QueryResult::Pairs { page, buckets } => {
                 out.push(4);
@@ -358,6 +366,9 @@ impl Response {
                 handled: from.number()?,
                 now: from.number()?,
             }),
+            7 => QueryResult::Progress {
+                revision: from.number()?,
+            },
             _ => return None,
         };
         Some(Self { id, group, result })

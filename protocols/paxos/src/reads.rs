@@ -108,7 +108,7 @@ pub(crate) struct Read {
     /// Until when the query may wait in that index for its keys to change.
     pub(crate) waits_until: Instant,
     /// If this is set, each reply to the watch begins another watch.
-    subscription: Option<Subscription>,
+    pub(crate) subscription: Option<Subscription>,
     arrived: Instant,
     /// The sequence number of the client's last command before this query, which must complete
     /// first; 0 if none was pending.

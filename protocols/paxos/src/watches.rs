@@ -8,6 +8,8 @@
 use crate::reads::{Query, Read};
 use crate::rules::Rules;
 use crate::{Cx, Paxos};
+use alloc::format;
+use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 use chatroom_replica::StateMachine;
 use chatroom_replica::watches::Watch;
@@ -44,6 +46,24 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             for (watch, read) in self.reads.watches.wake(log) {
                 self.push_woken(watch, read);
             }
+        }
+    }
+
+    /// Tells the waiting subscribers a later revision to resume from, if theirs is getting old.
+    fn report_progress(&mut self, cx: &mut Cx<'_>) {
+        if !self.audit.is_trusted() {
+            return;
+        }
+        let Some((revision, reads)) = self.reads.watches.take_progress(cx.now()) else {
+            return;
+        };
+        let subscribers: Vec<_> = reads
+            .filter(|read| read.subscription.is_some() && !cx.is_backpressured(read.client))
+            .map(|read| read.client)
+            .collect();
+        let page = format!("changes {revision} 0");
+        for client in subscribers {
+            self.reply(cx, client, &page);
         }
     }
 
@@ -87,9 +107,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Takes a watch out of the index if its keys have changed, its wait is over, or its client has
     /// closed its sending side. Takes all out if this server can't expect to learn of changes.
-    pub(crate) fn update_watches(&mut self, cx: &Cx<'_>) {
+    pub(crate) fn update_watches(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now();
         self.wake_watches();
+        self.report_progress(cx);
         while let Some(client) = self.reads.finished.pop() {
             self.unpark_watch(now, client);
         }

@@ -3,6 +3,8 @@
 use crate::disk::Disk;
 use chatroom_machine::{Action, Conn, Disconnect, Duration, Incoming, Instant, Machine};
 use chatroom_paxos::{KeyValue, LINKS, LOG, MASTERS, Node, OrderedChat, Paxos, StateMachine};
+use proptest::collection::vec;
+use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 /// Server 0 of three, whose peers are down, or of a group of its own.
@@ -177,6 +179,33 @@ fn a_subscriber_that_does_not_read_holds_little_and_misses_nothing() {
         store.pass(Duration::from_millis(100));
     }
     assert_eq!(text.matches(" put a ").count(), 100);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(4))]
+
+    #[test]
+    fn a_quiet_subscriber_can_always_resume(sizes in vec(20_000..60_000_usize, 200)) {
+        let (mut store, [everything, other], mut revision) = subscribed(600_000);
+        let [quiet, long_poll] = [store.accept(), store.accept()];
+        store.send(quiet, &format!("wait 600000 subscribe {revision} quiet\n"));
+        store.send(long_poll, &format!("wait 600000 watch {revision} quiet\n"));
+        let mut replies = 0;
+        for size in sizes {
+            store.now = store.now + Duration::from_millis(1);
+            store.send(other, &format!("put busy {}\n", "x".repeat(size)));
+            store.text(everything);
+            for line in store.text(quiet).lines() {
+                revision = line.split(' ').nth(1).expect(line).parse().expect(line);
+                replies += 1;
+            }
+            store.send(other, &format!("wait 0 watch {revision} quiet\n"));
+            let resumed = store.text(other);
+            prop_assert!(resumed.starts_with("ok\nchanges "), "{resumed}");
+        }
+        prop_assert!(replies <= 12, "at most one for each MiB: {replies}");
+        prop_assert_eq!(store.text(long_poll), "");
+    }
 }
 
 #[test]

@@ -4,6 +4,9 @@
 //! changes, in order, so one that lags delivers them late but leaves no gap. Only the reply that
 //! nothing has changed needs a read index, which the *host*, the protocol that runs the replica,
 //! gets when the watch expires.
+//!
+//! A client resumes at another server from the last revision that it was told. So while other keys
+//! change, the host [reports progress](Watches::take_progress) before that revision is discarded.
 
 use crate::escape::{escape, unescape};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -20,6 +23,11 @@ pub const DEFAULT_WAIT: Duration = Duration::from_millis(1_000);
 pub const MAX_WAIT_MILLIS: u64 = 600_000;
 /// Watches expire up to this much late, so that many share a timer and a read index.
 const EXPIRY_SLACK: Duration = Duration::from_millis(50);
+/// After how many bytes of changes progress is reported. The store retains four times as much, and
+/// the rest is a client's time to change servers.
+const PROGRESS_BYTES: usize = 1 << 20;
+/// The pause after a report of progress, for each watch. It bounds the reports to 10,000 a second.
+const PROGRESS_PAUSE_MICROS: u64 = 100;
 
 /// A request for the changes to the keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -77,6 +85,12 @@ pub trait ChangeLog {
 
     /// Visits the keys that changed after a revision. Returns `false` if that is not retained.
     fn visit_keys(&self, after: u64, visit: &mut dyn FnMut(&[u8])) -> bool;
+
+    /// Returns the size in bytes of the changes after a revision. With the default, no progress is
+    /// reported.
+    fn size_after(&self, _revision: u64) -> usize {
+        0
+    }
 }
 
 /// The waiting watches of one replica, each with the host's `Id` and data `T`. The host bounds
@@ -86,6 +100,10 @@ pub trait ChangeLog {
 pub struct Watches<Id, T> {
     /// No change up to this revision concerns a waiting watch.
     checked: u64,
+    /// By how many bytes of changes the revision that a waiting watch was told may be behind.
+    lag: usize,
+    /// When progress may be reported again.
+    next_progress: Instant,
     waiting: BTreeMap<Id, Waiting<T>>,
     by_prefix: BTreeMap<Vec<u8>, BTreeSet<Id>>,
     by_deadline: BTreeSet<(Instant, Id)>,
@@ -102,6 +120,8 @@ impl<Id, T> Default for Watches<Id, T> {
     fn default() -> Self {
         Self {
             checked: 0,
+            lag: 0,
+            next_progress: Instant::ZERO,
             waiting: BTreeMap::new(),
             by_prefix: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
@@ -129,6 +149,10 @@ impl<Id: Copy + Ord, T> Watches<Id, T> {
         self.remove(id);
         debug_assert!(self.is_empty() || self.checked == log.revision());
         self.checked = log.revision();
+        if self.is_empty() {
+            self.lag = 0;
+        }
+        self.lag = self.lag.max(log.size_after(watch.after));
         self.by_prefix
             .entry(watch.prefix.clone())
             .or_default()
@@ -197,8 +221,22 @@ impl<Id: Copy + Ord, T> Watches<Id, T> {
             ids.extend(core::mem::take(&mut self.by_prefix).into_values().flatten());
         }
         let woken = ids.into_iter().filter_map(|id| self.remove(id)).collect();
+        self.lag = self.lag.saturating_add(log.size_after(self.checked));
         self.checked = log.revision();
         woken
+    }
+
+    /// If a report of progress is due, returns the revision up to which no waiting watch has missed
+    /// a change, and those watches. They go on waiting.
+    pub fn take_progress(&mut self, now: Instant) -> Option<(u64, impl Iterator<Item = &T>)> {
+        if self.lag < PROGRESS_BYTES || now < self.next_progress {
+            return None;
+        }
+        self.lag = 0;
+        self.next_progress =
+            now + Duration::from_micros(PROGRESS_PAUSE_MICROS * self.waiting.len() as u64);
+        let watches = self.waiting.values().map(|waiting| &waiting.data);
+        Some((self.checked, watches))
     }
 
     /// Injected bug: no change wakes the watches that wait now.

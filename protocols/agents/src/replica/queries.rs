@@ -6,6 +6,7 @@
 use super::send_window::MAX_REPLY;
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::envelope::{Content, Envelope};
+use crate::format::Format;
 use crate::message::Endpoint;
 use crate::query::{Query, QueryId, QueryResult, Response};
 use crate::state::Trials;
@@ -220,6 +221,13 @@ impl Replica {
             return self.decline_queries(env, outputs);
         }
         self.wake_watches(now);
+        if env.format >= Format::V4
+            && let Some((revision, watchers)) = self.queries.watches.take_progress(now)
+        {
+            for watcher in watchers {
+                respond(env, watcher.id, QueryResult::Progress { revision }, outputs);
+            }
+        }
         if self
             .queries
             .watches

@@ -3,6 +3,7 @@
 mod entities;
 mod restores;
 mod sessions;
+mod subscriptions;
 mod tunnels;
 
 use crate::{Address, Agent, AgentSpec, AgentType, Agents, AgentsEvent, Composition, Turn, types};

@@ -162,6 +162,16 @@ impl History {
         .map(|change| (change.tag, change.key, change.value.strip_prefix(b"=")))
     }
 
+    /// Returns the size in bytes of the retained changes after a revision.
+    pub(super) fn size_after(&self, rules: Rules, revision: u64) -> usize {
+        self.changes
+            .iter()
+            .rev()
+            .take_while(|change| change.revision > revision)
+            .map(|change| change.size(rules))
+            .sum()
+    }
+
     /// Returns whether the revision `after` is retained and no key with `prefix` has changed since.
     pub(super) fn is_quiet(&self, after: u64, prefix: &[u8]) -> bool {
         self.has(after)

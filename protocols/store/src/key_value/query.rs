@@ -202,6 +202,10 @@ impl ChangeLog for KeyValue {
         }
         self.history.has(after)
     }
+
+    fn size_after(&self, revision: u64) -> usize {
+        self.history.size_after(self.rules, revision)
+    }
 }
 
 /// Access for the protocols that replicate the store, which index watches and merge the scans of

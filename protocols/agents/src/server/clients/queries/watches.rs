@@ -119,6 +119,7 @@ impl Clients<'_> {
         };
         match (result, &mut reads.queue[0].kind) {
             (QueryResult::Changes(page), _) => self.answer_watch(cx, client, page),
+            (QueryResult::Progress { revision }, _) => self.report_progress(cx, client, revision),
             (
                 QueryResult::Quiet {
                     revision,
@@ -128,17 +129,40 @@ impl Clients<'_> {
                     watch, deadline, ..
                 },
             ) => {
-                watch.after = revision;
                 if !is_confirmed {
+                    watch.after = revision;
                     self.retry_read(cx, client);
                 } else if *deadline <= cx.now() {
                     self.answer_watch(cx, client, format!("changes {revision} 0").into());
                 } else {
                     reads.failing_since = None;
                     self.gateway.end_batch(client);
+                    self.report_progress(cx, client, revision);
                 }
             }
             _ => self.retry_read(cx, client),
+        }
+    }
+
+    /// Moves a watch that goes on waiting past the changes to other keys. A subscriber is told, so
+    /// that it can resume from there.
+    fn report_progress(&mut self, cx: &mut Cx<'_>, client: Conn, revision: u64) {
+        let Some(ReadKind::Watch {
+            watch,
+            subscription,
+            ..
+        }) = self.gateway.first_read(client)
+        else {
+            return;
+        };
+        if revision <= watch.after {
+            return;
+        }
+        watch.after = revision;
+        if subscription.is_some() && !cx.is_backpressured(client) {
+            let page = Reply::text(format!("changes {revision} 0"));
+            let replies = self.gateway.complete_read(client, page);
+            self.reply(cx, replies);
         }
     }
 
