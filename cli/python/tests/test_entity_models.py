@@ -164,7 +164,7 @@ class Models(unittest.TestCase):
             (Mixed(pets={1: Twin(kind="cat")}), "pets[1]: expected a value that the union can tell from a valid Cat"),
             (Mixed(ratio=float("inf")), "ratio: expected a finite number"),
             (Mixed(blob=b"hi"), "blob: expected a value that is not read as b'aGk='"),
-            (Mixed(free=[date.min]), "free[0]: expected None, a bool"),
+            (Mixed(free={1: "a", "1": "b"}), "free[1]: expected a string"),
         ]:
             with self.subTest(message), self.assertRaisesRegex(ValueError, re.escape(message)):
                 codec_for(type(value)).encode(value, None)

@@ -3,6 +3,7 @@
 # These spellings are evaluated at run time, also by Python 3.9.
 # ruff: noqa: FA100, RUF012
 
+import copy
 import dataclasses
 import enum
 import html
@@ -16,7 +17,9 @@ from decimal import Decimal
 from typing import Annotated, Any, NamedTuple, Optional, Union
 
 import chatroom
+from chatroom._entities.codec import codec_for, models
 from chatroom._entities.definition import type_of
+from chatroom._entities.maps import Versioned
 
 try:
     import pydantic
@@ -51,6 +54,10 @@ class Sample(NamedTuple):
     is_lossy: bool = False
 
 
+def holder(hint: Any, **config: Any) -> Any:
+    return pydantic.create_model("Holder", __config__=config, part=(hint, ...))
+
+
 def leaf(rng: random.Random) -> Sample:
     def number() -> int:
         return rng.randint(1, 9999)
@@ -81,8 +88,8 @@ def leaf(rng: random.Random) -> Sample:
         Sample(pydantic.HttpUrl, lambda: "https://example.org/a"),
         Sample(Any, lambda: {text(): [number(), None]}),
         rng.choice([
-            Sample(Any, lambda: rng.choice([DATE, (1, 2), {1: 2}]), is_lossy=True),
-            Sample(Union[str, date], DATE.date, is_lossy=True),
+            Sample(Any, lambda: rng.choice([(1, float("nan")), {1: 2, "1": 3}]), is_lossy=True),
+            Sample(Any, lambda: holder(Masked)(part="1234"), is_lossy=True),
             Sample(Optional[float], lambda: float("inf"), is_lossy=True),
             Sample(pydantic.SecretStr, lambda: pydantic.SecretStr("x"), is_lossy=True),
         ]),
@@ -229,6 +236,85 @@ class RoundTrip(unittest.TestCase):
         self.start(type(value))
         self.keeper.put(value)
         self.assert_comes_back(value)
+
+    def test_a_value_that_loses_only_its_type_is_written_with_a_warning(self) -> None:
+        free = [DATE, (1, DATE), {1: 2}, {1}, Decimal("1.10"), Colour.RED, b"a", holder(datetime)(part=DATE)]
+        for value in [
+            *(holder(Optional[dict[str, Any]])(part={"a": item}) for item in free),
+            holder(Annotated[Any, PlainSerializer(lambda part: str(part))])(part=object()),
+            holder(Any, ser_json_timedelta="float")(part=timedelta(1)),
+            holder(Union[str, date])(part=DATE.date()),
+            holder(dict[Union[int, str], int])(part={1: 2}),
+            holder(int, extra="allow")(part=1, at=DATE),
+        ]:
+            models._warn_of_type.cache_clear()
+            with self.subTest(value), self.assertLogs("chatroom") as logs:
+                outer = pydantic.create_model("Outer", all=(list[type(value)], ...), title=(Escaped, ...))
+                self.start(outer)
+                self.keeper.put(outer(all=[value], title="&"))
+                self.assert_comes_back(outer(all=[value.model_dump(mode="json")], title="&"))
+                self.assertEqual(len(logs.output), 1)
+                self.assertRegex(logs.output[0], "Holder.part|extra field of Holder")
+
+    def test_a_strict_field_refuses_an_assignment_of_another_type(self) -> None:
+        checked = Annotated[pydantic.StrictInt, AfterValidator(lambda n: abs(n))]
+        for kind in (holder(pydantic.StrictInt), holder(int, strict=True), holder(checked)):
+            self.start(kind)
+            self.keeper.put(kind(part=1))
+            self.assertRaisesRegex(ValueError, "kept.part", self.change, lambda kept: setattr(kept, "part", "5"))
+
+    def test_a_change_of_a_new_model_is_normalized(self) -> None:
+        for normalize, assigned in [
+            (lambda text: text.strip().lower(), " A@b"),
+            (lambda items: sorted(items)[-2:], [3, 2, 1]),
+            (lambda n: min(n, 10), 50),
+            (lambda n: max(n, 0), -5),
+            (lambda x: round(x, 2), 0.129),
+        ]:
+            kind = holder(Annotated[type(assigned), AfterValidator(normalize)])
+            value = kind(part=assigned)
+            value.part = assigned
+            self.start(kind)
+            self.keeper.put(value)
+            self.assert_comes_back(kind(part=assigned))
+
+    def test_a_division_that_would_leave_nothing_takes_effect_once(self) -> None:
+        def convert(self: Any) -> Any:
+            self.price //= 100
+            self.total = sum(self.fees)
+            return self
+
+        @dataclasses.dataclass
+        class Plain:
+            price: int
+            fees: list[int]
+            total: int = 0
+            __post_init__ = convert
+
+        class Whole(BaseModel):
+            price: int
+            fees: list[int]
+            total: int = 0
+            check = pydantic.model_validator(mode="after")(convert)
+
+        for kind, price in itertools.product((Plain, Whole), (100, 500, -500)):
+            with self.subTest(kind=kind, price=price):
+                self.start(kind)
+                self.keeper.put(kind(price=price, fees=[5]))
+                self.assert_comes_back(kind(price=price, fees=[5]))
+                self.assertEqual(self.change(lambda kept: kept.fees.clear()), kind(price=price, fees=[]))
+
+    def test_an_upgrade_keeps_what_is_unset_or_converted_in_a_state_and_an_item(self) -> None:
+        class Price(BaseModel):
+            euros: Annotated[int, AfterValidator(lambda cents: cents // 100)]
+            note: str = ""
+
+        value = Price(euros=500)
+        options = {"version": 2, "upgrade": lambda data, version: copy.deepcopy(data)}
+        self.assertEqual(contents(self.deploy(value, Price, **options)), contents(value))
+        codec = codec_for(Price)
+        item = Versioned(codec, chatroom.Map(**options)).decode(codec.encode(value, {}), {})
+        self.assertEqual(contents(item), contents(value))
 
     def test_what_b91f4b6_stored_opens_whole(self) -> None:
         class Order(BaseModel):

@@ -2,21 +2,24 @@
 
 The writer lets pydantic write the value, and reads it back. A field that differs is written again by its type alone,
 without its serializer or `exclude`. If it still differs, a validator converts it, and it is marked as verbatim.
+If only a type is lost, which the annotation does not tell a reader, the writer is warned.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import reprlib
 from collections.abc import Callable
 from typing import Any
 
 from ..hints import title_of
-from ..wire import Mismatch, expected
+from ..wire import Mismatch, expected, spell
 from . import marks, trust
-from .adapters import adapter_for, checking, dump, schema_of
+from .adapters import adapter_for, checking, dump, pydantic, schema_of
 from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown
+from .changes import is_retyped, is_tidied, magnified
 from .model_reader import ModelReader, StoredFields
 from .parts import Difference, changed_fields, difference, dropped_fields, layout_of, parts_of, rewrite
 
@@ -128,7 +131,9 @@ class Model(Codec):
         names = changed_fields(value, read, self._layout.keys)
         names += [name for name in dropped_fields(value, read) if name not in names]
         if found and not names:
-            raise _loss(found)
+            if not is_retyped(value, read):
+                raise _loss(found)
+            _warn_of_type(f"an extra field of {title_of(self._hint)}")
         return self._write_fields(value, data, names, read) if names else data
 
     def _show(self, value: Any, data: Any, read: Any, found: Difference) -> Any:
@@ -155,7 +160,7 @@ class Model(Codec):
         keys = self._layout.keys
         fields = {"root": data} if self._layout.is_root else data
         if type(fields) is not dict or not fields:
-            fields = dict(value.model_extra or {})
+            fields = self._write_extra(value.model_extra) if value.model_extra else {}
             names = list(keys)
         # The value as a reader should get it, which has a list for any `Sequence`.
         meant = value.model_copy()
@@ -173,6 +178,13 @@ class Model(Codec):
         fields = {marks.renewed(key, item): item for key, item in fields.items()}
         return self._mark(meant, fields, list(keys))
 
+    def _write_extra(self, extra: dict[str, Any]) -> Any:
+        with checking(self.name):
+            data = dump(adapter_for(Any).serializer, extra)
+        if (found := difference(extra, data)) and not is_retyped(extra, data):
+            raise _loss(found)
+        return data
+
     def _mark(self, meant: Any, fields: dict[str, Any], names: list[str]) -> Any:
         """Returns the data in which those of the named fields that validators convert are verbatim."""
         if converted := self._converted_fields(meant, fields, names):
@@ -189,15 +201,52 @@ class Model(Codec):
         try:
             return codec.encode(part, None)
         except Mismatch as error:
+            self._check_strictly(value, name)
             # What was assigned may lack the field's type: a dict for a model, or text for a validator to parse.
             try:
                 with checking(self.name):
-                    part = adapter_for(self._hint.model_fields[name].annotation).validate_python(part)
+                    part = _field_adapter(self._hint, name).validate_python(part)
             except Mismatch:
                 if read is None or layout_of(type(part)):
                     raise error from None
                 part = getattr(read, name)
-        return codec.encode(part, None)
+        try:
+            return codec.encode(part, None)
+        except Mismatch:
+            with contextlib.suppress(Mismatch):
+                if (retyped := self._retyped(part, name, read)) is not None:
+                    item = codec.encode(retyped, None)
+                    _warn_of_type(f"{title_of(self._hint)}.{name}")
+                    return item
+            raise
+
+    def _retyped(self, part: Any, name: str, read: Any) -> Any:
+        """Returns what a reader gets for a type that `Any` or a union does not tell it, or None if data is lost."""
+        try:
+            data = dump(_field_adapter(self._hint, name).serializer, part)
+        except Mismatch:
+            return None
+        except (TypeError, ValueError):
+            # Only the model's own serializer can write it.
+            return getattr(read, name, None)
+        retyped = self._bare(self._hint, name).decode(data, None)
+        if not is_retyped(part, retyped):
+            return None
+        # The model's configuration may choose another format.
+        return getattr(read, name, retyped) if self._is_plain else retyped
+
+    def _check_strictly(self, value: Any, name: str) -> None:
+        """Raises if pydantic refuses the type of what a field holds. Neither its bare codec nor a reader is strict."""
+        if not self._reader.validators.is_strict:
+            return
+        with checking(self.name):
+            try:
+                self._adapter.validate_json(spell(dump(self._adapter.serializer, value)))
+            except pydantic().ValidationError as error:
+                for each in error.errors():
+                    is_within = self._layout.is_root or each["loc"][:1] == (self._layout.keys[name],)
+                    if is_within and each["type"].endswith("_type"):
+                        raise Mismatch(each["msg"]) from None
 
     def _converted_fields(self, meant: Any, fields: dict[str, Any], names: list[str]) -> list[str]:
         """Returns the fields that validation changes, unless it only catches up with a change of the model."""
@@ -207,8 +256,14 @@ class Model(Codec):
         if isinstance(given, StoredFields):
             outdated = [name for name in changed if not given.has_discarded(name, getattr(read, name))]
         else:
-            # In a new model, only what is derived from other fields, such as a total, is known to be outdated.
-            outdated = [name for name in changed if not self._reader.validators.validates_field(self._hint, name)]
+            # A new model does not tell what was assigned. What is derived from other fields may be outdated too.
+            outdated = [
+                name
+                for name in changed
+                if not self._reader.validators.validates_field(self._hint, name)
+                or is_tidied(getattr(meant, name), getattr(read, name))
+            ]
+        outdated = [name for name in outdated if not self._divides(meant, read, fields, name)]
         outdated = [name for name in outdated if not _is_misread(getattr(meant, name), getattr(read, name))]
         if outdated and self._reader.validators.has_validators and given <= read.model_fields_set:
             with contextlib.suppress(Mismatch):
@@ -217,8 +272,35 @@ class Model(Codec):
                 return [name for name in changed if name in unstable or name not in outdated]
         return changed
 
+    def _divides(self, meant: Any, read: Any, fields: dict[str, Any], name: str) -> bool:
+        def validated(number: Any) -> Any:
+            item = self._bare(self._hint, name).encode(number, None)
+            return getattr(self._read_fields({**fields, self._layout.keys[name]: item}), name)
+
+        if larger := magnified(getattr(meant, name), getattr(read, name)):
+            with contextlib.suppress(Mismatch):
+                once = validated(larger)
+                return bool(validated(once) != once)
+        return False
+
     def _read_fields(self, fields: dict[str, Any]) -> Any:
         return self._reader.read(fields["root"] if self._layout.is_root else fields)
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_adapter(model: Any, name: str) -> Any:
+    return adapter_for(model.model_fields[name].annotation)
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_of_type(place: str) -> None:
+    """Warns once for each place. Its readers may well expect JSON data."""
+    # Most workers never need this module, and should start quickly.
+    import logging
+
+    logging.getLogger("chatroom").warning(
+        "warning: %s holds a value that is read as another type, such as a date as text: annotate its exact type", place
+    )
 
 
 def _is_misread(written: Any, read: Any) -> bool:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import Any, NamedTuple
 
 from .scalars import SCALARS
 
 _SEQUENCES = (list, tuple, collections.deque)
-_COLLECTIONS = (*_SEQUENCES, set, frozenset)
+COLLECTIONS = (*_SEQUENCES, set, frozenset)
 
 
 class Layout:
@@ -68,7 +68,7 @@ def rewrite(
     It visits arrays, objects and data of the type `leaf`.
     """
     # Only data that was just written has the order of its set.
-    sequences = _COLLECTIONS if is_written else _SEQUENCES
+    sequences = COLLECTIONS if is_written else _SEQUENCES
     visited = {list, dict, leaf}
 
     def walk(part: Any, data: Any) -> Any:
@@ -93,9 +93,13 @@ class Difference(NamedTuple):
 
 
 def difference(written: Any, read: Any) -> Difference | None:
-    """Returns the first part in which two values differ. Private attributes and a class's own `==` don't count."""
+    return next(differences(written, read), None)
+
+
+def differences(written: Any, read: Any) -> Iterator[Difference]:
+    """Yields the parts in which two values differ. Private attributes and a class's own `==` don't count."""
     if type(written) in SCALARS and type(read) in SCALARS and written == read:
-        return None
+        return
     pairs: Iterable[tuple[str, Any, Any]]
     if (layout := layout_of(type(written))) and _class_of(written) is _class_of(read):
         pairs = [(f".{name}", getattr(written, name, None), getattr(read, name, None)) for name in layout.keys]
@@ -107,11 +111,12 @@ def difference(written: Any, read: Any) -> Difference | None:
     elif isinstance(written, _SEQUENCES) and type(written) is type(read) and len(written) == len(read):
         pairs = ((f"[{at}]", part, again) for at, (part, again) in enumerate(zip(written, read)))
     else:
-        return None if _is_equal(written, read) else Difference("", written, read)
+        if not _is_equal(written, read):
+            yield Difference("", written, read)
+        return
     for step, part, again in pairs:
-        if found := difference(part, again):
-            return found._replace(path=step + found.path)
-    return None
+        for found in differences(part, again):
+            yield found._replace(path=step + found.path)
 
 
 def changed_fields(written: Any, read: Any, names: Iterable[str]) -> list[str]:

@@ -14,6 +14,7 @@ from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
 from . import marks, trust
 from .base import Codec, Extra, Schema, Schemas, Unknown
+from .changes import magnified
 from .containers import each, tuple_schema
 from .parts import changed_fields, difference
 from .scalars import SCALARS
@@ -153,12 +154,21 @@ class Dataclass(Record):
     def _converted(self, value: Any, changed: list[str]) -> list[str]:
         """Returns which of the fields that the constructor has changed it would change again, unlike a normalizer."""
         if changed:
-            again = object.__new__(self.kind)
-            fields = copy.deepcopy({name: getattr(value, name) for name in self.fields.codecs})
             with contextlib.suppress(Mismatch):
-                trust.run(trust.NONE, self._construct, again, fields)
-                return changed_fields(value, again, changed)
+                return changed_fields(value, self._rebuild(value, {}), changed)
         return changed
+
+    def _divides(self, value: Any, reread: Any, name: str) -> bool:
+        if larger := magnified(getattr(value, name), getattr(reread, name)):
+            with contextlib.suppress(Mismatch):
+                return bool(self._converted(self._rebuild(value, {name: larger}), [name]))
+        return False
+
+    def _rebuild(self, value: Any, changes: dict[str, Any]) -> Any:
+        again = object.__new__(self.kind)
+        fields = copy.deepcopy({name: getattr(value, name) for name in self.fields.codecs})
+        trust.run(trust.NONE, self._construct, again, {**fields, **changes})
+        return again
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         # A subclass would lose its type and its own fields.
@@ -169,7 +179,9 @@ class Dataclass(Record):
         if undeclared or self.validates:
             # The object may have changed since its own validation, which the next reader repeats.
             reread = trust.run(trust.WRITTEN, self.decode, data, {})
-            if converted := self._converted(reread, changed_fields(value, reread, self.fields.codecs)):
+            changed = changed_fields(value, reread, self.fields.codecs)
+            divided = [name for name in changed if self._divides(value, reread, name)]
+            if converted := self._converted(reread, changed) + divided:
                 data = marks.with_verbatim(data, converted)
             # What the constructor or a cached property derives from the fields is not lost.
             for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):

@@ -117,6 +117,7 @@ class Validators:
         self.has_serializers = any(_own_function(node.get("serialization", {})) for node in nodes)
         is_renamed = any(node.get(word) for node in nodes for word in _SERIALIZING)
         self.reads_clock = any("now_op" in node for node in nodes)
+        self.is_strict = any(node.get("strict") or node.get("config", {}).get("strict") for node in nodes)
         has_set_of_models = any(node["type"] in ("set", "frozenset") and _has_models(node) for node in nodes)
         # Whether data and value have the same parts in the same order, as with a dataclass.
         self.is_plain = not (self.has_validators or self.has_serializers or is_renamed or has_set_of_models)
