@@ -3,8 +3,8 @@
 //! A user's type need not have `==`. So a value is written, read and written again, and both
 //! writings are compared, as [`Json::typed`] makes them. What `Serialize` hides is not seen.
 
-use super::{Json, NULL};
-use crate::{Error, Result};
+use super::{Json, NULL, Struct};
+use crate::{Error, Result, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,14 +14,18 @@ use std::fmt;
 /// on a nonce, a clock or the order of a hash table.
 pub(crate) const REPEATS: usize = 32;
 
+/// How many further trips a value gets to stop changing. A conversion that truncates may need a
+/// few, and an escape may double a text with each.
+const TRIPS_TO_SETTLE: usize = 6;
+
 /// A part of a value that is not read as it was written.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Loss {
     path: Vec<String>,
     pub(crate) kind: Kind,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     NotFinite(String),
     Unreadable(String),
@@ -68,6 +72,7 @@ pub(crate) fn of_arguments(written: &Json, read_back: Result<Json>) -> Vec<Loss>
 pub(crate) fn of_stored(written: &Json, round_trip: impl Fn(&Json) -> Result<Json>) -> Vec<Loss> {
     let first = round_trip(written);
     let mut losses = between(written, &first);
+    excuse_derived_fields(&mut losses, written, &round_trip);
     if losses.iter().any(|loss| loss.kind == Kind::Changed)
         && let Ok(first) = first
     {
@@ -82,6 +87,15 @@ pub(crate) fn of_stored(written: &Json, round_trip: impl Fn(&Json) -> Result<Jso
             drifting.retain(|loss| !noise.contains(loss));
             losses.retain(|loss| !noise.contains(loss));
         }
+        let mut latest = Ok(first);
+        for _ in 0..TRIPS_TO_SETTLE {
+            if !drifting.is_empty()
+                && let Ok(json) = latest
+            {
+                latest = round_trip(&json);
+                drifting = &drifting & &between(&json, &latest).into_iter().collect();
+            }
+        }
         for loss in &mut losses {
             if loss.kind == Kind::Changed && drifting.contains(loss) {
                 loss.kind = Kind::Drifts;
@@ -89,6 +103,43 @@ pub(crate) fn of_stored(written: &Json, round_trip: impl Fn(&Json) -> Result<Jso
         }
     }
     losses
+}
+
+/// Leaving out a field loses nothing if reading would fill in a `null` as well.
+fn excuse_derived_fields(
+    losses: &mut [Loss],
+    written: &Json,
+    round_trip: impl Fn(&Json) -> Result<Json>,
+) {
+    let is_omitted = |loss: &Loss| loss.kind == Kind::Omitted;
+    if !losses.iter().any(is_omitted) {
+        return;
+    }
+    let mut explicit = written.clone().plain();
+    for loss in losses.iter().filter(|loss| is_omitted(loss)) {
+        add_null(&mut explicit, &loss.path);
+    }
+    let remaining: BTreeSet<_> = between(written, &round_trip(&explicit))
+        .into_iter()
+        .collect();
+    for loss in losses {
+        if is_omitted(loss) && remaining.contains(loss) {
+            loss.kind = Kind::Changed;
+        }
+    }
+}
+
+fn add_null(json: &mut Json, path: &[String]) {
+    match (json, path) {
+        (Json::Object(fields), [name, rest @ ..]) => {
+            add_null(fields.entry(name.clone()).or_insert(NULL.clone()), rest);
+        }
+        (Json::Array(elements), [index, rest @ ..]) => {
+            let index: usize = index.parse().expect("the path is one of this value");
+            add_null(&mut elements[index], rest);
+        }
+        _ => {}
+    }
 }
 
 /// Returns whether two writings are of the same value.
@@ -114,6 +165,12 @@ fn compare(written: &Json, read: Option<&Json>) -> Vec<Loss> {
         (Json::SomeNull, Some(_)) => Kind::SomeNull,
         (Json::Twice(_), Some(Json::Twice(_))) => Kind::Changed,
         (Json::Twice(_), _) => Kind::Shadowed,
+        (Json::Struct(left), Some(Json::Struct(right))) if has_other_tag(left, right) => {
+            // serde does not mistake a tag, so the type has chosen the other variant.
+            let mut losses = compare_fields(&left.content, Some(&right.content), || Kind::Changed);
+            losses.retain(|loss| !matches!(loss.kind, Kind::OtherType { .. }));
+            return losses;
+        }
         (Json::Struct(left), Some(Json::Struct(right))) if left.shape != right.shape => {
             Kind::OtherType {
                 written: left.shape.to_string(),
@@ -134,6 +191,20 @@ fn compare(written: &Json, read: Option<&Json>) -> Vec<Loss> {
         _ => return Vec::new(),
     };
     vec![kind.into()]
+}
+
+/// An enum with `serde(tag)` is written as a struct whose first field is a text.
+fn has_other_tag(left: &Struct, right: &Struct) -> bool {
+    let Some(tag) = left.shape.fields.first() else {
+        return false;
+    };
+    // With `serde(content)`, variants have the same two fields.
+    let may_be_enum = left.shape != right.shape || left.shape.fields.len() == 2;
+    may_be_enum
+        && matches!(
+            (left.content.field(tag), right.content.field(tag)),
+            (Json::Scalar(Value::String(left)), Json::Scalar(Value::String(right))) if left != right
+        )
 }
 
 /// `added` describes a field that only `read` has.

@@ -13,7 +13,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::any::Any;
 use std::cell::Cell;
-use std::collections::{BTreeMap, BinaryHeap, HashSet};
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
+use std::time::SystemTime;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 enum Tree {
@@ -337,4 +338,88 @@ fn a_type_may_normalize_and_what_it_has_stored_stays_whole() -> Result<()> {
     assert_eq!(stored["title"], "Q&A");
     assert_eq!(stored["prices"], prices(19.99));
     Ok(())
+}
+
+/// Stores a value below a state's top level.
+fn store<T: Serialize + DeserializeOwned + 'static>(value: T) -> Result<Value> {
+    let mut holder = Harness::<Holder<BTreeMap<String, T>>>::new("a");
+    change(&mut holder, |fields| {
+        fields.insert("held".into(), value);
+    })
+}
+
+#[test]
+fn a_conversion_that_settles_is_no_drift() -> Result<()> {
+    #[derive(Serialize, Deserialize)]
+    struct Seconds(#[serde(deserialize_with = "truncate")] f64);
+
+    fn truncate<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
+        Ok((f64::deserialize(from)? * 100.0).trunc() / 100.0)
+    }
+
+    for hundredths in 0..1_000 {
+        store(Seconds(f64::from(hundredths) / 100.0))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn reading_may_reset_a_tagged_enum() -> Result<()> {
+    #[derive(Default, Serialize)]
+    #[serde(tag = "type")]
+    enum Cache {
+        #[default]
+        Cold,
+        Warm {
+            hits: u8,
+        },
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Page {
+        #[serde(skip_deserializing)]
+        cache: Cache,
+    }
+
+    let cache = Cache::Warm { hits: 1 };
+    store(Page { cache }).map(drop)
+}
+
+#[test]
+fn reading_may_derive_a_field_that_was_left_out() -> Result<()> {
+    #[derive(Serialize, Deserialize)]
+    struct Post {
+        title: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        slug: Option<String>,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Complete(#[serde(deserialize_with = "complete")] Post);
+
+    fn complete<'de, D: Deserializer<'de>>(from: D) -> Result<Post, D::Error> {
+        let mut post = Post::deserialize(from)?;
+        post.slug.get_or_insert_with(|| post.title.to_lowercase());
+        Ok(post)
+    }
+
+    let title = "News".into();
+    store(vec![Complete(Post { title, slug: None })]).map(drop)
+}
+
+#[test]
+fn a_value_may_differ_with_each_reading() -> Result<()> {
+    #[derive(Serialize, Deserialize)]
+    struct Varying {
+        #[serde(skip_deserializing, default = "SystemTime::now")]
+        loaded: SystemTime,
+        #[serde(rename(serialize = "Tags"), alias = "Tags")]
+        tags: HashMap<String, HashSet<u8>>,
+    }
+
+    let loaded = SystemTime::UNIX_EPOCH;
+    let tags = (0..9)
+        .map(|key| (format!("{key}"), (0..key).collect()))
+        .collect();
+    store(Varying { loaded, tags }).map(drop)
 }
