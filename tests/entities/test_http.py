@@ -321,6 +321,7 @@ class Faults(Case):
         self.assertEqual((slow_head.recv(12), slow_body.recv(12)), (b"", b"HTTP/1.1 408"))
         until(lambda: self.app.post("/Counter/k/release")[0] == 200, "the reply is sent")
         until(lambda: self.app.post("/Counter/k/wait", headers=once) == (200, 7), "a retry gets the result")
+        until(lambda: self.app.post("/Counter/none/positive")[0] == 503, "a query that pauses has no effect")
 
         # These take all connections and never read, so the next request needs one of them to be closed.
         (self.app.folder / "big.png").write_bytes(bytes(12 << 20))

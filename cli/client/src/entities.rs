@@ -34,7 +34,7 @@ pub mod sans_io {
     pub use super::position::advance;
     pub use super::reply::parse_events;
     pub use super::request::{EVENTS_WAIT, MAX_ARGUMENTS, Request};
-    pub use super::session::{Dial, MAX_OPEN, Outcome, Session, Step};
+    pub use super::session::{Dial, MAX_OPEN, Outcome, Session, Step, notice};
 }
 
 use crate::Config;

@@ -2,7 +2,7 @@
 //! and to fail over; this file only does its I/O.
 
 use crate::stream::Socket;
-use chatroom_client::entities::sans_io::{Dial, Outcome, Request, Session, Step};
+use chatroom_client::entities::sans_io::{Dial, Outcome, Request, Session, Step, notice};
 use chatroom_client::entities::{Code, Error};
 use chatroom_client::{Config, Tls};
 use futures_lite::future::{or, pending};
@@ -74,7 +74,11 @@ impl Upstream {
             tag: self.update(|session| session.submit(request, waiter))?,
             limit,
         };
-        let in_time = timeout(limit, &mut outcome).await;
+        let mut in_time = timeout(limit - notice(limit), &mut outcome).await;
+        if in_time.is_err() {
+            self.update(|session| session.stop_retries(waiting.tag));
+            in_time = timeout(notice(limit), &mut outcome).await;
+        }
         drop(waiting);
         let received = match in_time {
             Ok(received) => received,

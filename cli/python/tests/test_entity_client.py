@@ -277,6 +277,20 @@ class Dialogues(unittest.TestCase):
 
         asyncio.run(calls())
 
+    def test_a_retried_query_is_cancelled_in_time_to_be_unavailable(self):
+        result, peer = self.call(), Peer(self)
+        peer.answer("pending", "the query is retried: later")
+        tag = peer.read()[1]
+        core = self.client._turns.core
+        request = core.callers[0].request
+        request.ends_at = 0
+        peer.send("ping", "ok")
+        self.assertEqual(peer.read(), ["cancel", "ping", tag])
+        # The time is up once the reply has been handled.
+        core.link.call.left = lambda: request.doubts
+        peer.send(tag, "unavailable", "cancelled")
+        self.assertRaisesRegex(chatroom.UnavailableError, "later", result.result)
+
     def test_a_request_that_fails_moves_alone(self):
         slow, first = self.call(), Peer(self)
         tag = first.read()[1]

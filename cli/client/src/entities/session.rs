@@ -15,8 +15,9 @@ use super::request::{Kind, Request};
 use super::{Code, Error};
 use crate::socket::Socket;
 use crate::{Config, Tls};
+use chatroom_entity_protocol::reply::QUERY_RETRIES;
 use chatroom_entity_protocol::{
-    self as protocol, ACCEPTED, Cancel, GREETING_FRAMES, Inbound, Reply, UnknownCode, limits,
+    self as protocol, ACCEPTED, GREETING_FRAMES, Inbound, Reply, UnknownCode, limits,
 };
 use link::{Link, Phase};
 use std::collections::BTreeMap;
@@ -45,6 +46,12 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of the first server's health checks, while requests go to another.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_TAG: &str = "health";
+
+/// Returns how long before the end of its time `limit` to call [`Session::stop_retries`].
+#[must_use]
+pub fn notice(limit: Duration) -> Duration {
+    Duration::from_millis(250).min(limit / 10)
+}
 
 fn push_frame(out: &mut Vec<u8>, message: &str) {
     write!(out, "{}-{message}", message.len()).expect("writes to memory");
@@ -131,6 +138,8 @@ struct Open<W> {
     is_checking: bool,
     /// Whether an earlier attempt may have taken effect.
     is_in_doubt: bool,
+    /// Whether its time is too short for a reply to lead to a retry.
+    is_ending: bool,
     /// The reason in the last reply that led to a retry.
     reason: Option<String>,
 }
@@ -233,6 +242,7 @@ impl<W> Session<W> {
             has_caller: !request.caller.is_empty(),
             is_checking: false,
             is_in_doubt: false,
+            is_ending: false,
             reason: None,
         };
         self.open.insert(self.last_tag, open);
@@ -240,14 +250,25 @@ impl<W> Session<W> {
         Ok(self.last_tag)
     }
 
+    /// Lets a call whose attempts had no effect end as `Unavailable`. A server holds a query for its
+    /// pause, and only the reply to that tells it from a call which may take effect.
+    pub fn stop_retries(&mut self, tag: u64) {
+        if let Some(open) = self.open.get_mut(&tag)
+            && open.kind == Kind::Idempotent
+            && open.reason.is_some()
+            && !open.is_in_doubt
+        {
+            open.is_ending = true;
+            self.links[open.server].cancel(tag, open.is_sent);
+        }
+    }
+
     /// Stops retrying a request, and delivers the error that it has exceeded its time `limit`. Does
     /// nothing if the request has its outcome.
     pub fn abandon(&mut self, tag: u64, limit: Duration) {
         if let Some(open) = self.open.get(&tag) {
-            if open.is_sent && open.kind == Kind::Idempotent {
-                // Only the server knows whether it is a query.
-                let cancel = Cancel::new("0", &tag.to_string()).to_string();
-                self.links[open.server].control.push(cancel);
+            if open.kind == Kind::Idempotent && !open.is_ending {
+                self.links[open.server].cancel(tag, open.is_sent);
             }
             let mut reasons = vec![format!("no result within {limit:?}")];
             reasons.extend(open.reason.clone());
@@ -473,9 +494,11 @@ impl<W> Session<W> {
         };
         let Some(code) = Code::from_protocol(code) else {
             // The call is pending at this server.
-            open.is_in_doubt = true;
+            open.is_in_doubt |= !reason.starts_with(QUERY_RETRIES);
             open.reason = Some(reason.into());
-            link.ready.insert(tag);
+            if !open.is_ending {
+                link.ready.insert(tag);
+            }
             return Ok(());
         };
         let error = Error::new(code, reason);
@@ -487,6 +510,7 @@ impl<W> Session<W> {
                 self.give_up(tag, error);
             }
             Code::Uncertain if open.kind == Kind::Repair => self.finish(tag, Err(error)),
+            Code::Unavailable if open.is_ending => {}
             Code::Unavailable | Code::Uncertain => {
                 open.is_in_doubt |= code == Code::Uncertain;
                 open.reason = Some(reason.into());

@@ -3,7 +3,7 @@
 //! their time limits.
 
 use super::request::Request;
-use super::session::{Dial, Outcome, Session, Step};
+use super::session::{Dial, Outcome, Session, Step, notice};
 use super::{Code, Error};
 use crate::socket::Socket;
 use crate::stream::lock;
@@ -67,7 +67,14 @@ impl Threads {
         let tag = state.session.submit(request, waiter)?;
         self.0.wake(&mut state);
         drop(state);
-        let received = outcome.recv_timeout(limit - MARGIN.min(limit / 20));
+        let received = outcome.recv_timeout(limit - MARGIN.min(limit / 20) - notice(limit));
+        let received = received.or_else(|_| {
+            let mut state = lock(&self.0.state);
+            state.session.stop_retries(tag);
+            self.0.wake(&mut state);
+            drop(state);
+            outcome.recv_timeout(notice(limit))
+        });
         let received = received.or_else(|_| {
             let mut state = lock(&self.0.state);
             state.session.abandon(tag, limit);

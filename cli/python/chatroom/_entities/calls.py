@@ -35,6 +35,8 @@ _PROBE = f"recent\t{_PROBE_TAG}\t-\t-\t-".encode()
 # In seconds: how often draining connections are read, and how long a shared client stays with a server at least.
 _DRAIN_INTERVAL = 0.005
 _MIN_STAY = 0.25
+# How long before its deadline the retries of a call stop at most, in seconds.
+_NOTICE = 0.25
 # These codes describe the call. Others describe one attempt, so an earlier attempt may have taken effect.
 _FINAL = (protocol.REFUSED, protocol.FAILED, protocol.INVALID, protocol.NOT_FOUND, RejectedError.code)
 
@@ -55,7 +57,7 @@ class Message(NamedTuple):
 
 
 class _CallRequest(Request):
-    def __init__(self, message: Message, driver: Driver) -> None:
+    def __init__(self, message: Message, driver: Driver, call: Call) -> None:
         super().__init__(message.kind, "\t".join(message.fields).encode(), driver)
         self.message = message
         # It is assigned at the first attempt, and is the tag too.
@@ -63,6 +65,9 @@ class _CallRequest(Request):
         self.lane = 0
         # Why the last attempt brought no result, if a server said so.
         self.hindrance = ""
+        # When its retries stop, and whether they have.
+        self.ends_at = call.deadline - min(_NOTICE, call.timeout / 10)
+        self.is_ending = False
 
 
 class Calls(Core):
@@ -79,6 +84,8 @@ class Calls(Core):
         self._sent: dict[str, _CallRequest] = {}
         # The same for each draining exchange. One is added in an attempt's time, and a server answers within a minute.
         self._draining: dict[Exchange, dict[str, _CallRequest]] = {}
+        # The open calls whose attempts have had no effect, until their retries stop.
+        self._retried: set[_CallRequest] = set()
         self._arrived_at = 0.0
         # When to leave a server that could not serve a call, and why. Other calls may finish until then.
         self._leave_at, self._complaint = math.inf, ""
@@ -175,14 +182,33 @@ class Calls(Core):
             if monotonic() >= leave_at:
                 self._begin_draining()
                 raise UnavailableError(self._complaint)
+            stop_at = self._stop_retries()
             yield from exchange.send_cancels(call)
             if requests := self._unsent(exchange):
                 yield from exchange.send(requests, call)
             elif not exchange.replies:
                 poll_at = monotonic() + _DRAIN_INTERVAL if self._draining else math.inf
-                yield from exchange.receive(min(call.deadline, leave_at, poll_at), call)
+                yield from exchange.receive(min(call.deadline, leave_at, poll_at, stop_at), call)
             self._handle_replies(exchange, self._sent, own)
             self._poll_draining()
+
+    def _stop_retries(self) -> float:
+        """Lets the retried calls whose time is nearly up end as unavailable. Returns when the next one is due.
+
+        A server holds a query for its pause, and only the reply to that tells it from a call which may take effect.
+        """
+        due = math.inf
+        for request in list(self._retried):
+            if not request.is_pending():
+                self._retried.remove(request)
+            elif monotonic() < request.ends_at:
+                due = min(due, request.ends_at)
+            else:
+                self._retried.remove(request)
+                request.is_ending = True
+                if isinstance(request.awaited, Exchange):
+                    request.awaited.abandoned.append(request.number)
+        return due
 
     def _handle_replies(self, exchange: Exchange, sent: dict[str, _CallRequest], own: Request | None) -> None:
         while exchange.replies:
@@ -230,7 +256,7 @@ class Calls(Core):
                 while request.number - oldest_by_lane.get(request.lane, request.number) >= _WINDOW:
                     request.lane += 1
             oldest = oldest_by_lane.setdefault(request.lane, request.number)
-            if request.awaited is exchange or self._is_draining(request):
+            if request.awaited is exchange or request.is_ending or self._is_draining(request):
                 continue
             if request.message.is_new and not self._knows_new:
                 # An interrupt may have kept the first probe from being sent.
@@ -280,7 +306,11 @@ class Calls(Core):
         elif reply.code == protocol.PENDING and not request.message.waits:
             request.finish(UncertainError(f"no result yet: {reply.body}".removesuffix(": ")))
         elif reply.code == protocol.PENDING:
+            if reply.body.startswith(protocol.QUERY_RETRIES):
+                request.doubts -= 1
             request.awaited, request.hindrance = None, reply.body
+        elif reply.code == UnavailableError.code and request.is_ending:
+            request.doubts -= 1
         elif reply.code in (UnavailableError.code, UncertainError.code):
             if reply.code == UnavailableError.code:
                 request.doubts -= 1
@@ -290,6 +320,8 @@ class Calls(Core):
         else:
             request.doubts -= 1
             request.finish(request.failure(reply.error()))
+        if request.outcome is None and request.kind is Kind.WRITE and not (request.doubts or request.is_ending):
+            self._retried.add(request)
 
 
 def _cancel_abandoned(turns: Turns[Calls], ended: _CallRequest) -> None:
@@ -306,8 +338,9 @@ def _cancel_abandoned(turns: Turns[Calls], ended: _CallRequest) -> None:
 
 def request_steps(turns: Turns[Calls], driver: Driver, timeout: float, message: Message) -> Steps[str]:
     """Makes one request, and returns the fields of its reply after `ok`."""
-    driver.request = request = _CallRequest(message, driver)
-    steps = turns.join(driver, Call(timeout), lambda core: core.serve(request))
+    call = Call(timeout)
+    driver.request = request = _CallRequest(message, driver, call)
+    steps = turns.join(driver, call, lambda core: core.serve(request))
     failure: Error | None = None
     try:
         for wait in steps:

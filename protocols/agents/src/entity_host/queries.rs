@@ -34,6 +34,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use backoff::Backoff;
 use chatroom_entity_protocol::read::{Data, Read};
+use chatroom_entity_protocol::reply::QUERY_RETRIES;
 use chatroom_entity_protocol::{
     Assignment, Code, Effect, Failure, Operation, Outcome, Report, TaskId,
 };
@@ -335,11 +336,11 @@ impl Queries {
             // Another host may have newer code. But a client that is sent there may close its
             // connection, and so lose its other queries.
             let waiter = &open.call.waiter;
-            let code = match self.table.of_client(waiter.client).next() {
-                Some(_) => Code::Pending,
-                None => Code::Unavailable,
+            let failure = match self.table.of_client(waiter.client).next() {
+                Some(_) => Failure::new(Code::Pending, format!("{QUERY_RETRIES}{reason}")),
+                None => Failure::new(Code::Unavailable, reason),
             };
-            connections.fail(cx, waiter, &Failure::new(code, reason));
+            connections.fail(cx, waiter, &failure);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The state of a session's connection to one server.
 
+use chatroom_entity_protocol::Cancel;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,16 @@ impl Link {
 
     pub(super) fn has_output(&self) -> bool {
         !self.ready.is_empty() || !self.control.is_empty()
+    }
+
+    /// Keeps a call from being sent, or else tells the server, which alone knows if it is a query.
+    pub(super) fn cancel(&mut self, tag: u64, is_sent: bool) {
+        self.ready.remove(&tag);
+        self.delayed.remove(&tag);
+        if is_sent {
+            self.control
+                .push(Cancel::new("0", &tag.to_string()).to_string());
+        }
     }
 
     pub(super) fn next_timer(&self, io_timeout: Duration) -> Option<Instant> {

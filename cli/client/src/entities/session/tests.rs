@@ -106,6 +106,28 @@ fn replies_come_in_any_order() {
 }
 
 #[test]
+fn a_retried_call_ends_as_unavailable_only_if_the_server_drops_it() {
+    for (is_query, expected) in [(true, Code::Unavailable), (false, Code::Uncertain)] {
+        let (mut script, outcome, frame) = Script::sent(1, call());
+        let pending = format!("1\tpending\t{QUERY_RETRIES}later");
+        script
+            .session
+            .handle_reply(0, script.now, &pending)
+            .unwrap();
+        assert_eq!(script.next(), frame);
+        script.session.stop_retries(1);
+        assert_eq!(script.next(), "10-cancel 0 1");
+        script.reply("0 ok");
+        if is_query {
+            script.reply("1 unavailable cancelled");
+            assert_eq!(script.next(), "idle");
+        }
+        script.session.abandon(1, BACKOFF);
+        assert_eq!(code(&outcome), expected);
+    }
+}
+
+#[test]
 fn a_slow_call_stays_and_a_paused_server_is_left() {
     let (mut script, outcome, frame) = Script::sent(2, call());
     for _ in 0..20 {

@@ -65,8 +65,10 @@ pub(super) enum Awaits {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     by_number: BTreeMap<u64, (Open, Awaits)>,
-    /// The queries that do not pause. A client may use a tag more than once.
-    active: BTreeSet<(Waiter, u64)>,
+    /// A client may use a tag more than once.
+    by_waiter: BTreeSet<(Waiter, u64)>,
+    /// The queries that do not pause.
+    active: BTreeSet<(Conn, u64)>,
     queued: BTreeSet<(Conn, u64)>,
     running: BTreeMap<TaskId, u64>,
     paused: BTreeSet<(Instant, u64)>,
@@ -94,8 +96,9 @@ impl Table {
             Awaits::Retry { at, .. } => _ = self.paused.insert((at, number)),
         }
         if !matches!(awaits, Awaits::Retry { .. }) {
-            self.active.insert((open.call.waiter.clone(), number));
+            self.active.insert((open.call.waiter.client, number));
         }
+        self.by_waiter.insert((open.call.waiter.clone(), number));
         self.bytes += open.size;
         self.by_number.insert(number, (open, awaits));
     }
@@ -108,7 +111,8 @@ impl Table {
             Awaits::Report(task, _) => _ = self.running.remove(&task),
             Awaits::Retry { at, .. } => _ = self.paused.remove(&(at, number)),
         }
-        self.active.remove(&(open.call.waiter.clone(), number));
+        self.active.remove(&(open.call.waiter.client, number));
+        self.by_waiter.remove(&(open.call.waiter.clone(), number));
         self.bytes -= open.size;
         Some((open, awaits))
     }
@@ -166,13 +170,15 @@ impl Table {
 
     /// Returns the numbers of a client's queries that do not pause.
     pub(super) fn of_client(&self, client: Conn) -> impl Iterator<Item = u64> {
-        let rest = self.active.range((Waiter::new(client, ""), 0)..);
-        rest.map_while(move |(waiter, number)| (waiter.client == client).then_some(*number))
+        let own = self.active.range((client, 0)..=(client, u64::MAX));
+        own.map(|(_, number)| *number)
     }
 
-    /// Returns the numbers of the queries with one tag that do not pause.
+    /// Returns the numbers of the queries with one tag.
     pub(super) fn of_waiter(&self, waiter: Waiter) -> impl Iterator<Item = u64> {
-        let own = self.active.range((waiter.clone(), 0)..=(waiter, u64::MAX));
+        let own = self
+            .by_waiter
+            .range((waiter.clone(), 0)..=(waiter, u64::MAX));
         own.map(|(_, number)| *number)
     }
 

@@ -207,7 +207,10 @@ fn the_pause_of_a_query_doubles_and_its_client_stays_while_it_has_others() {
         grid.exchange(client, "call|q|A|ann|get|{}|d|1|1");
         grid.say(supervisor, &format!("again\t{task}\tlater\n"));
         assert_eq!(grid.news_within(client, pause - 30), [""; 0]);
-        assert_eq!(grid.news_within(client, 60), ["q|pending|later"]);
+        assert_eq!(
+            grid.news_within(client, 60),
+            ["q|pending|the query is retried: later"]
+        );
     }
 }
 
