@@ -6,6 +6,9 @@
 //! leader proposes an [`Entry::Format`](crate::message::Entry::Format), and the new rules apply to
 //! the entries after that one.
 //!
+//! A server's other output changes only with the format too, so that the recording of an earlier
+//! release replays to the same bytes.
+//!
 //! A *group* is the replicas that share one log.
 
 use crate::codec::Read;

@@ -46,6 +46,7 @@ use crate::codec::Write;
 use crate::consensus_codec::{read_record, write_record};
 use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
+use crate::format::Format;
 use crate::journal::ToStore;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
@@ -821,9 +822,10 @@ impl Replica {
     }
 
     /// Returns the state's size in bytes for operators, as its quota counts it if there is one.
-    pub(crate) fn reported_size(&self, scope: Scope<'_>) -> u64 {
+    pub(crate) fn reported_size(&self, scope: Scope<'_>, format: Format) -> u64 {
         self.state
             .usage(scope)
+            .filter(|_| format >= Format::V4)
             .map_or(self.size, |usage| usage.used as u64)
     }
 }

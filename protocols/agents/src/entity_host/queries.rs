@@ -100,7 +100,11 @@ impl Queries {
             number: batch,
             entity_type: Arc::clone(&server.directory().agents[request.agent].name),
             // Supervisors let the clients take turns, which they tell by the part before the dash.
-            id: format!("q{}.{}-{batch}", server.id(), waiter.client.slot()),
+            id: if server.format() >= Format::V4 {
+                format!("q{}.{}-{batch}", server.id(), waiter.client.slot())
+            } else {
+                format!("q{}-{batch}", server.id())
+            },
             size: request.command.len(),
             call: Unlogged {
                 waiter: waiter.clone(),

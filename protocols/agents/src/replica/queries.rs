@@ -180,7 +180,7 @@ impl Replica {
     /// Entities' queries see the leader's clock, of which a crash loses what is not in the log. So
     /// that what has expired stays so, the log follows the clock while queries come.
     pub(super) fn log_time_for_queries(&mut self, env: ReplicaEnv<'_>) {
-        if self.leads() && env.scope.agent.kind.is_entity() {
+        if env.format >= Format::V4 && self.leads() && env.scope.agent.kind.is_entity() {
             self.proposals.refresh_time(env.now);
         }
     }
@@ -364,7 +364,12 @@ impl Replica {
                 deployed,
             } => self.state.find(env.scope, &request, &after, deployed),
             Query::Entity { bucket, command } if self.state.holds(env.scope, bucket) => {
-                let sighting = self.state.sight(bucket, &command, self.queries.leader_time);
+                let leader_time = if env.format >= Format::V4 {
+                    self.queries.leader_time
+                } else {
+                    0
+                };
+                let sighting = self.state.sight(bucket, &command, leader_time);
                 sighting.map_or(QueryResult::Declined, QueryResult::Entity)
             }
             Query::Entity { .. } => QueryResult::Declined,

@@ -159,7 +159,10 @@ impl Clients<'_> {
             return;
         }
         watch.after = revision;
-        if subscription.is_some() && !cx.is_backpressured(client) {
+        if subscription.is_some()
+            && self.groups.format >= Format::V4
+            && !cx.is_backpressured(client)
+        {
             let page = Reply::text(format!("changes {revision} 0"));
             let replies = self.gateway.complete_read(client, page);
             self.reply(cx, replies);
