@@ -137,7 +137,7 @@ pub(crate) fn attempt(
     let is_job = matches!(task.origin, Origin::Job(_));
     // A callback may pass on a code that no call can end with.
     let is_allowed = Code::OF_HANDLERS.contains(&code)
-        || is_job && matches!(code, Code::Cancelled | Code::Timeout);
+        || is_job && (code == Code::Cancelled || is_test && code == Code::Timeout);
     let code = if is_allowed { code } else { Code::Failed };
     // Jobs have attempts because those fail, so only a panic is a test's finding.
     let is_expected = is_test && is_job && backtrace.is_none();

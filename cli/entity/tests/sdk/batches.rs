@@ -176,7 +176,7 @@ fn a_batch_ends_after_its_time_or_the_first_call_of_a_type_with_io() {
 fn a_mock_violates_no_io() {
     let mut worker = start_counters("test");
     worker.ask("task|1|Noisy|ann|a|0|0|client|roll");
-    assert_eq!(worker.ask("check|-|-|{}"), r#"holds|{"mocks":"used"}"#);
+    assert_eq!(worker.ask("check|-|-|{}"), r#"holds|{"mocks":"ok"}"#);
     worker.ask("task|2|Pure|ann|a|0|0|client|roll");
     let verdict = worker.ask("check|-|-|{}");
     assert_contains(

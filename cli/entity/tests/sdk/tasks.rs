@@ -35,7 +35,8 @@ fn a_cancellation_wakes_its_attempt_and_no_other() {
 #[test]
 fn in_a_simulation_an_attempt_does_not_sleep_and_may_fail_but_not_panic() {
     let mut worker = start_puppet("test");
-    assert_contains(worker.ask(&attempt(1, "sleep 3600000; fail")), "|failed|");
+    assert_contains(worker.ask(&attempt(1, "sleep 3600000; fail")), "|timeout|");
+    assert_contains(worker.ask(&attempt(3, "sleep 59000; fail")), "|failed|");
     assert_eq!(worker.ask("check|Puppet|ann|{}"), "holds");
     assert_contains(worker.ask(&attempt(2, "panic")), "|failed|");
     let verdict = worker.ask("check|Puppet|ann|{}");
