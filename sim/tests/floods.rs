@@ -1,6 +1,6 @@
 //! A run in which servers flood ends with a violation, and one that is only heavy does not.
 
-use crate::toy::{ECHO, InjectedBug, Toys};
+use crate::toy::{ECHO, Toys};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::run;
 use chatroom_sim::failure::Failure;
@@ -26,7 +26,7 @@ fn plan_with_limit(limit: &str) -> Plan {
 
 fn answering(factor: u64) -> Toys {
     Toys {
-        bug: InjectedBug::Answers(factor),
+        answers: factor,
         size: 1,
         ..Toys::default()
     }

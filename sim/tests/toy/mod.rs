@@ -48,8 +48,6 @@ pub(crate) enum InjectedBug {
     NoTimeout,
     /// It crashes after a second.
     Crashes,
-    /// Every host answers each byte of a peer with this many.
-    Answers(u64),
 }
 
 /// An event of a toy: a stream was wrong, or accepting failed.
@@ -88,6 +86,7 @@ pub(crate) struct Toy {
     bug: InjectedBug,
     every: Duration,
     size: u64,
+    answers: u64,
     /// The connections, by slot.
     pub(crate) connections: Vec<Option<Connection>>,
     generations: Vec<u32>,
@@ -228,6 +227,7 @@ impl Machine for Toy {
     fn handle_bytes(&mut self, _: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
         let bug = self.bug;
         let connection = self.connection(conn)?;
+        let answers = self.answers;
         if bug == InjectedBug::RejectsBytes {
             return Err(ApiMisuse::WrongState);
         }
@@ -251,9 +251,9 @@ impl Machine for Toy {
                 "ten bytes are too many"
             );
         }
-        if let InjectedBug::Answers(factor) = bug {
+        if answers > 0 {
             let from = connection.written;
-            let answer: Vec<u8> = (from..from + factor * bytes.len() as u64)
+            let answer: Vec<u8> = (from..from + answers * bytes.len() as u64)
                 .map(byte)
                 .collect();
             self.send(conn, &answer);
@@ -371,6 +371,8 @@ pub(crate) struct Toys {
     pub(crate) every: Duration,
     /// The number of bytes in each write.
     pub(crate) size: u64,
+    /// With how many bytes a host answers each byte of a peer.
+    pub(crate) answers: u64,
 }
 
 impl Default for Toys {
@@ -379,6 +381,7 @@ impl Default for Toys {
             bug: InjectedBug::None,
             every: Duration::from_millis(100),
             size: 20,
+            answers: 0,
         }
     }
 }
@@ -387,13 +390,13 @@ impl World for Toys {
     type Machine = Toy;
 
     fn spawn(&self, args: &Spawn) -> Toy {
-        let has_bug =
-            args.host == Host(args.hosts - 1) || matches!(self.bug, InjectedBug::Answers(_));
+        let has_bug = args.host == Host(args.hosts - 1);
         Toy {
             args: *args,
             bug: if has_bug { self.bug } else { InjectedBug::None },
             every: self.every,
             size: self.size,
+            answers: self.answers,
             connections: Vec::new(),
             generations: Vec::new(),
             redial: Vec::new(),
