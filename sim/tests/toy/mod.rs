@@ -226,8 +226,8 @@ impl Machine for Toy {
 
     fn handle_bytes(&mut self, _: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
         let bug = self.bug;
-        let connection = self.connection(conn)?;
         let answers = self.answers;
+        let connection = self.connection(conn)?;
         if bug == InjectedBug::RejectsBytes {
             return Err(ApiMisuse::WrongState);
         }
