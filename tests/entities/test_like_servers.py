@@ -154,6 +154,12 @@ class Threads(unittest.TestCase):
                 self.assertIn("own database", real[1])
                 self.assertNotIn("database", real[1])
 
+    def test_an_executor_may_run_its_own_loop_in_a_test_with_mocks(self):
+        mock = "    import chatroom.testing\n    def save(): ...\n    chatroom.testing.mock('app.save')(lambda: 1)\n"
+        worker = Worker(self, {"app.py": THREADS.replace("DATABASE.execute", "SHARED.execute") + mock})
+        self.assertIn("run", json.loads(worker.run("executor")[4]))
+        self.assertIn("running loop", json.loads(worker.run("coroutine")[4]))
+
     def test_mocks_and_invariants_may_share_what_is_bound_to_a_thread(self):
         connection = """
             DB = sqlite3.connect(":memory:")

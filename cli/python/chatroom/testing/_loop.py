@@ -48,6 +48,9 @@ class _Loop(asyncio.SelectorEventLoop):
         began = CLOCK.elapsed
         # As on servers, it has no context variables. But what a mock hands off must still count as that mock.
         variables = contextvars.copy_context() if IS_REMOTE.get() else contextvars.Context()
+        # In a test with mocks the function stays on this thread, where it must be able to run a loop of its own.
+        running = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)
         try:
             with DEADLINE.aside() as slept:
                 try:
@@ -59,6 +62,8 @@ class _Loop(asyncio.SelectorEventLoop):
         except Killed:
             CLOCK.elapsed = began
             return future
+        finally:
+            asyncio._set_running_loop(running)
         if duration:
             CLOCK.elapsed = began
             self.call_later(duration, lambda: None if future.cancelled() else settle(outcome))
