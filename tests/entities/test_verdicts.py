@@ -209,6 +209,11 @@ class Python(Rehearsals):
         self.rehearse(remembers, *OLD, "--deny-warnings", old=remembers, status=0)
         said = self.rehearse({**remembers, '"dunning":': '"reminder":'}, *OLD, old=remembers, status=0)
         self.assertRegex(said, "warning: the task mail .*KeyError")
+        waits = {**remembers, "raise OSError('no charge')": "time.sleep(6000)"}
+        self.rehearse(waits, *OLD, "--deny-warnings", old=waits, status=0)
+        said = self.rehearse({**waits, "not ledger.has_charge()": "ledger.has_charge() != 'yes'"},
+                             *OLD, old=waits, status=0)
+        self.assertRegex(said, "warning: the task mail .*no result within")
 
     def test_a_task_that_a_rollback_breaks_gets_a_warning(self):
         welcomes = {**UNKNOWN_TEMPLATE, '"receipt":': '"welcome":'}

@@ -331,9 +331,10 @@ impl ApplicationTest {
         let is_new = match failed.cause.kind {
             Kind::Exception => !is_as_before,
             // With new mocks, a task may wait in vain in both versions.
-            Kind::Timeout => !control
-                .iter()
-                .any(|attempt| fails_alike(attempt) || is_same_call(attempt)),
+            Kind::Timeout => {
+                !control.iter().any(fails_alike)
+                    && (has_passed_before || !control.iter().any(is_same_call))
+            }
             Kind::Mock => false,
         };
         if is_worse || is_new {
