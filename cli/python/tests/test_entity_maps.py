@@ -261,6 +261,12 @@ class Versions(unittest.TestCase):
             with self.assertRaisesRegex(Exception, rf"Ledger.lines\['bad'\].*{reason}"):
                 entity.find("bad")
 
+    def test_an_upgrade_that_returns_nothing_empties_no_item(self):
+        entity = self.deploy(ledger(Any, version=2, upgrade=lambda *_: None), {"empty": "null", "fee": "5"})
+        self.assertIsNone(entity.find("empty"))
+        with self.assertRaisesRegex(Exception, "returned None"):
+            entity.find("fee")
+
     def test_no_value_is_mistaken_for_a_version(self):
         entity = self.deploy(ledger(Any), {"old": '{"$version":7}'})
         entity.put("new", ["$item_version", 7, 0])

@@ -75,9 +75,13 @@ class Versioned(Codec):
             raise wire.expected(f"a version up to {self._version}", version)
         if version < self._version and self._upgrade is not None:
             try:
-                data = INFERRED_WHOLE.encode(self._upgrade(data, version), None)
+                upgraded = INFERRED_WHOLE.encode(self._upgrade(data, version), None)
             except Exception as error:
                 raise Mismatch(f"the `upgrade` from version {version} failed: {wire.describe(error)}") from error
+            # Where the values are optional, a forgotten `return` would otherwise empty every item.
+            if upgraded is None and data is not None:
+                raise Mismatch(f"the `upgrade` from version {version} returned None: expected the item's data")
+            data = upgraded
         return self._values.decode(data, unknown)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
