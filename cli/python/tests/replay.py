@@ -36,7 +36,7 @@ def run_all(self: queues.Queue, job: queues.Job) -> None:
 
 # Each breaks one rule of the harness.
 BUGS: dict[str, Any] = {
-    "the history has one more byte": mock.patch.object(events, "_HISTORY", (1 << 20) + 1),
+    "the history has one more byte": mock.patch.object(events, "DEFAULT_HISTORY", (1 << 20) + 1),
     "the events of a deleted entity stay": mock.patch.object(servers, "_LINGER", 10**12),
     "timers and deferred calls have no limit": mock.patch.object(entity.Entity, "excess", lambda *_: ""),
     "a mailbox takes one more call": mock.patch.object(protocol, "MAX_MAILBOX", protocol.MAX_MAILBOX + 1),
