@@ -9,9 +9,10 @@ whose first comment begins with a file name, and what earlier commands wrote. --
 documentation instead, --long includes explorations, which take minutes. The drawings in docs/images
 are checked and updated too. --static runs no command, and makes only the checks of links.py.
 
-Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside the checkout. A block whose
-first line is a comment with a file name is that file. Blocks marked `sh` are not run. After `chatroom run ... &`,
-the shell waits for the line `ready:` in order to compare it, and the log on standard error is not compared.
+If a page has the line `<!-- transcripts: shell -->`, one shell runs all of its commands, in an empty folder beside
+the checkout. A block whose first line is a comment with a file name is that file. Blocks marked `sh` are not run.
+After `chatroom run ... &`, the shell waits for the line `ready:` in order to compare it, and the log on standard
+error is not compared.
 
 The program is target/release/chatroom, or $CHATROOM_TEST_BINARY. The examples are those that
 `tests/run.py --servers` has built.
@@ -34,6 +35,7 @@ PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DO
 DRAWINGS = {
     "docs/images/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
+IN_SHELL = "<!-- transcripts: shell -->"
 SESSIONS = [
     "README.md", "docs/services/COMPOSING.md",
     "docs/operating/BACKUP.md", "docs/operating/CHANGING.md", "docs/operating/SERVERS.md",
@@ -140,7 +142,7 @@ def main():
     parser.add_argument("--static", action="store_true")
     parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in README.md")
     options = parser.parse_args()
-    faults = list(links.faults())
+    faults = [] if options.pages else list(links.faults())
     if options.static:
         sys.exit("\n".join(faults) or None)
     outdated = False
@@ -150,7 +152,7 @@ def main():
         for text, plan in PLAN.findall(old):
             with open(plan, "w", encoding="utf-8") as file:
                 file.write(text)
-        outputs = run_session(old) if name in SESSIONS else []
+        outputs = run_session(old) if IN_SHELL in old.splitlines() or name in SESSIONS else []
         new = BLOCK.sub(lambda block: "```\n" + update(block[1], options, outputs) + "```", old)
         if new == old:
             continue
