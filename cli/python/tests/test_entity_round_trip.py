@@ -15,9 +15,10 @@ from collections.abc import Callable
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Any, NamedTuple, Optional, Union
+from urllib.parse import unquote
 
 import chatroom
-from chatroom._entities.codec import codec_for, models
+from chatroom._entities.codec import changes, codec_for
 from chatroom._entities.definition import type_of
 from chatroom._entities.maps import Versioned
 
@@ -247,7 +248,7 @@ class RoundTrip(unittest.TestCase):
             holder(dict[Union[int, str], int])(part={1: 2}),
             holder(int, extra="allow")(part=1, at=DATE),
         ]:
-            models._warn_of_type.cache_clear()
+            changes.warn_once.cache_clear()
             with self.subTest(value), self.assertLogs("chatroom") as logs:
                 outer = pydantic.create_model("Outer", all=(list[type(value)], ...), title=(Escaped, ...))
                 self.start(outer)
@@ -255,6 +256,28 @@ class RoundTrip(unittest.TestCase):
                 self.assert_comes_back(outer(all=[value.model_dump(mode="json")], title="&"))
                 self.assertEqual(len(logs.output), 1)
                 self.assertRegex(logs.output[0], "Holder.part|extra field of Holder")
+
+    def test_a_converter_that_passes_for_a_normalizer_is_named(self) -> None:
+        @dataclasses.dataclass
+        class Link:
+            path: str
+
+            def __post_init__(self) -> None:
+                self.path = unquote(self.path)
+
+        class Page(BaseModel):
+            path: str
+
+            @pydantic.model_validator(mode="after")
+            def decode(self) -> Any:
+                self.path = unquote(self.path)
+                return self
+
+        for kind in (Link, Page):
+            with self.subTest(kind), self.assertLogs("chatroom") as logs:
+                self.start(kind)
+                self.keeper.put(kind(path="%2541"))
+                self.assertIn(f"{kind.__name__}.path is read back as another value", logs.output[0])
 
     def test_a_strict_field_refuses_an_assignment_of_another_type(self) -> None:
         checked = Annotated[pydantic.StrictInt, AfterValidator(lambda n: abs(n))]

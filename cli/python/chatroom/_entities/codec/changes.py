@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import numbers
 from collections.abc import Iterator
@@ -48,6 +49,26 @@ def is_tidied(written: Any, read: Any) -> bool:
     if _are_numbers(written, read):
         return bool(1 < read < written or written < 0 == read or (read and abs(written - read) * 100 < 1))
     return False
+
+
+def warn_unless_tidied(written: Any, read: Any, name: str) -> None:
+    """Warns of a field that validation changes once more, and then no longer.
+
+    That may catch up with an assignment, as programs expect, or convert twice, as `unquote` does with "%2541".
+    """
+    if not is_tidied(getattr(written, name), getattr(read, name)):
+        warn_once(
+            f"{type(written).__name__}.{name} is read back as another value, since its class validates it again: "
+            "convert input in a handler or a field's validator, and derive values in a property"
+        )
+
+
+@functools.lru_cache(maxsize=1024)
+def warn_once(warning: str) -> None:
+    # Most workers never need this module, and should start quickly.
+    import logging
+
+    logging.getLogger("chatroom").warning("warning: %s", warning)
 
 
 def magnified(written: Any, read: Any) -> Any:

@@ -19,7 +19,7 @@ from ..wire import Mismatch, expected, spell
 from . import marks, trust
 from .adapters import adapter_for, checking, dump, pydantic, schema_of
 from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown
-from .changes import is_retyped, is_tidied, magnified
+from .changes import is_retyped, is_tidied, magnified, warn_once, warn_unless_tidied
 from .model_reader import ModelReader, StoredFields
 from .parts import Difference, changed_fields, difference, dropped_fields, layout_of, parts_of, rewrite
 
@@ -269,7 +269,11 @@ class Model(Codec):
             with contextlib.suppress(Mismatch):
                 again = {self._layout.keys[name]: self._write_field(read, name, None) for name in changed}
                 unstable = changed_fields(read, self._read_fields({**fields, **again}), changed)
-                return [name for name in changed if name in unstable or name not in outdated]
+                settled = [name for name in outdated if name not in unstable]
+                if not isinstance(given, StoredFields):
+                    for name in settled:
+                        warn_unless_tidied(meant, read, name)
+                return [name for name in changed if name not in settled]
         return changed
 
     def _divides(self, meant: Any, read: Any, fields: dict[str, Any], name: str) -> bool:
@@ -292,15 +296,9 @@ def _field_adapter(model: Any, name: str) -> Any:
     return adapter_for(model.model_fields[name].annotation)
 
 
-@functools.lru_cache(maxsize=1024)
 def _warn_of_type(place: str) -> None:
-    """Warns once for each place. Its readers may well expect JSON data."""
-    # Most workers never need this module, and should start quickly.
-    import logging
-
-    logging.getLogger("chatroom").warning(
-        "warning: %s holds a value that is read as another type, such as a date as text: annotate its exact type", place
-    )
+    """Only warns, since the readers may well expect JSON data."""
+    warn_once(f"{place} holds a value that is read as another type, such as a date as text: annotate its exact type")
 
 
 def _is_misread(written: Any, read: Any) -> bool:

@@ -14,7 +14,7 @@ from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
 from . import marks, trust
 from .base import Codec, Extra, Schema, Schemas, Unknown
-from .changes import magnified
+from .changes import magnified, warn_unless_tidied
 from .containers import each, tuple_schema
 from .parts import changed_fields, difference
 from .scalars import SCALARS
@@ -183,6 +183,9 @@ class Dataclass(Record):
             divided = [name for name in changed if self._divides(value, reread, name)]
             if converted := self._converted(reread, changed) + divided:
                 data = marks.with_verbatim(data, converted)
+            for name in changed:
+                if name not in converted:
+                    warn_unless_tidied(value, reread, name)
             # What the constructor or a cached property derives from the fields is not lost.
             for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):
                 if not isinstance(getattr(self.kind, name, None), functools.cached_property):
