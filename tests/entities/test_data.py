@@ -41,6 +41,17 @@ class Box:
     def jam(self, ctx) -> None:
         raise chatroom.Retry("jammed")
 """
+VERSIONED = """
+import chatroom
+
+@chatroom.entity(index=["{field}"], {options})
+class Box:
+    size: int = 0
+    {field}: int = 5
+
+    def fill(self, ctx) -> None:
+        self.size += 1
+"""
 TYPED = """
 import chatroom, datetime, typing
 
@@ -139,6 +150,18 @@ class Data(unittest.TestCase):
         self.assertEqual(len(self.app.chatroom("entity", "keys", "--stuck").stdout.splitlines()), 11)
         self.app.write(INVERTED.replace("% 3", "% 3 or 6"))
         until(lambda: len(list(self.client.find("Box", share=1))) == 10, "the mended code has upgraded the rest")
+
+    def test_find_answers_when_a_version_loses_its_upgrade_or_never_had_one(self):
+        for options, field in [("version=2, upgrade=lambda old, _: old", "a"), ("version=2", "b"), ("version=3", "c")]:
+            code = VERSIONED.format(options=options, field=field)
+            if field == "a":
+                self.start(code)
+                self.box("old").fill()
+            else:
+                self.app.stop()
+                self.app.write(code)
+                self.app.start()
+            self.assertEqual(list(self.client.find("Box", **{field: 5})), ["old"])
 
     def test_the_shell_reads_a_value_by_its_field(self):
         self.start(TYPED)

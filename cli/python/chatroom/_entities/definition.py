@@ -222,8 +222,6 @@ class EntityType:
         if type(io) is not bool:
             raise TypeError(f"{self.name}: io={io!r}: expected True or False")
         self._index, self.io = index, io
-        # The version to which older states are converted, if any are.
-        self.upgrades_to = None if upgrade is None else version
         self._members = _members(cls)
         module = sys.modules.get(cls.__module__)
         file = getattr(module, "__file__", None)

@@ -31,7 +31,8 @@ def _type(kind: EntityType, schemas: Schemas) -> dict[str, Any]:
         for name, codec in kind.indexes.items()
     ]
     return {
-        "upgrades_to": kind.upgrades_to,
+        # Also without an `upgrade`, or servers would take this code for a rollback to version 1.
+        "upgrades_to": kind.version if kind.version > 1 else None,
         "io": kind.io,
         "maps": list(kind.maps),
         "indexes": indexes,

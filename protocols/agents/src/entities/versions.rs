@@ -79,6 +79,13 @@ impl Entities {
         Ok(())
     }
 
+    /// Returns whether `index` is that of the version, and lists a state above `version`. After a
+    /// rollback no code declares it, but searches still need it to notice such states.
+    pub(crate) fn shows_newer_states(&self, index: &Definition, version: u64) -> bool {
+        index.field == VERSION_FIELD
+            && self.rank_of(index, version.saturating_add(1)) < self.rank_of(index, u64::MAX)
+    }
+
     /// Returns the rank at which the entries of a version begin.
     fn rank_of(&self, versions: &Definition, version: u64) -> usize {
         let key = sort_key(versions.collation, &version.to_string()).expect("it is a number");

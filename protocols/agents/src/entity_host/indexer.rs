@@ -91,6 +91,7 @@ impl Indexer {
         let agent = server.directory().agent_of(group);
         let id = server.directory().group(group).id;
         let declared = declarations.indexes(&agent.name).unwrap_or_default();
+        let version = declarations.version(&agent.name);
         let description = |field: &str| {
             declarations
                 .description(&agent.name, field)
@@ -120,7 +121,10 @@ impl Indexer {
                     continue;
                 }
                 let sweeps = before.get(field).copied().unwrap_or(0);
-                if sweeps >= GRACE {
+                let is_needed = !declared.is_empty()
+                    && kept.description.is_some()
+                    && entities.is_some_and(|entities| entities.shows_newer_states(&kept, version));
+                if sweeps >= GRACE && !is_needed {
                     commands.push((address, Command::Unindex { field }.to_string()));
                 }
                 undeclared.insert(kept.field, sweeps);

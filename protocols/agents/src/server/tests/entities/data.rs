@@ -121,6 +121,24 @@ fn find_waits_for_upgrades_at_each_server_that_can_know_of_them() {
 }
 
 #[test]
+fn after_a_rollback_find_never_judges_newer_states_by_a_field_that_they_lack() {
+    let mut grid = Grid::with_entities();
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
+    grid.exchange(supervisor, "describe|w|m|2|kind|$version|2|kind");
+    grid.exchange(supervisor, "declare|w|A||1|m|plain|0|$version|plain|1");
+    grid.commit(client, supervisor, "ann", r#"state|{"$version":2,"m":1}"#);
+    grid.exchange(supervisor, "describe|w|n|1|kind");
+    grid.exchange(supervisor, "declare|w|A||1|n|plain|0");
+    for _ in 0..160 {
+        grid.say(supervisor, "ping\tw\n");
+        grid.run(4_000);
+    }
+    let reply = grid.exchange(client, "find|f|A||asc|9||n|eq|0").concat();
+    assert!(reply.starts_with("f|unavailable|"), "{reply}");
+}
+
+#[test]
 fn an_accepted_field_can_become_invalid_unless_the_shards_describe_it() {
     let mut grid = Grid::with_entities();
     let client = grid.greet(2);
