@@ -58,12 +58,25 @@ The output is kept in test_output/, as NAME.output and NAME.stderr (in run-K/
 there for the K-th run of --repeat). The exit status is 0 only if every case is
 correct.
 
+Line endings and byte order marks make no difference. A case that passes only
+some runs of --repeat is flaky, and gets no points. In --points, the first
+pattern that matches a case counts; a case without one is worth 1 point, and a
+pattern without a case is an error. DIR/beyond-handout lists, in lines
+`PATTERN REASON`, the cases that ask more than the lab does. Submissions skip
+them, or get no points for them if --case names them.
+
+A submission's case ends early if the master has tried for 3 s to connect to a
+server or, in the labs chat, chain and ovid, has waited 10 s for a reply. A script
+or an expected output has at most 256 MiB, and an archive at most 2 GiB and
+200,000 files. A larger or damaged archive gets 0 points, as does a ./build that
+fails.
+
 --seeds runs generated scripts instead, which are judged by the lab's properties.
 A failing one is shrunk, and kept as seed-K.input. Such a script begins with
 `# check: LAB`, and is a case that needs no NAME.output.
 
 --submission grades other servers, in any language. Each case then runs in
-separate Linux namespaces, as docs/labs/MARKING.md in Chatroom's source describes.
+separate Linux namespaces, as docs/labs/marking.md in Chatroom's source describes.
 
 Examples:
   python3 grading.py                         every case of the chat lab

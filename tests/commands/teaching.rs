@@ -18,8 +18,8 @@ fn said(output: &Output) -> String {
 #[test]
 fn the_manual_shows_the_real_output() {
     let manual = [
-        include_str!("../../docs/internals/TESTING.md"),
-        include_str!("../../docs/labs/TEACHING.md"),
+        include_str!("../../docs/internals/testing.md"),
+        include_str!("../../docs/labs/teaching.md"),
     ]
     .concat();
     for arguments in [

@@ -38,7 +38,7 @@ class Pages(unittest.TestCase):
             self.assertEqual(said.decode("utf-8"), output, script)
 
     def test_every_plan_and_script_has_its_exercise(self):
-        exercises = read("labs/TEACHING.md")
+        exercises = read("labs/teaching.md")
         for name in os.listdir(os.path.join(ROOT, "docs", "exercises")):
             self.assertIn("(../exercises/%s)" % name, exercises)
 

@@ -65,7 +65,7 @@ class Installation(unittest.TestCase):
     def check_lab(self):
         script, printed = (ROOT / "tests/message.input").read_bytes(), (ROOT / "tests/message.output").read_text()
         self.assertEqual(self.run_alone("chatroom", "master", script=script), printed)
-        page = (ROOT / "docs/labs/TEACHING.md").read_text()
+        page = (ROOT / "docs/labs/teaching.md").read_text()
         command, shown = re.search(r"\n\$ (.* chatroom master)\n(.*\n)", page).groups()
         self.assertEqual(self.run_alone("bash", "-c", command), shown)
         self.assertEqual(list(self.work.iterdir()), [])

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws the plot of docs/PERFORMANCE.md: the processor time of one delivery, from report.sh's results.
+"""Draws the plot of docs/reference/performance.md: the processor time of one delivery, from report.sh's results.
 
 Needs matplotlib.
 """

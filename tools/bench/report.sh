@@ -1,5 +1,5 @@
 #!/bin/sh
-# Measures everything in one session and prints the figures of docs/PERFORMANCE.md, which takes a bit over an
+# Measures everything in one session and prints the figures of docs/reference/performance.md, which takes a bit over an
 # hour. Further options go to chatroom-bench (--quick, --only thr,start, --runs 3). Needs an otherwise idle
 # machine.
 set -eu

@@ -188,11 +188,11 @@ fn script_saved_as_a_plan_runs_alike() {
     assert!(saved > 30, "{saved}");
 }
 
-/// The examples in `docs/internals/PLANS.md` are valid plans that break nothing, and together
+/// The examples in `docs/reference/plans.md` are valid plans that break nothing, and together
 /// contain every event. Its table contains every setting.
 #[test]
 fn grammar_examples_are_valid_and_complete() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/PLANS.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/plans.md");
     let page = fs::read_to_string(page).expect("the page is there");
     let mut words = BTreeSet::new();
     let examples: Vec<&str> = page.split("```plan\n").skip(1).collect();

@@ -285,7 +285,7 @@ pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
 }
 
 /// Requests of a few bytes whose replies are never read cost at most 256 KiB per client
-/// (GUARANTEES.md).
+/// (docs/reference/limits.md).
 pub(crate) fn masters_that_never_read_use_little_memory(kind: Kind) {
     const MASTERS: usize = 32;
     const MOST: usize = 16 << 20;
@@ -316,7 +316,7 @@ pub(crate) fn masters_that_never_read_use_little_memory(kind: Kind) {
 }
 
 /// Newcomers that never finish their first line cost no more than the longest line each
-/// (GUARANTEES.md), and keep nobody out.
+/// (docs/reference/limits.md), and keep nobody out.
 pub(crate) fn unfinished_lines_use_little_memory(kind: Kind) {
     const NEWCOMERS: usize = 512;
     const LINE: usize = 64 << 10;

@@ -1,7 +1,7 @@
 //! Soak tests on a real grid, for minutes or hours: random kills, crashes, stops, restarts and
 //! bursts, clients that do not read, and hostile clients that break every rule. The log of every
 //! incarnation (one run of a server) is checked entry by entry against the chat's guarantees
-//! (docs/GUARANTEES.md), and memory, descriptors and processor time are sampled.
+//! (docs/reference/guarantees.md), and memory, descriptors and processor time are sampled.
 //!
 //! The checks on the logs are exact, since every message identifies its broadcast. Whatever depends
 //! on the machine, such as how fast a death was noticed or whether a live server was suspected, is

@@ -33,12 +33,12 @@ fn request(text: &str) -> Result<String, Failure> {
 
 #[test]
 fn the_specification_has_a_row_for_each_effect_and_operation() {
-    let page = include_str!("../../../../docs/entities/ENTITY-PROTOCOL.md");
+    let page = include_str!("../../../../docs/reference/entity-protocol.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let words = Vec::from_iter(rows.filter_map(|row| row.split([' ', '`']).next()));
     let effects = EffectKind::ALL.iter().map(|kind| kind.name());
     for word in effects.chain(OperationKind::ALL.iter().map(|kind| kind.name())) {
-        assert!(words.contains(&word), "ENTITY-PROTOCOL.md lacks `{word}`");
+        assert!(words.contains(&word), "the specification lacks `{word}`");
     }
 }
 
