@@ -67,6 +67,7 @@ STEPS = [
     Step("servers", GATE, MAIN, f"{PROGRAM} python3 tests/run.py --servers", needs="build", packages=TEST_TOOLS),
     Step("lab", GATE, SIDE, f"{PYTHON} -m unittest discover -s tests/lab", needs="build python", packages="iproute2"),
     Step("lab-cases", GATE, SIDE, ".ci/lab-cases", needs="build"),
+    Step("site", GATE, SIDE, f"{PYTHON} -m mkdocs build --strict", needs="build python"),
     Step("released-build", GATE, BUILDS, ".ci/released build"),
     Step("clippy", GATE, BUILDS, f"{BESIDE} cargo clippy --workspace --all-targets --locked -- -D warnings"),
     Step("released", GATE, MAIN, ".ci/released", needs="build released-build", packages="iproute2 curl"),

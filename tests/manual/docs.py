@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the documentation shows what its commands print, and that its links and paths exist.
+"""Checks that the documentation shows what its commands print, and that the pages that the code names exist.
 
     python3 tests/manual/docs.py [--write] [--long] [--static] [PAGE...]
 
@@ -7,7 +7,7 @@ Runs every `chatroom sim` and `./counter sim` command in the code blocks of the 
 compares its output with the lines below it. A line `…` stands for any lines. Commands can read the plans on their page
 whose first comment begins with a file name, and what earlier commands wrote. --write updates the
 documentation instead, --long includes explorations, which take minutes. The drawings in docs/images
-are checked and updated too. --static runs no command, and makes only the checks of links.py.
+are checked and updated too. --static runs no command, and makes only the checks of static.py.
 
 If a page has the line `<!-- transcripts: shell -->`, one shell runs all of its commands, in an empty folder beside
 the checkout. A block whose first line is a comment with a file name is that file. Blocks marked `sh` are not run.
@@ -26,7 +26,7 @@ import subprocess
 import sys
 import tempfile
 
-import links
+import static
 
 ROOT = os.path.normpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
 BLOCK = re.compile(r"^```\n(\$ .*?)^```$", re.DOTALL | re.MULTILINE)
@@ -36,14 +36,6 @@ DRAWINGS = {
     "docs/images/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
 IN_SHELL = "<!-- transcripts: shell -->"
-SESSIONS = [
-    "README.md", "docs/services/COMPOSING.md",
-    "docs/operating/BACKUP.md", "docs/operating/CHANGING.md", "docs/operating/SERVERS.md",
-    "docs/entities/TUTORIAL.md", "docs/entities/ENTITIES.md", "docs/entities/ENTITIES-HTTP.md",
-    "docs/entities/ENTITIES-OPERATIONS.md", "docs/entities/ENTITIES-REPAIR.md", "docs/entities/ENTITIES-RUST.md",
-    "docs/entities/ENTITIES-TESTING.md", "docs/entities/ENTITIES-WORK.md", "docs/entities/ENTITIES-DATA.md",
-    "docs/entities/ENTITIES-REHEARSAL.md", "docs/labs/GENERATED.md",
-]
 # The name of a file in the first line of a block.
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
 UNRUN = re.compile(r"^```sh\n.*?^```$", re.DOTALL | re.MULTILINE)
@@ -92,7 +84,7 @@ def run_session(page):
     # The same versions as here, which are already compiled.
     shutil.copy(os.path.join(ROOT, "Cargo.lock"), work)
     script = ["trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT", "cd " + work]
-    for number, block in enumerate(links.BLOCK.findall(UNRUN.sub("", page))):
+    for number, block in enumerate(static.BLOCK.findall(UNRUN.sub("", page))):
         name = NAME.match(block)
         if name:
             with open(os.path.join(folder, str(number)), "w", encoding="utf-8") as file:
@@ -142,17 +134,17 @@ def main():
     parser.add_argument("--static", action="store_true")
     parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in README.md")
     options = parser.parse_args()
-    faults = [] if options.pages else list(links.faults())
+    faults = [] if options.pages else list(static.faults())
     if options.static:
         sys.exit("\n".join(faults) or None)
     outdated = False
-    for name in options.pages or links.pages():
+    for name in options.pages or static.pages():
         with open(name, encoding="utf-8") as file:
             old = file.read()
         for text, plan in PLAN.findall(old):
             with open(plan, "w", encoding="utf-8") as file:
                 file.write(text)
-        outputs = run_session(old) if IN_SHELL in old.splitlines() or name in SESSIONS else []
+        outputs = run_session(old) if IN_SHELL in old.splitlines() else []
         new = BLOCK.sub(lambda block: "```\n" + update(block[1], options, outputs) + "```", old)
         if new == old:
             continue
