@@ -75,6 +75,9 @@ impl App {
     /// Describes the arguments of `E`'s handlers in `/openapi.json`, which otherwise has only their
     /// names. It needs the feature `schemars`.
     ///
+    /// Derive `JsonSchema` for the enum of calls, whose doc comments are included. Replies have no
+    /// declared type, and so no schema.
+    ///
     /// # Panics
     /// Panics unless `E` has been added with [`App::entity`].
     #[cfg(feature = "schemars")]
@@ -107,6 +110,10 @@ impl App {
 
     /// Replaces the calls that are generated from the types. `step` adds one call or a few, and is
     /// repeated until the simulation has enough.
+    ///
+    /// Generated numbers are between -100 and 100, and keys and strings come from the same four
+    /// names. Write a workload to try extreme values, or if an argument is a string with its own
+    /// syntax or uses `serde(flatten)` or `serde(tag)`.
     pub fn workload(mut self, step: impl Fn(&mut Workload, &mut Random) + 'static) -> Self {
         self.simulation.set_workload(step);
         self
@@ -117,6 +124,8 @@ impl App {
     ///
     /// An error only ends that client, and a panic is a violation called `name`. `script` may await
     /// only the methods of [`Session`], one at a time or joined.
+    ///
+    /// It is an async closure, as in `async |client, random| { … }`, and needs no runtime.
     ///
     /// # Panics
     /// Panics if the name is empty, taken, or has a control character.

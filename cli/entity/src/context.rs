@@ -121,6 +121,9 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Returns the call's W3C `traceparent`, or `""`. Make it the parent of the handler's span.
+    ///
+    /// This crate makes no spans itself. If the parent's id equals the last 16 digits of the
+    /// trace's id, a server has begun the trace, and no such span exists.
     #[must_use]
     pub fn traceparent(&self) -> &'a str {
         self.task.lineage.trace
@@ -135,6 +138,8 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Calls an entity of type `To` exactly once, after this call has committed.
+    ///
+    /// The call fails if the application serves another Rust type under the name of `To`.
     pub fn send<To: Entity>(&mut self, key: &str, call: To::Call) -> Sent<'_, E> {
         let effect = Call::encode_checked::<To>(&call, self.guard()).and_then(|call| {
             self.check_receiver::<To>(&call)?;
@@ -251,6 +256,9 @@ impl<'a, E: Entity> Context<'a, E> {
     ///
     /// Setting a timer or changing the state afterwards fails the call in tests, which find a
     /// change by running the handler again. Under a server, the worker logs a warning.
+    ///
+    /// There, the timer is discarded, and the warning comes once for each handler that changes a
+    /// field and deletes, in either order. A field that ends at its default does not count.
     pub fn delete(&mut self) {
         self.deletions += 1;
         if self.rerun == Some(Rerun::UntilDelete(self.deletions)) {

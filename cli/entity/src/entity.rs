@@ -10,6 +10,35 @@ use serde::de::DeserializeOwned;
 /// The type must be a struct with named fields. A key that has no state yet begins with
 /// [`Default`], which also supplies the fields that a stored state lacks. Stored fields that the
 /// struct lacks are kept, so old and new code can overlap during a deploy.
+///
+/// A new field of a nested struct needs `#[serde(default)]`. Unknown fields are lost inside a list
+/// element that a handler changes.
+///
+/// # Values
+///
+/// States, arguments, replies and events are JSON. Each state, item and argument is read back
+/// before it leaves its writer. The call fails, and names the field, if a value is unreadable,
+/// turns into another struct of an untagged enum, or has a flattened key that is taken, such as a
+/// state's `$version`. So does a stored value that would change with every write. Any other
+/// difference logs a warning, since a type may normalize on purpose.
+///
+/// **The comparison sees only what `Serialize` writes.** It misses a `serde(skip)` field, a
+/// serializer that masks or rounds, and untagged variants with the same content.
+///
+/// - A map such as an `IndexMap` keeps its order. A `HashMap`, a `HashSet` and a `Value` are
+///   sorted.
+/// - An infinite float or a NaN in a state or an argument fails the call, also inside an `Option`.
+///   In a reply or an event it fails in tests; a server's worker writes `null` and logs a warning.
+///   Only `json!` hides one, by making it null itself.
+/// - `Some(None)` or `Some(())` in a state or an argument is read back as `None`. So the call fails
+///   in tests, and a server's worker or a client logs a warning.
+/// - An `f32` has its shortest digits, so `price=19.99` finds it.
+/// - An integer must fit into 64 bits. An argument `5.0` may stand for one, below 2<sup>53</sup>.
+/// - A default that varies, such as a random token, is stored by the first successful call that is
+///   no query. A default counts as varying once the worker has seen two values, so read a date or a
+///   process id in a handler instead.
+/// - A client's unknown fields are rejected, except inside a type with `serde(flatten)` or
+///   `serde(tag)`.
 pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// The name under which clients call this type and servers store its states.
     const NAME: &'static str;
@@ -29,6 +58,10 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     /// Whether handlers may leave a trace besides their effects, such as a request to a
     /// [`Service`](crate::Service), a file or a sleep. If not, servers run a key's calls in batches
     /// and ahead of the log, and may discard any run.
+    ///
+    /// This covers [`Entity::upgrade`] too. Tests check only one part of this promise: a `ctx.call`
+    /// of any `Service` violates `no-io` under `chatroom test`, and panics in a `Harness`. **Files,
+    /// sockets, programs and sleeps that a handler uses directly are not noticed.**
     const IO: bool = true;
 
     /// The version of the state's format. Raise it and implement [`Entity::upgrade`] when older
@@ -49,6 +82,10 @@ pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
     ///
     /// It may block, which delays only this key. It may also run several times for a call, of
     /// which one run takes effect, so give outside services [`Context::id`] as an idempotency key.
+    ///
+    /// Threads are reused, so a `thread_local!`, like a `static`, is shared between keys. A panic
+    /// is logged with its key and backtrace. A stack overflow, or a panic under `panic = "abort"`,
+    /// crashes the process, which `chatroom run` then restarts.
     ///
     /// # Errors
     /// After an error or a panic, the call has no effect.

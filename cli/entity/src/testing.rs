@@ -46,6 +46,20 @@ pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
 /// let rehearsal = Rehearsal::new("target/debug/shop").old("deployed/shop");
 /// rehearsal.backup("shop.backup").run(100);
 /// ```
+///
+/// Two executables run in two processes, which limits the test:
+///
+/// - **Each version has its own mocks, with their own memory.** If the new code repeats a request
+///   of the old, its mock takes that for the first one, and may answer differently. So the test
+///   can't see that a deploy has changed an idempotency key. Where both versions must get the same
+///   answer, compute it from the request alone.
+/// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: it is no
+///   violation, and the summary notes it. Keep such checks in invariants of their own.
+/// - `world.calls` leaves out the calls that the enum can't read. If one of them has succeeded at
+///   the other version, an invariant that has read that type's calls is set aside in the same way.
+///
+/// Every stored state is read, but an item of a `LazyMap` only when a handler or an invariant asks
+/// for it. So let an invariant iterate over a map whose values have changed their type.
 #[derive(Debug)]
 #[must_use = "a rehearsal does nothing until `run` is called"]
 pub struct Rehearsal(Command);

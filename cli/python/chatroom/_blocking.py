@@ -303,6 +303,31 @@ class Entities(_Client[Calls]):
     """A client of entities. Threads may share it, and a slow call delays no other.
 
     It repeats a call at other servers until `timeout` seconds have passed, and the call takes effect once.
+
+    It waits for a server that is still starting, and has up to 1,024 calls in flight. Its methods may raise:
+
+    - `Refused` or `FailedError`: the handler refused the call, or failed.
+    - `InvalidError`: the key or an argument is wrong. The message names it.
+    - `NotFoundError`: there is no such type, or no such handler for clients.
+    - `RejectedError`: the idempotency key was used for a different call of this entity.
+    - `FullError`: the mailbox is full, or the call would grow a shard that is full. The handler may have run, but
+      its effects are discarded.
+    - `ForbiddenError`: the certificate is not accepted, or its role is too low.
+    - `ExpiredError`: the event or the result is no longer retained.
+    - `UnavailableError`: no server accepted the call in time, so it had no effect.
+    - `UncertainError`: the call has no result yet, but may have taken effect or may still do so; or it took effect,
+      but its result has the wrong type. Repeating it is safe only if it had an idempotency key.
+
+    A caller, `start`, `result` and `find` need version 0.1.1 on all servers. Until then they raise
+    `UnavailableError`, or for `result` an `UncertainError`.
+
+    With this in `pyproject.toml`, mypy checks the handler names, arguments and results of calls, sends and timers,
+    and the fields and values in `find`. Other type checkers accept any call.
+
+    ```toml
+    [tool.mypy]
+    plugins = ["chatroom.mypy"]
+    ```
     """
 
     def __init__(self, servers: Servers, *, timeout: float = 30.0, tls: Tls | None = None) -> None:
@@ -343,6 +368,9 @@ class Entities(_Client[Calls]):
         A type that is given by name takes only keyword arguments. Calls of one entity with the same
         `idempotency_key` take effect once and get the same result, even from different processes.
         `caller` becomes `ctx.caller`. `traceparent` is by default that of OpenTelemetry's current span.
+
+        An idempotency key holds for the type's retention, and takes room in the quota for that long. Servers take
+        the client's word for the `caller`, and keep each caller's idempotency keys apart.
         """
         options = Options(idempotency_key, caller, traceparent)
         return Ref(entity, key, functools.partial(self._request, Requester.call, options=options))

@@ -27,6 +27,10 @@ const FIRST_DATE: u64 = 1_893_456_000_000;
 /// production. Sends are recorded instead of delivered: to answer one, call its callback. Timers,
 /// tasks, delays and timeouts wait for [`Harness::advance`], even if they are due at once. The panic
 /// of a handler or task reaches the test.
+///
+/// It enforces no quota. Handlers read only the events that servers would retain by default, while
+/// `take_events` returns all. It has one key, and so no `find`, and no mailbox: a retry is returned
+/// to the test, and takes no time.
 pub struct Harness<E: Entity> {
     server: Server,
     caller: String,

@@ -37,7 +37,10 @@ LATER = _Later()
 class Context:
     """A handler's call. The effects of its methods commit with the new state, or not at all if the handler raises.
 
-    Once the handler has ended, they raise `RuntimeError`.
+    Once the handler has ended, they raise `RuntimeError`, which is logged. A later change to the state or to a
+    map's value is lost, and is logged once no thread or asyncio task holds `self`. Both mistakes fail a test.
+
+    Each duration is a number of seconds or a `timedelta`, of at most 100 years.
     """
 
     __slots__ = (
@@ -104,6 +107,13 @@ class Context:
 
         `then` is a callback of this entity. It gets one `Result`, and `context` as further arguments. That has the
         code `timeout` if there is no other within `timeout`, or `cancelled` after a `cancel` of the send's `name`.
+
+        The timeout counts from when the call leaves, and a later result is dropped. Neither a timeout nor `cancel`
+        takes the call out of the receiver's mailbox. Without a callback, an error becomes a dead letter.
+
+        A type that is given by name takes keyword arguments and plain JSON data, which are checked if this worker
+        serves the type. Types are known by name, so if the worker serves another class of that name, that one gets
+        the call, with a warning. `chatroom test` refuses this if both have fields and none in common.
         """
         callback = self._callback(then, context)
         if timeout is not None and then is None:
@@ -147,6 +157,9 @@ class Context:
         """Starts a task after this handler and `delay`, and returns its id: `ctx.start(charge)(customer, 5)`.
 
         `name`, `then` and `context` are as for `send`. The callback comes once no attempt runs any more.
+
+        Without a callback, a task that ends in an error becomes a dead letter of this entity, unless it was
+        cancelled.
         """
         function = function_of(task)
         self._scope.host.check_serves(function)
@@ -178,7 +191,10 @@ class Context:
         then: Callable[..., object] | None = None,
         context: Mapping[str, object] | None = None,
     ) -> None:
-        """Sends a message to the agent at a route, exactly once. The callback `then` gets a `Result[str]`."""
+        """Sends a message to the agent at a route, exactly once. The callback `then` gets a `Result[str]`.
+
+        The grid file says where the route leads. Without a callback, the agent's error becomes a dead letter.
+        """
         STRING.encode(text, None)
         if "\t" in text or "\n" in text or "\r" in text:
             raise wire.expected("a message without tabs and line breaks", text, "ctx.ask")
@@ -202,8 +218,25 @@ class Context:
     def every(self, rule: str | float | timedelta, zone: str = "UTC", name: str | None = None) -> Sender[Any]:
         """Calls a handler at each date of a cron expression, or at an interval: `ctx.every("0 9 * * *").report()`.
 
-        Without a `name`, it has the handler's for `cancel` and for timers, but not for sends and tasks. Setting the
-        same schedule again changes nothing.
+        Setting the same schedule again changes nothing. A schedule without a `name` has its handler's for `cancel`
+        and for timers, but not for sends and tasks. So a different one for that handler replaces it. To have
+        several, name them; a call that sets two without names fails.
+
+        An interval is at least a second. A cron expression has the fields minute, hour, day of the month, month and
+        day of the week, and may have the second before them.
+
+        | example | due |
+        | --- | --- |
+        | `30 9 * * MON-FRI` | at 09:30 on weekdays; Sunday is `SUN`, 0 or 7 |
+        | `*/15 8-18/2 * JAN,JUL *` | each quarter of every second hour from 8 to 18, in two months |
+        | `0 0 13 * FRI` | on each 13th and on each Friday: if neither day is `*`, either is enough |
+        | `*/10 * * * * *` | every ten seconds |
+        | `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly` | at the beginning of each, with weeks from Sunday |
+
+        `zone` is an IANA name. If a rule has no `*` or `/` in its time of day, a time that summer time skips is due
+        right after the gap, and one that it repeats is due once. Any other rule is due whenever the clock shows a
+        matching time. A day that a month lacks is skipped, so for the last day of each month use `ctx.at` with a
+        computed date. A wrong rule or zone fails the call that sets it.
         """
         wire.name(zone, "ctx.every: zone")
         try:
@@ -233,7 +266,10 @@ class Context:
     def cancel(self, name: str) -> None:
         """Cancels a timer, even one that is already due, or a send or task, whose callback then gets `cancelled`.
 
-        Does nothing if there is none of that name.
+        Does nothing if there is none of that name. The callback gets `cancelled` even if the true result already
+        waits in the mailbox, and `result.error` says whether the work had begun. The callback of a task comes only
+        when no attempt runs any more. The next send or task of its name begins at once, but its result waits for
+        that callback.
         """
         self._add(protocol.Cancel(wire.name(name, "timer")))
         self._schedules.pop(name, None)
@@ -266,7 +302,8 @@ class Context:
     def delete(self) -> None:
         """Removes the state, maps and timers when the handler ends, and fails the calls that still await a reply.
 
-        Sends and tasks go on. Changing the state or setting a timer afterwards fails the call.
+        Changing the state or a map, or setting a timer, afterwards fails the call. Sends and tasks go on, and their
+        callbacks find the entity at its defaults. Only subscribers can still read its events, for another hour.
         """
         with self._scope.lock:
             self._check_allowed(protocol.Delete)
@@ -281,7 +318,11 @@ class Context:
         return self.id
 
     def reply(self, token: str, value: object = None) -> None:
-        """Replies to a deferred call. Does nothing if that call has its reply."""
+        """Replies to a deferred call. Does nothing if that call has its reply.
+
+        The value is not checked against the deferring handler's annotation here. The client or callback checks its
+        type when it arrives.
+        """
         token = wire.name(token, "token")
         self._add(protocol.Reply(token, protocol.OK, marks.dumps(INFERRED.encode(value, None), "reply")))
 

@@ -51,16 +51,50 @@ def entity(
 ) -> Any:
     """Makes a class an entity type, with one durable instance for each key.
 
-    The annotated attributes are the state, and each needs a default. Each method whose name does not
-    begin with `_` is a handler, and takes a `Context` after `self`.
+    The annotated attributes are the state, and each needs a default. Each method whose name does not begin with `_`
+    is a handler, and takes a `Context` after `self`. docs/entities/types.md lists the types that they may use.
 
-    Code with a lower `version` never runs on a state that this code has stored. `upgrade(state, version)`
-    gets the JSON object and the version of an older state, and returns the object for this version.
+    - `version`: code with a lower version never runs on a state that this code has stored.
+    - `upgrade(state, version)` gets the JSON object and the version of an older state, and returns the object for
+      this version.
+    - `index` names the fields by which clients can `find` keys.
+    - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
+      ahead of the log, and may discard any run.
 
-    `index` names the fields by which clients can `find` keys.
+    **Fields.** A handler gets exactly the annotated type, so in a `dict` field a `defaultdict` or `Counter` becomes
+    a plain `dict`, even as a default. Assigning to an undeclared attribute of the entity, or of a dataclass in it,
+    fails the call.
 
-    `io=False` declares that the handlers leave no trace but their effects: they use no file, socket or program, and
-    don't sleep. Servers then run a key's calls in batches and ahead of the log, and may discard any run.
+    **Defaults.** A call that leaves a new entity at its defaults stores no state, unless a default may be
+    generated, as by `field(default_factory=secrets.token_hex)`, even in a nested dataclass. Then the first
+    successful call that is no query stores it. Use a factory for such values: Python evaluates
+    `= secrets.token_hex()` once in each worker, for all keys.
+
+    **Other class attributes**, also those of a dataclass in the state or a map, are shared by all keys, and are not
+    stored. That suits a client object or a cache, but no state. An unannotated `list`, `dict` or `set` is refused
+    when an entity class is defined, and `chatroom test` refuses a collection that keeps a call's argument. Other
+    changes of data in a class, such as `Wallet.count += 1`, get a warning if they are noticed. To share something
+    on purpose, annotate it as a `ClassVar` or give it an upper-case name.
+
+    **Arguments.** A call with an unknown argument is invalid, unless the handler has `**rest`, as one for a webhook
+    should: `def notify(self, ctx, id: str, data: Charge, **rest)`. It gets the further arguments there, checked
+    against the annotation of `rest` if there is one, and unknown fields within `data` are ignored. Arguments called
+    `self` or `ctx` are left out, unless a `/` follows those two parameters.
+
+    **Threads.** Each call starts with empty context variables and the default `decimal` context, whatever an
+    import, a test or another call has set. Threads serve many keys, so a `threading.local` suits a connection, but
+    no data of a call. Handlers that compute share Python's interpreter lock, so they run a few at a time, and other
+    calls queue behind them. One that keeps computing holds up that queue for 20 ms, or for up to 0.5 s if many do.
+
+    **I/O.** With `io=False`, I/O violates `no-io` under `chatroom test`, and raises `RuntimeError` in a `Harness`,
+    even if the handler catches exceptions.
+
+    - It is I/O to use a file, socket or database, even one that is already open; to start a program; to sleep; to
+      hand work to another thread or wait for one; and to call a `chatroom.testing.mock`.
+    - A handler may log, trace and print; use clocks and randomness; import a module; read time zones or the files
+      of an installed library; and use `ctx` and maps.
+    - The check misses what native code does by itself, as when `csv.writer` or `print` is given an open file. Under
+      a profiler, it also misses threads, and any use of what is already open.
     """
 
     def define(cls: type[E]) -> type[E]:
@@ -81,7 +115,13 @@ def internal(handler: F) -> F:
 
 
 def query(handler: F) -> F:
-    """Declares that a handler only reads. A client's call then writes no log, and does not wait in the mailbox."""
+    """Declares that a handler only reads. A client's call then writes no log, and does not wait in the mailbox.
+
+    It may read the state, maps and events, and any effect or change fails it. It sees every call that had its
+    result before the query began, and works in a shard that is full. After `Retry` it is repeated with the pauses
+    of a call, for as long as its client waits. A query that an entity sends is an ordinary call, and so is one that
+    the servers can't serve directly.
+    """
     setattr(handler, _QUERY, True)
     return handler
 

@@ -122,6 +122,40 @@ class Harness:
     `authorize` is the hook that the method of that name asks. `call_timeout` and `retention` are those of the servers.
 
     Threads may share it. It takes the calls of `Entities`; `client` and `aio` also answer them exactly as servers do.
+
+    It enforces the limits of one entity and one call, but no quota. Handlers and subscribers get only the events
+    that servers would retain by default.
+
+    **Tasks** run as soon as they may, and `advance` passes the pauses between attempts. Outside services may fail,
+    so a task's exception only ends its attempt. But one that points to a bug reaches the test: an `AssertionError`,
+    `AttributeError`, `ImportError`, `NameError` or `TypeError`, or a wrong result or event.
+
+    **Clients.** Give `client` or `aio` to code that takes an `Entities`, as with FastAPI's
+    `app.dependency_overrides[get_entities] = lambda: harness.aio`. Through them, internal handlers are not found,
+    and a handler's exception is the cause of a `FailedError`; that of a send or timer still reaches the test. A
+    call without a reply waits for up to the client's `timeout`, so that another thread or task can bring the reply
+    about. While a client waits for a reply or an event, the harness's clock keeps pace with real time, and timers
+    fire.
+
+    **Threads.** A `def` runs on the test's own thread, so that it can use the test's fixtures. What works only on
+    the importing thread, such as a global `sqlite3` connection, therefore passes here, and fails on servers and in
+    `chatroom test`.
+
+    **Clocks.** In handlers and tasks, the modules `time` and `datetime` show the harness's date, which moves with
+    `advance`. Without the argument `date`, real time passes for them as well. The test itself and other threads
+    keep the real clock, except for those of `asyncio.to_thread`. This covers `from time import time`, and a
+    `default_factory` of an entity or a dataclass. It misses a function that was stored elsewhere, as in a default
+    argument or a pydantic field (write `default_factory=lambda: datetime.now()`), and yields to your own mock of
+    the clock. `time.monotonic` moves with sleeps, but not with `advance`, since global objects would carry its
+    readings into the next test.
+
+    **Sleeps.** A `time.sleep` or `asyncio.sleep` fires no entity's timer. In a handler it takes real time, since it
+    may be waiting for something real; only one of 30 s or more is skipped, and beside another asyncio task only
+    after a wait of 30 s. A task skips each sleep of a second or more. Its shorter ones, and those beside an open
+    socket or a busy thread of the event loop, are skipped only once it has waited for 10 s. A handler that sleeps
+    or awaits until `call_timeout`, or an `async def` that calls `time.sleep` for over 3 s, is given up as on
+    servers: the test gets a `TimeoutError`, and the call stays in its mailbox. An attempt of a task times out at
+    its own `timeout`.
     """
 
     def __init__(

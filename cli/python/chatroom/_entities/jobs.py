@@ -49,6 +49,19 @@ def task(
     An attempt fails if it raises, or after `timeout` seconds. The pause before the next one doubles from `backoff`.
     `Refused` ends the task at once, and an attempt that raises `Retry` does not count. At most `concurrency`
     attempts of this function run at a time, on all servers together.
+
+    Further tasks wait in a queue. One that pauses between attempts does not count, and then goes to the back.
+    Arguments and results have the types of a handler's. A result that is too large or of the wrong type ends the
+    task with `failed`.
+
+    Define the function in a module that the application imports when it starts. Workers serve no others, so a
+    `Harness` refuses one that was defined or first imported while a handler ran.
+
+    **Deploys.** Tasks are known by the name of their function. Like a send, a task waits if the code lacks its
+    function or can't read its arguments, so keep both until none is pending. A deploy gives its options to pending
+    tasks too, and to those that you redrive. An attempt that runs keeps its `timeout`, and goes on under a lower
+    `concurrency`; a pause that has begun keeps its length; and a task that has already used up the new `attempts`
+    gets a last one. While hosts run different code, the options of either may apply.
     """
 
     def define(function: F) -> F:
@@ -206,7 +219,12 @@ class Task:
 
     @property
     def cancelled(self) -> bool:
-        """Whether this attempt must stop. A `def` should look often; an `async def` also gets `CancelledError`."""
+        """Whether this attempt must stop. A `def` should look often; an `async def` also gets `CancelledError`.
+
+        It must stop once it is cancelled or has timed out. A thread that an `async def` has started, as with
+        `asyncio.to_thread`, goes on after the cancellation unless it looks at `task.cancelled` too. So does a
+        subprocess, even beside the next attempt, unless a `finally` kills it.
+        """
         return self._cancellation.is_set()
 
     def emit(self, event: object) -> None:

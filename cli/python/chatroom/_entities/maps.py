@@ -107,6 +107,24 @@ class Map(MutableMapping[str, V]):
 
     Code with a lower `version` never reads an item that this code has stored. `upgrade(item, version)` gets the JSON
     data and the version of an older item whenever a call reads one, and returns the data for this version.
+
+    An item stays at its version until a call changes it. So keep `upgrade` for all earlier versions, and let its
+    result depend only on the item. Items that move in from a `dict` field have version 1. A call waits if it reads
+    an item of a higher version, or one whose `upgrade` raises.
+
+    Keys are ordered by their UTF-8. A loop may change the map: it skips the keys that are removed or added
+    meanwhile.
+
+    | operation | cost |
+    | --- | --- |
+    | `map[key] = value`, `clear()` | no read |
+    | `map[key]`, `key in map`, `del map[key]` | one read, unless the call has fetched that key before |
+    | `len(map)` | one read, and one for each key that the call has assigned without reading it |
+    | iterating, in either direction | one read for each page of 32 to 1,000 items, when the loop gets to it |
+
+    A read is a round trip to the handler's server. If it fails, or the code can't read an item, the call runs again
+    later, even if the handler catches the exception. An `async def` reads without `await`, and the event loop waits
+    meanwhile, so give a long scan to a `def` or to `asyncio.to_thread`.
     """
 
     _not_a_value = "chatroom.Map is stored item by item: expected it only as a field of an entity class, or a dict here"

@@ -17,7 +17,12 @@ class Refused(_errors.Error):
 
 
 class FailedError(_errors.Error):
-    """The handler raised an exception or exceeded a limit, or an operator skipped the call."""
+    """The handler raised an exception or exceeded a limit, or an operator skipped the call.
+
+    It has the exception's message, and the worker logs the type, key and traceback. `sys.exit()` is such an
+    exception too, also in an asyncio task that the handler awaits. An exception group, as from an
+    `asyncio.TaskGroup`, counts as the gravest exception in it: any other exception, then `Retry`, then `Refused`.
+    """
 
     code = FAILED
 
@@ -29,7 +34,10 @@ class NotFoundError(_errors.Error):
 
 
 class Retry(Exception):
-    """A handler raises this to discard its effects and run again after a pause. Later calls of its key wait."""
+    """A handler raises this to discard its effects and run again after a pause. Later calls of its key wait.
+
+    The pause doubles from 100 ms to 10 s. That holds in a task too, whatever its `backoff` is.
+    """
 
 
 def error_for(code: str, reason: str) -> _errors.Error:

@@ -46,13 +46,19 @@ def simulate(
 ) -> str:
     """Runs `chatroom test` on an application's file, with a number or a range of `seeds`, or on the failure `replay`.
 
-    `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
-    simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as "30d".
-    `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a warning is a `Violation`.
+    Returns the report if all runs pass, and turns its notes and warnings into Python warnings. Raises `Violation`
+    if a run fails, and `RuntimeError` if the test can't run. It looks for the program `chatroom` in the
+    interpreter's environment, then on the `PATH`.
 
-    The test also uses the declarations for this application in the calling file, and in the other modules that this
-    process has imported.
-    Returns the report if all runs pass. Raises `Violation` if one fails, and `RuntimeError` if the test can't run.
+    `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
+    simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as
+    "30d". `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a warning is a
+    `Violation`.
+
+    `simulate` adds the declarations of the calling file, and of the other modules that the test runner has
+    imported, such as `conftest.py`. It leaves out those for another application, and those in a file with its own
+    `simulate`. The handlers run in another process, which pytest's fixtures and patches do not reach. That process
+    imports the files again, so a declaration inside a test function is an error.
     """
     # Tells pytest to leave this function out of a traceback.
     __tracebackhide__ = True

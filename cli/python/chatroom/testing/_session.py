@@ -34,7 +34,19 @@ _OWNER: contextvars.ContextVar[int] = contextvars.ContextVar("chatroom.session")
 
 
 class Session:
-    """The client of an `async def` workload. Its calls return and raise as those of `chatroom.aio.Entities` do."""
+    """The client of an `async def` workload. Its calls return and raise as those of `chatroom.aio.Entities` do.
+
+    Several sessions run at once, beside the other workloads, and `asyncio.gather` makes calls race. A refusal or
+    other error of a call ends the session, unless it is caught. Any other exception, such as a failed `assert`, is
+    a violation with the workload's name, also in a task that the session starts and never awaits. A session that
+    nothing can wake gets a warning.
+
+    A saved failure has only each session's name and seed, so a replay runs your workload again, with the results of
+    the present code. A session is stopped after 100 calls and sleeps, with a warning, and shrinking may stop it
+    earlier. Under `--old`, a session runs the workload of the version in charge when it begins. Its exceptions
+    don't count before the deploy, or once the other version has run a handler. With `--from`, it keeps its own
+    keys.
+    """
 
     def __init__(self, types: Types, sessions: Sessions) -> None:
         self._types, self._sessions = types, sessions
@@ -52,7 +64,10 @@ class Session:
         return AsyncFound(parse_query(type_of(entity).cls, conditions), self._fetch)
 
     async def sleep(self, seconds: float | timedelta) -> None:
-        """Waits for at least this long in simulated time, while timers fire and other clients go on."""
+        """Waits for at least this long in simulated time, while timers fire and other clients go on.
+
+        It ends after the timers that are due before it. Faults may prolong it by hours or more.
+        """
         await self._sessions.result({"wait": wire.milliseconds(seconds, "sleep")})
 
     async def _call(self, call: Invocation, caller: str) -> Any:

@@ -49,6 +49,10 @@ def invariant(entity: type[Any]) -> Callable[[F], F]:
     """Declares what holds for every committed state of an entity type.
 
     The function takes an instance and, optionally, its key. It fails by raising or by returning False.
+
+    It also fails if it returns something unevaluated, such as a generator without `all(...)` around it. An `assert`
+    without a message is reported with the values of its local variables. The instance has its maps, with all their
+    items.
     """
     if not is_entity(entity):
         raise TypeError(f"@invariant of {_name(entity)}: expected an entity class, as in @invariant(Account)")
@@ -66,6 +70,12 @@ def at_rest(function: F) -> F:
     """Declares what holds across all entities at the end of a run, when no call is pending.
 
     The function takes a `World`. It fails by raising or by returning False.
+
+    Timers, delayed sends and delayed tasks that keep causing new ones are dropped eventually, so that the run can
+    come to rest. If an invariant then fails, they and all schedules get more rounds to put it right: 2,000 within
+    100 years, or 10,000 within two, or 1,200 if they are of sends or tasks. The summary says if timers were
+    dropped. Of the runs that pass, only those of every 25th seed get more rounds, 500 or 150, and none that begin
+    with a backup. So have an `at_rest` invariant say that each chain has ended, such as that every loan is repaid.
     """
     _count_parameters(function, "(world)")
     SUITE.at_rest.append(function)
@@ -96,6 +106,31 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
 
     `fails` is an exception, its class, or a tuple of those. The seed then makes some calls raise one, before or
     after the mock has run. `False` says that the mock is not meant to fail.
+
+    `fails` applies to the public methods of a mock object too, and to those of the tests' objects that it holds, as
+    in `client.charges.create()`. To replace an `async def`, write an `async def`. A mock's exceptions go to the
+    handler, which may catch them, even an `AssertionError`. So let the mock record its requests, and check them in
+    an `at_rest` invariant. The mock of a task's function takes the same `task` and arguments.
+
+    **What is replaced** depends on the target, which must exist:
+
+    - A function written in Python, also with `lru_cache`, is replaced wherever it is kept: under any alias, in a
+      table or in a default argument. Its mock can still call it.
+    - A class, an object or a built-in function is replaced under every global name in your modules, except in the
+      tests that declare the mock.
+    - A library's function under your module's name, such as `shop.sleep`, is replaced in that module only.
+    - A constant, such as a number or a string, is replaced under that name only.
+
+    Mocks take effect after the application has been imported. So if it makes an object during its import, mock that
+    object and not its class; a warning names such a global. It also names one that still holds a real class or
+    object, such as a subclass, a table or `charge = client.charge`.
+
+    **With `--old`**, the versions share the new tests' mocks, as they would share outside services. Exceptions,
+    enums and records that pass through a mock get the receiving version's classes. Old code uses a mock of its own
+    tests only if the new tests have none for that function, or if the function's parameters or annotations have
+    changed. The new mock still serves it after a parameter was added at the end, if the mock has a default for
+    that. A mock that is not shared misses some requests, so an `at_rest` invariant that reads it and fails gets
+    only a note.
     """
     if not isinstance(target, str) or "." not in target:
         raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')

@@ -39,7 +39,21 @@ class Client:
         return Sender(type_of(entity).cls, key, lambda call: self._record(call.from_client(), caller))
 
     def generate(self, *entities: type[Any], caller: str = "") -> None:
-        """Records a random call to one of these types, or to any, with arguments that fit the annotations."""
+        """Records a random call to one of these types, or to any, with arguments that fit the annotations.
+
+        A test without a workload has only such calls. Their keys are `ann`, `bob` and `cat`, and one number or
+        string in ten is an edge value:
+
+        - A `str` is one of the keys, so that it can name an entity. Its edge values are empty, blank, capitalised,
+          not ASCII, 300 characters long, or have control characters.
+        - An `int` is 1 to 10, with the edge values 0, -1, 100, `2**31`, `2**63 - 1` and `-2**63`.
+        - A `float` is 0.1, 0.5, 1, 2.5 or 10, with the edge values 0, -1, 1e-9 and 1e18.
+        - Dates, times, durations, decimals, UUIDs and bytes have a few values each, with dates in January 2030.
+          Their edge values include 1970, a leap day, a negative duration and 0.001.
+        - A `bool`, `Literal`, enum or union takes each alternative, and a collection has up to 3 items.
+        - A dataclass has fields that its `__post_init__` accepts.
+        - A parameter with `Any` or no annotation gets an `int` or a `str`.
+        """
         self._record(random_call(self._types, entities), caller)
 
     def wait(self, seconds: float | timedelta) -> None:

@@ -91,14 +91,35 @@ class World(Snapshot):
 
     @property
     def start(self) -> Snapshot:
-        """The `states`, `stored` and `events` with which the run began. They are empty unless it had a backup."""
+        """The `states`, `stored` and `events` with which the run began. They are empty unless it had a backup.
+
+        `states` reads them with the new code, so to check an `upgrade` or a renamed field, take the JSON from
+        `stored`. Let an invariant over two types compare changes, since a sample may have a loan without its
+        member:
+
+        ```python
+        @testing.at_rest
+        def members_count_their_loans(world):
+            def surplus(moment):
+                counted = sum(member.open_loans for member in moment.states(Member).values())
+                return counted - sum(loan.is_open for loan in moment.states(Loan).values())
+
+            assert surplus(world) == surplus(world.start)
+        ```
+
+        In a run from a backup, an invariant that fails without a look at `start` is no violation if it has read
+        calls, events, a mock or several types. It gets a warning, or a note with `--old`, where the seeds that
+        begin empty check it.
+        """
         self._reads.has_start = True
         return Snapshot(self._data.get("start") or {}, self._reads)
 
     def calls(self, entity: type[Any], handler: str | None = None) -> list[Call]:
         """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order.
 
-        In a deploy, this leaves out the calls that one of the versions does not understand.
+        In a deploy, this leaves out the calls that one of the versions does not understand. If one of those has
+        succeeded, an invariant that reads that type's calls and fails gets only a note. A run from a backup
+        includes the clients' calls that waited in a mailbox.
         """
         kind = type_of(entity)
         public = [name for name, signature in kind.handlers.items() if not signature.is_internal]
