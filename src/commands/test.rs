@@ -294,7 +294,7 @@ impl Test {
     fn unusable(&self, error: impl std::fmt::Display) -> Failure {
         Failure::usage(
             format!("cannot test {}: {error}", self.application.display()),
-            "docs/entities/ENTITIES-TESTING.md and ENTITIES-REHEARSAL.md in Chatroom's source describe tests",
+            "docs/entities/simulation.md and docs/entities/rehearsal.md in Chatroom's source describe tests",
         )
     }
 

@@ -125,7 +125,7 @@ impl App {
     /// An error only ends that client, and a panic is a violation called `name`. `script` may await
     /// only the methods of [`Session`], one at a time or joined.
     ///
-    /// It is an async closure, as in `async |client, random| { … }`, and needs no runtime.
+    /// `script` is an async closure, as in `async |client, random| { … }`, and needs no runtime.
     ///
     /// # Panics
     /// Panics if the name is empty, taken, or has a control character.

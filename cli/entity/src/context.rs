@@ -256,7 +256,6 @@ impl<'a, E: Entity> Context<'a, E> {
     ///
     /// Setting a timer or changing the state afterwards fails the call in tests, which find a
     /// change by running the handler again. Under a server, the worker logs a warning.
-    ///
     /// There, the timer is discarded, and the warning comes once for each handler that changes a
     /// field and deletes, in either order. A field that ends at its default does not count.
     pub fn delete(&mut self) {

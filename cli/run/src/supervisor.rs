@@ -98,7 +98,7 @@ pub fn run(
     // Until this exists, SIGHUP would end the process.
     let inbox = Inbox::new().map_err(system_failure)?;
     let _log = logging::start(options.log.unwrap_or(Verbosity::Info), options.log_format);
-    let hint = "docs/entities/ENTITIES.md in Chatroom's source shows how to write an application";
+    let hint = "docs/start/tutorial.md in Chatroom's source shows how to write an application";
     let program = Program::new(application).map_err(|error| Failure::usage(error, hint))?;
     let (site, mut folder) = if let Some(grid) = &options.attach.grid {
         (Site::attached(grid, options, credentials)?, None)

@@ -33,7 +33,7 @@ const WRITABLE: &str = "_ENTITY_TEST_WRITABLE";
 const OWN_PROGRAM: &str = "/proc/self/exe";
 const COPY: &str = "copy";
 const READ_ONLY: &str = "read-only";
-const MANUAL: &str = "see \"Real files and services\" in docs/entities/ENTITIES-REHEARSAL.md";
+const MANUAL: &str = "see \"Real files and services\" in docs/entities/rehearsal.md";
 
 /// The best that this system can do.
 pub(super) enum Confinement {
