@@ -37,6 +37,32 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 EXAMPLE
     chatroom backup --server 10000,10001,10002 monday.backup
 
+THE FILE
+    It has a checksum, and only its owner can read it. It is written as FILE.NUMBER.partial,
+    which the next backup removes if this one is killed. Without --force, a file that has data
+    or can't be read is not replaced by a backup that is empty, lacks a shard, has none of the
+    file's agents with data, or in which a durable agent has become empty.
+
+COST
+    To capture one instant, all agents hold back writes until each has finished the commits that
+    it has begun. If a server fails just then, writes wait for at most 1 s and four disk syncs,
+    and the backup starts over.
+
+    Data is streamed in parts of 512 KiB. Until a bucket has been sent, its leader keeps the old
+    version of what clients overwrite in it. An agent of your own needs more memory than that,
+    unless it implements `snapshot_part` and is cheap to clone.
+
+WITHOUT A MAJORITY
+    With --alone, each group comes from its most advanced replica. Commands after a gap in the
+    store's log are left out. The report has these lines:
+
+    - `may be missing`: the lost servers may have acknowledged writes that never arrived here.
+    - `included`: requests that a survivor accepted without learning the decision are kept,
+      since a lost server may have acknowledged them.
+    - `missing`: no replica of this agent or shard is up, so it will be empty.
+    - `not one point in time`: two agents may have stopped at different moments. The messages
+      that they exchanged in between are lost or repeated.
+
 EXIT STATUS
     0  success
     1  nothing was written
@@ -63,6 +89,30 @@ pub(crate) struct Backup {
 #[command(after_long_help = "\
 EXAMPLE
     chatroom restore --grid new.toml monday.backup
+
+REQUIREMENTS
+    Each agent must have the same name and type as before, and be sharded if and only if it was.
+    A store's --max-message needs room for its largest key and value. A damaged file, an agent
+    with data or too small a quota is refused before anything changes. Repeating a restore of
+    agents that had completed says so, with status 1.
+
+ONE AGENT
+    With --agent, this is what becomes of messages:
+
+    - Those between its own keys take effect once.
+    - Those to or from another agent that were in flight at the backup are left out. An entity's
+      callback that waited for one gets `failed`, unless its task is still pending.
+    - Those that their senders still hold are delivered.
+    - Those that it accepted after the backup are lost, and their callbacks get no result. To
+      fail these callbacks, remove the agent and add it again first. That also drops the
+      messages that are held for it.
+
+    If only some shards have become empty since you restored the same backup, only those are
+    loaded, and the others count as other agents.
+
+    A task's type that is restored, reset or removed by itself loses tasks. Each ends as
+    `failed` within an hour, or 15 s after a removal, and may have had its effect. Tasks that
+    come back run again, but no callback gets a second result.
 
 EXIT STATUS
     0  success

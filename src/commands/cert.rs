@@ -31,6 +31,26 @@ EXAMPLE
         chatroom cert node office 0
         chatroom cert client office write
 
+YOUR OWN AUTHORITY
+    Each certificate needs exactly one URI among its subject alternative names:
+
+        spiffe://DOMAIN/grid/NAME/node/ID
+        spiffe://DOMAIN/grid/NAME/client/ROLE
+
+    NAME is the grid's name, and servers accept any DOMAIN. Spell the role `write` as `speak`,
+    which all releases understand. The key usage must not permit signing certificates or
+    revocation lists.
+
+DNS NAMES
+    If your authority signs only DNS names, give each server a `tls-name` in the grid's file.
+    Its certificate must list that name and no other server's, have no SPIFFE URI, and permit
+    client authentication. A wildcard or the host in `address` is not enough, because other
+    services may hold certificates for those. Clients still need the URI, and --tls-grid.
+
+    To change a name, first install a certificate with both names. Then change every copy of the
+    file, reload the servers, whose links reconnect, and restart the clients. Only then drop the
+    old name.
+
 EXIT STATUS
     0  created
     1  a file already exists, is missing or can't be written

@@ -42,6 +42,10 @@ KEYS
 
     /help lists the commands.
 
+TEXT
+    Control characters in messages are shown as escapes. The chat asks before it sends a paste
+    of several lines. A line of input that is not UTF-8 is skipped, and the exit status is 1.
+
 EXIT STATUS
     0  the chat ended, and every text was delivered
     1  a text was not delivered, or the terminal can't be used

@@ -36,9 +36,20 @@ EXAMPLE
     chatroom entity show Account ann
     chatroom entity dead-letters
 
+DEAD LETTERS
+    All are kept while their shard is less than half full. Beyond that, each 64th of the type's
+    keys keeps a 256th of the quota, and a new letter evicts old ones, first those of its own
+    key. A purged call, or a redriven one that fails again, evicts nothing.
+
+    A skipped call becomes one unless a client or callback gets its error, `failed`. So does a
+    call whose deferred reply is an error, or whose entity deletes itself first; an entity
+    remembers 1,024 of those. A failed task or `ask` without a callback is a dead letter of its
+    sender. An `ask` shows its route as the handler, and its message as the arguments.
+
 EXIT STATUS
     0  success
-    1  the command failed
+    1  the command failed; it had no effect, unless only printing its result failed, or the
+       handler had deferred its reply
     2  the command line or the grid's file is wrong
     3  the handler refused the call
     4  the command may have taken effect, or may still do so")]

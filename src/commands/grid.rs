@@ -38,6 +38,20 @@ EXAMPLE
     chatroom grid apply new.toml
     chatroom grid apply old.toml      reverts the change, whether or not it has finished
 
+WAITING
+    `apply` prints its progress every 5 s, and gives up only if no server answers for 10
+    minutes. In its output, `doors/0` is shard 0 of the agent `doors`, and `.table` is the
+    grid's metadata, which also leaves a server that all agents have left, unless its number of
+    voters or the zones need that server.
+
+    A change goes on without a server that has been down for a second. It does wait for a new
+    voter whose server has never run, and for every new voter of a chain or of an agent that is
+    not durable.
+
+SERVERS
+    A server can't be added while a running one has a file without it. It can't be removed if an
+    agent would have fewer servers than voters, or if it has a replica that is not durable.
+
 EXIT STATUS
     0  the steps were printed, or the grid's agents now match the file
     1  no server answers, or another change was applied concurrently

@@ -23,10 +23,23 @@ EXAMPLE
         chatroom serve 0 1 10000 --metrics 127.0.0.1:9100 &
         until chatroom health 127.0.0.1:9100; do sleep 0.2; done
 
+LIVE
+    A server is live unless its event loop, or one call into an agent, has been stuck for about
+    5 s. That time grows with --suspicion. Reading its files at the start may take any time.
+
 READY
-    A chat server is ready while it is up with more than half of its grid. A server of another
-    protocol is ready once it has caught up with the others, has a vote if it needs one, and knows a
-    leader. So it is safe to restart one server after the other if you wait for each.
+    It is safe to restart one server after the other if you wait until each is ready. It must be
+    live, and its disk must not hang. The rest depends on its protocol:
+
+    - The chat is connected to more than half of the grid, counting itself.
+    - Atomic commit is connected to such a majority (of the acceptors with paxos; to server 0
+      with 2pc), knows the coordinator, and has the current data.
+    - A replicated log knows a leader, is at most 32 slots behind any connected peer, and can
+      vote if it is a member.
+    - A chain has this server in it, and is not being repaired.
+    - All replicas of agents have started, vote, know a leader and have caught up, except those
+      that a change adds or removes. The grid's file lists every server that has a replica.
+    - A server with entities also has a supervisor.
 
 EXIT STATUS
     0  it is ready, or, with --live, its event loop runs

@@ -26,6 +26,24 @@ EXAMPLE
         chatroom irc --server 10000,10001,10002
         irssi --connect 127.0.0.1 --nick ann
 
+FEATURES
+    There are no operators, topics, modes, private messages or colours. The IRCv3 capabilities
+    are message-tags, server-time, echo-message, batch, cap-notify and draft/chathistory.
+
+    irssi's own flood protection delays messages, until you type `/set cmd_queue_speed 10msec`
+    and `/reconnect`. With TLS, type:
+
+        /connect -tls -notls_verify -tls_cert FILE.pem -tls_pkey FILE.key HOST PORT
+
+LIMITS
+    - Beyond 256 clients, the oldest unregistered one is disconnected, or the new one refused.
+    - After a burst of 40 lines, a client is slowed down to 4 a second.
+    - A client is disconnected after 30 s without registering, after 120 s of silence (with a
+      PING after 60 s), or with 1 MiB of unread output.
+    - A line has up to 512 bytes and 4,096 bytes of tags (error 417), a message 10 recipients
+      (407), and a person 100 rooms (405). Up to 1,000 messages wait for a server (404).
+    - CHATHISTORY returns up to 100 messages.
+
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
     1  the port is in use, or a resource is not available

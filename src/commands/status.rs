@@ -39,6 +39,32 @@ COLUMNS
     !                         why the server did not answer, who does not see it, or why it is
                               not ready, for example because its group has no quorum
 
+JSON
+    Each entry of the list `servers` has `id`, `address` and `problem`, which may be null. If
+    the server answered within 3 s, it also has the fields of its reply to `status`, except
+    `clients`, and with TLS `certificate-until`. A replicated log has these fields:
+
+    role, leader      leader, candidate, follower or learner; the leader's id
+    ballot            the highest that it has promised, like a term in Raft
+    members, quorum   the voters; whether it is connected to a majority of them
+    decided, applied  the first slot that it does not know to be decided, or has not applied;
+                      a new group and each change of members fill 32 slots with no-ops
+    first             the first slot that is still in its log
+    log-bytes         the size of that log
+    snapshot-bytes    the size of its newest snapshot
+    waiting           how many commands of its clients wait to be decided
+    behind            how many slots each peer lags; a follower knows only the leader's
+
+    A server of agents has these:
+
+    table             the version of the grid's metadata
+    leads             up to 200 of the groups that it leads
+    lacking           its replicas that could not take over from their leaders
+    lost              the groups that have lost too many disks
+    receiving         the progress of the snapshots that it receives
+    removed           the servers that have left the grid
+    quota             the shards that are nearly-full (from 80 %) or full (from 99 %)
+
 EXIT STATUS
     0  every server that was asked answered and is ready, and all see each other
     1  a server has a `!`, none answered, or a file can't be read

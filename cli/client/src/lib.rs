@@ -19,6 +19,18 @@
 //! events. No call takes effect twice, and one that returns an [`Error`] had no effect, unless the
 //! code is [`ErrorCode::Uncertain`]. Neither holds for a write that is sent with `Store::query`,
 //! and an agent may change its state before it replies with an error.
+//!
+//! # Failover
+//! A client uses only the servers that it was given, and looks for the leader among them again
+//! before a call if 5 s have passed. It leaves a server that fails, or that takes over a second for
+//! a request that is safe to retry. That limit is at most a quarter of the timeout at first, and
+//! doubles each time that it expires during a call. An agent may take long to answer, so an
+//! [`Agent`] moves on only if its server also fails to greet a new connection.
+//!
+//! A watch stays with any server that works. It moves at once if its server crashes, after about 15
+//! s if the host becomes unreachable, and a second after a reply was due if the process hangs.
+//! While nothing changes, the time between replies doubles up to 30 s or three times the timeout,
+//! whichever is less.
 
 mod agent;
 mod chat;

@@ -151,6 +151,23 @@ class Store(_Pipelined[StoreCaller]):
     `servers` are master ports, as in `"10000,10001"` or `["alpha:10000", "beta:10000"]`. Keys and
     values are bytes, or text that is sent as UTF-8. All calls are linearizable. A change is
     repeated in a session until it is answered, so it takes effect once.
+
+    The following also holds for `Chat`, `Agent` and the clients in `chatroom.aio`:
+
+    - Threads, tasks and event loops may share a client. Requests are sent in the order of their
+      arrival, and any wait counts towards their time limit. After a fork, the child opens its own
+      connection and session.
+    - A call that is cancelled, or interrupted by an exception such as `KeyboardInterrupt`, may
+      still take effect once, and the client stays usable. A store's watch then continues with the
+      first change that it has not returned. A chat's watch loses nothing if it was waiting, and
+      otherwise reports `reconnected`.
+    - `close` ends a watch's iteration within about 0.1 s, also from a signal handler. Other clients
+      finish the call in progress first. With asyncio, you await every method but `close`.
+    - If a signal handler makes a call during another one, it uses a second connection and session,
+      so it can revoke a lease. A watch raises `UnavailableError` instead. The same goes for a call
+      from one event loop while another is stopped in the middle of a call.
+    - If a host name has several addresses, they divide the time of each attempt to connect. Those
+      that have failed before are tried last.
     """
 
     def __init__(

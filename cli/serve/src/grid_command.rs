@@ -29,6 +29,20 @@ EXAMPLE
         chatroom grid check grid.toml
         chatroom serve --grid grid.toml --id 1
 
+THE FILE
+    Every host has the same file, in which ids count from 0 without a gap. Peers dial a server
+    at its `address`, which defaults to `listen`. Most options of `serve`, but not those for
+    recovery, can stand at the top or in one server's entry. Sizes take the units KiB, MiB and
+    GiB, and times ms, s, m, h and d. Only sizes and a server's own timeouts may lack a unit,
+    and are then in bytes and milliseconds.
+
+    All servers need the same `commit` and `members`. Their `times`, `heartbeat` and `suspicion`
+    may differ while you roll out a change. `check` warns of a difference in any of these.
+
+    A server's folder under `state` has the grid's name in its own, so rename both together. It
+    has mode 700, and its files and recordings 600. The folders above it follow the umask, so
+    that several users can share them.
+
 EXIT STATUS
     0  the file is valid, perhaps with warnings, or was printed
     1  the file or standard output could not be used

@@ -46,6 +46,39 @@ use core::hash::Hash;
 ///
 /// harness::check::<Tickets>(1_000);
 /// ```
+///
+/// # Determinism
+///
+/// The leader logs a checksum of the replies, messages and timers of each batch, and releases them
+/// once that is committed. So a request takes two rounds of consensus, and what was sent stays
+/// valid even if the handler changes. Replicas also compare their states: up to 4 KiB after every
+/// batch, and up to 8 MiB soon after a request, with pauses of a second for each MiB and shard. A
+/// difference in a larger state, or one just before a crash, is detected only when it shows in an
+/// output. A replica that differs stops, and copies its leader's state.
+///
+/// # When an agent misbehaves
+///
+/// The server's log names the agent in each of these cases.
+///
+/// - If `handle` panics, the sender gets an error, and all that the call has sent is dropped. The
+///   state stays as the panic left it, on all replicas alike.
+/// - If a sharded receiver's `key` panics or returns [`Key::All`] for another agent's message, that
+///   agent gets an error at the route's port.
+/// - If `snapshot` panics, the agent goes on, but the server's log on disk grows until the agent is
+///   corrected or suspended.
+/// - If `clone`, `default` or the conversion to a new type panics, or `restore` on a stored
+///   snapshot, or `snapshot` during resharding, the replica stops and keeps its data. Its clients
+///   get `unavailable`, and its server is not ready.
+/// - If `restore` returns `None` for a stored snapshot, the server exits with status 5. Its files
+///   stay, so start the previous program again.
+/// - If `restore` fails on a peer's snapshot, the replica can't catch up.
+/// - If a function never returns, each server that calls it hangs.
+/// - A message on a route that the grid's file does not define is dropped. So is an error in reply
+///   to an error, since that exchange would never end. An error is a message whose first word is
+///   `error`.
+/// - At a shard's limit of undelivered messages or of timers, clients get `full`. At twice the
+///   limit, other agents' messages wait. At four times, timers wait too, and the agent's clock
+///   pauses. Nothing is dropped.
 pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
     /// An example of each kind of message that the agent accepts. The examples are used to validate
     /// the grid's file, to generate requests in tests and simulations, and in help texts.

@@ -127,6 +127,10 @@ impl Turn<'_> {
     /// Returns the time since the agent was created, as recorded in its replicated log. This time
     /// never goes back, and pauses while the replicas have no quorum. So a lease measured by it
     /// never expires early, whatever the servers' wall clocks say.
+    ///
+    /// It keeps running through a failover. If all replicas crash, it resumes from the last time in
+    /// the log, which a group writes at least every 5 s while a timer is pending. Besides the
+    /// downtime, that delays a timer by at most 5 s, or by a second if it was due within 16 s.
     #[must_use]
     pub const fn now(&self) -> Duration {
         self.now
@@ -192,6 +196,7 @@ impl Turn<'_> {
     }
 
     /// Sends a message to the agent itself after some time, at the port [`TIMER`](Self::TIMER).
+    /// The `Duration` is that of the crate `chatroom-machine`, so add that to your dependencies.
     pub fn wake(&mut self, after: Duration, message: impl Into<Vec<u8>>) {
         self.push(message.into(), |message| Output::Wake(after, message));
     }

@@ -3,6 +3,9 @@
 //! A server offers a group that it leads to another voter that leads at least two groups fewer.
 //! Each such transfer lowers the sum of the squares of the servers' counts, so transfers come to an
 //! end. The receiver starts an election while the old leader keeps serving, and may decline.
+//!
+//! It declines if it lags, reaches fewer servers than the leader does, or takes 100 ms or more for
+//! a disk sync. While it keeps declining, offers to it slow down to one a minute.
 
 use super::groups::{Groups, SLOW_DISK};
 use super::peers::Peers;
