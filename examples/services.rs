@@ -1,4 +1,4 @@
-//! A chat and a replicated key-value store on each server. docs/services/BUILD-YOUR-OWN.md explains
+//! A chat and a replicated key-value store on each server. docs/services/own-protocol.md explains
 //! it.
 //!
 //!     cargo run --example services serve 0 1 7000 --state /tmp/services

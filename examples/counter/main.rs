@@ -1,4 +1,4 @@
-//! A custom protocol: a counter on every server of a grid. docs/services/BUILD-YOUR-OWN.md explains
+//! A custom protocol: a counter on every server of a grid. docs/services/own-protocol.md explains
 //! it.
 //!
 //!     cargo run --example counter serve 0 3 7000

@@ -1,4 +1,4 @@
-//! A shop of three agents that depend on each other. docs/services/COMPOSING.md explains it.
+//! A shop of three agents that depend on each other. docs/services/own-agent.md explains it.
 //!
 //!     cargo run --example shop serve 0 --grid examples/shop/shop.toml
 

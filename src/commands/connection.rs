@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const HINT: &str = "`chatroom cert client GRID write` creates the certificate and key, `chatroom cert ca GRID` the authority; \
-                    see docs/operating/OPERATIONS.md in Chatroom's source";
+                    see docs/operating/tls.md in Chatroom's source";
 
 /// A client's credentials for servers with TLS.
 #[derive(Clone, Debug, Args)]

@@ -269,7 +269,7 @@ impl Operator {
             .split('\t')
             .map(|mistake| self.file.locate(mistake))
             .collect();
-        let hint = "docs/operating/CHANGING.md in Chatroom's source says what can change, and how";
+        let hint = "docs/operating/changing.md in Chatroom's source says what can change, and how";
         Err(RequestError::Permanent(Failure::usage(
             mistakes.join("\n"),
             hint,
@@ -295,7 +295,7 @@ impl Operator {
         } else {
             Err(Failure::denied(
                 format!("the server at {address} has no agents"),
-                "docs/services/COMPOSING.md in Chatroom's source shows how to start one with them",
+                "docs/services/agents.md in Chatroom's source shows how to start one with them",
             ))
         }
     }

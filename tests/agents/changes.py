@@ -3,7 +3,7 @@
 
 Each request increments a counter and is answered with its value, so one that is lost, repeated or
 out of order shows at once. Prints the slowest answer during each change. `--full` has the sizes of
-docs/operating/CHANGING.md.
+docs/operating/changing.md.
 """
 
 import argparse

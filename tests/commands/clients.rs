@@ -167,7 +167,7 @@ fn documented_example_runs() -> Result<(), Error> {
     for change in changes.take(1) {
         assert_eq!(change?.key, b"jobs/1");
     }
-    let (_, shown) = include_str!("../../docs/services/CLIENTS.md")
+    let (_, shown) = include_str!("../../docs/services/clients.md")
         .split_once("```rust\n")
         .unwrap();
     let shown = shown.lines().take_while(|line| *line != "```");

@@ -199,7 +199,7 @@ fn the_counters_page_quotes_its_code() {
         include_str!("../../examples/counter/world.rs"),
         include_str!("../../examples/services.rs"),
     ));
-    let page = include_str!("../../docs/services/BUILD-YOUR-OWN.md");
+    let page = include_str!("../../docs/services/own-protocol.md");
     let blocks: Vec<_> = page.split("```rust\n").skip(1).collect();
     assert!(!blocks.is_empty());
     for block in blocks {

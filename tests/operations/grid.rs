@@ -61,8 +61,7 @@ fn peers_dial_the_configured_address() {
     }
 }
 
-/// In the first grid of docs/operating/OPERATIONS.md each server accepts clients only on its own
-/// machine.
+/// In this grid, each server accepts clients only on its own machine.
 #[test]
 fn status_shows_servers_that_only_their_own_machine_can_reach() {
     let here = host();

@@ -206,12 +206,12 @@ class TestBlocking(Services, support.Blocking):
             variables = {"PATH": path, "CHATROOM_SERVERS": servers}
             return subprocess.check_output(command, env=variables, text=True).splitlines()
 
-        page = (support.ROOT / "docs/services/CLIENTS.md").read_text()
-        example = re.search(r"```python\n(import chatroom\n.*?)```", page, re.DOTALL)[1]
+        page = (support.ROOT / "docs/services/clients.md").read_text()
+        example = re.search(r"```python\n# client.py\n(import chatroom\n.*?)```", page, re.DOTALL)[1]
         example = example.replace("10000,10001,10002", servers)
         shown = re.findall(r"print\(.*# (.*)", example)
         self.assertEqual(printed(sys.executable, "-c", example), shown)
-        lines = re.search(r"```\n(\$ .*?)```", page, re.DOTALL)[1].splitlines()
+        lines = re.search(r"```\n(\$ chatroom kv .*?)```", page, re.DOTALL)[1].splitlines()
         script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
         self.assertEqual(printed("sh", "-c", script), [it for it in lines if it[:2] != "$ "])
 

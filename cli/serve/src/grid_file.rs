@@ -222,7 +222,7 @@ impl GridFile {
     }
 
     pub(crate) fn all_agents(&self, types: &[AgentType]) -> Result<Composition, Failure> {
-        let hint = "`grid types` lists the types that this program has, docs/services/COMPOSING.md in \
+        let hint = "`grid types` lists the types that this program has, docs/services/agents.md in \
                     Chatroom's source describes all settings";
         let composition = self.agents.compose(&self.path, types);
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))

@@ -40,11 +40,11 @@ impl Hang {
                 ..
             }) => format!(
                 "restart all servers with --suspend-agent {agent},{sender} because the log of {sender} has the \
-                 message, then fix {agent}: see docs/operating/OPERATIONS.md in Chatroom's source"
+                 message, then fix {agent}: see docs/operating/recovery.md in Chatroom's source"
             ),
             Self::Agent(Call { agent, .. }) => format!(
                 "restart all servers with --suspend-agent {agent}, then fix or delete the agent: see \
-                 docs/operating/OPERATIONS.md in Chatroom's source"
+                 docs/operating/recovery.md in Chatroom's source"
             ),
             Self::EventLoop => "check the host's disk and load, and restart the server".to_owned(),
         }

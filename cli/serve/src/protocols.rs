@@ -243,7 +243,7 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
     let Some(file) = serve.file.as_ref().filter(|file| file.has_agents()) else {
         return Err(Failure::usage(
             "there are no agents to run",
-            "use --grid with a file that has some, as in docs/services/COMPOSING.md in Chatroom's source",
+            "use --grid with a file that has some, as in docs/services/agents.md in Chatroom's source",
         ));
     };
     let has_custom_types = crate::agent_types::count_custom(&serve.types) > 0;

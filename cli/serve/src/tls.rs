@@ -28,7 +28,7 @@ const STACK: usize = 512 * 1024;
 /// After a TLS refusal is logged, others of its kind are left out of the log for this long.
 const WINDOW: Duration = Duration::from_millis(10_000);
 const HINT: &str = "`chatroom cert` creates these files, and `tls-name` in the grid's file allows certificates with \
-                    DNS names; see docs/operating/OPERATIONS.md in Chatroom's source";
+                    DNS names; see docs/operating/tls.md in Chatroom's source";
 
 /// The TLS options. With a certificate, a key and an authority, every connection is encrypted and
 /// requires a certificate of the grid.

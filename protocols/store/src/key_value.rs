@@ -61,7 +61,7 @@ const RESTORE_SLACK: usize = 96;
 /// value `-`.
 ///
 /// The store also has transactions, leases whose keys are deleted on expiry, and watches that start
-/// from a revision. docs/services/REPLICATED.md lists the commands.
+/// from a revision. docs/reference/store-commands.md lists the commands.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct KeyValue {
     rules: Rules,

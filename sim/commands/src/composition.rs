@@ -50,7 +50,7 @@ pub(crate) fn hosts(path: &Path, agents: &Composition, servers: u32) -> Result<u
     if agents.agents.is_empty() {
         return Err(Failure::usage(
             format!("{path} has no agents to simulate"),
-            "docs/services/COMPOSING.md in Chatroom's source describes them",
+            "docs/services/agents.md in Chatroom's source describes them",
         ));
     }
     Ok(hosts)

@@ -1,5 +1,5 @@
 //! Real servers with an agent that hangs or has changed: the runbooks in
-//! docs/operating/OPERATIONS.md.
+//! docs/operating/recovery.md.
 
 use crate::server::{
     GridFile, INSIDE, Lines, RUNTIMES, Server, Signal, host, on, program, repeat_if_stalled, run,
