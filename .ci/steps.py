@@ -98,7 +98,7 @@ STEPS = [
          f"python3 -m venv target/schemathesis; target/schemathesis/bin/python {PIP} schemathesis==4.32.5; "
          f"{PROGRAM} target/schemathesis/bin/python -m unittest discover -s tests/entities -p test_openapi.py",
          needs="build"),
-    Step("people", RELEASE, MAIN, "tests/people/crowd.py 30",
+    Step("people", RELEASE, MAIN, "tests/load/people.py 30",
          needs="build", packages=f"irssi weechat-headless weechat-plugins tmux {BROWSER}"),
     Step("marking", RELEASE, MAIN,
          "tests/lab/marking.py right --seeds 5 --graders 4 --jobs 10; tests/lab/marking.py pinned --graders 20",
@@ -142,7 +142,7 @@ STEPS = [
          "python3 tests/network/ports.py --runtime $runtime --grids 1 --size 199 --base-port 40000 "
          "--master-ports 50000 --at-once; done", needs="build"),
     Step("crowd", RELEASE, ALONE,
-         "python3 tests/store/crowd.py kv; python3 tests/store/crowd.py --tls --runtime smol agent chat",
+         "python3 tests/load/crowd.py kv; python3 tests/load/crowd.py --tls --runtime smol agent chat",
          needs="build"),
     Step("strict", RELEASE, ALONE, ".ci/strict", needs="build suites-build earlier-releases", packages=TEST_TOOLS),
 ]

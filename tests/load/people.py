@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Ten people in one room over five servers, while servers are killed and stopped.
 
-    ./build && tests/people/crowd.py [SECONDS]
+    ./build && tests/load/people.py [SECONDS]
 
 Two use the page, three a terminal or a pipe, three irssi, and two WeeChat, each with several servers
 to choose from. Everybody must see every message once, in the order in which its sender sent it.
@@ -309,7 +309,7 @@ class Crowd:
 def main():
     missing = [name for name in ["irssi", "weechat-headless", "tmux", "chromedriver"] if not shutil.which(name)]
     if missing:
-        sys.exit("crowd.py: not installed: %s" % ", ".join(missing))
+        sys.exit("people.py: not installed: %s" % ", ".join(missing))
     for name in [name for name in os.environ if name.startswith("CHATROOM_")]:
         del os.environ[name]
     with Servers(SERVERS, BINARY) as grid:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the README's animated picture of a chat in two clients: `picture.py docs/images/chat.webp`.
+"""Makes the README's animated picture of a chat in two clients: `chat_picture.py docs/images/chat.webp`.
 
 Run ./build first. Needs Debian's packages irssi, tmux, chromium, chromium-driver and webp."""
 
@@ -9,7 +9,7 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT / "tests/browser"), str(ROOT / "tools/kit")]
+sys.path.insert(0, str(ROOT / "tools/kit"))
 from driver import Browser  # noqa: E402
 from kit import PROGRAM, Servers  # noqa: E402
 
