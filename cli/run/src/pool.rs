@@ -78,7 +78,7 @@ pub(crate) trait Io: Workers {
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     call_timeout: Duration,
-    /// The most tasks that one worker gets at a time.
+    /// The most calls that one worker gets at a time, and the most questions to the hook.
     concurrency: usize,
     /// The options with which `chatroom entity` reaches the servers, for the log.
     repair_options: String,
@@ -352,7 +352,7 @@ impl Pool {
     /// Sends a worker the next of the tasks that it was given.
     fn send_next(&mut self, io: &mut impl Io, id: WorkerId) {
         let worker = self.workers.get_mut(&id).expect("it is in the pool");
-        if worker.has_room(self.concurrency)
+        if worker.has_room_for_first(&worker.unsent, self.concurrency)
             && let Some(task) = worker.unsent.pop_front()
         {
             worker.run(io, task, self.now + self.call_timeout);
@@ -537,13 +537,14 @@ impl Pool {
         for worker in self.workers.values_mut() {
             worker.pace.advance(self.now);
         }
-        let has_room =
-            |worker: &&mut Worker| worker.role == Role::Main && worker.has_room(self.concurrency);
+        let has_room = |worker: &Worker, flow| {
+            worker.role == Role::Main && worker.has_room(flow, self.concurrency)
+        };
+        let admits = |worker: &Worker, flow| has_room(worker, flow) && worker.pace.admits(flow);
         while let Some(worker) = (self.workers.values_mut())
-            .filter(has_room)
-            .filter(|worker| self.fresh.has(|flow| worker.pace.admits(flow)))
+            .filter(|worker| self.fresh.has(|flow| admits(worker, flow)))
             .min_by_key(|worker| worker.load())
-            && let Some(task) = self.fresh.pop(&worker.pace)
+            && let Some(task) = self.fresh.pop(&worker.pace, |flow| admits(worker, flow))
         {
             // The server may have sent it for the code before a deploy.
             let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);
@@ -553,9 +554,10 @@ impl Pool {
                 worker.run(io, task, self.now + self.call_timeout);
             }
         }
-        if !self.fresh.is_empty() {
-            let paced = self.workers.values_mut().filter(has_room);
-            paced.for_each(Worker::hasten_ping);
+        for worker in self.workers.values_mut() {
+            if self.fresh.has(|flow| has_room(worker, flow)) {
+                worker.hasten_ping();
+            }
         }
     }
 
@@ -564,7 +566,7 @@ impl Pool {
         let worker = self.workers.get_mut(&id).expect("it is in the pool");
         match worker.role {
             Role::Laggard => {
-                while worker.has_room(self.concurrency)
+                while worker.has_room_for_first(&self.laggards, self.concurrency)
                     && let Some(task) = self.laggards.pop_front()
                 {
                     worker.run(io, task, self.now + self.call_timeout);

@@ -9,6 +9,8 @@ use std::rc::Rc;
 /// A hash of a task's type, origin and handler, and of a query's client. The tasks of a burst share
 /// it, and cost about the same.
 pub(crate) type Flow = u64;
+/// The flow of the questions to the gateway's hook.
+pub(crate) const HOOK_FLOW: Flow = 0;
 
 /// How a run has exceeded its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,10 +56,15 @@ impl Task {
             first.invocation.handler,
             client,
         );
+        let flow = if origin == OriginKind::Authorize {
+            HOOK_FLOW
+        } else {
+            BuildHasherDefault::<DefaultHasher>::default().hash_one(flow)
+        };
         Some(Self {
             fields: fields.into(),
             origin,
-            flow: BuildHasherDefault::<DefaultHasher>::default().hash_one(flow),
+            flow,
             is_early: batch.is_early,
             is_tentative: batch.is_tentative(),
             crashes: first.crashes,

@@ -47,8 +47,8 @@ impl Pace {
         add(&mut self.loads, flow, -1);
     }
 
-    fn load(&self, flow: Flow) -> isize {
-        self.loads.get(&flow).copied().unwrap_or(0)
+    pub(super) fn load(&self, flow: Flow) -> usize {
+        self.loads.get(&flow).map_or(0, |load| load.unsigned_abs())
     }
 
     /// Notes that all tasks up to a number have begun.
@@ -111,11 +111,8 @@ impl Backlog {
     }
 
     /// Takes the first task of the flows that a worker admits, and has the fewest tasks of.
-    pub(super) fn pop(&mut self, pace: &Pace) -> Option<Task> {
-        let admitted = self
-            .flows
-            .iter_mut()
-            .filter(|(flow, _)| pace.admits(**flow));
+    pub(super) fn pop(&mut self, pace: &Pace, admits: impl Fn(Flow) -> bool) -> Option<Task> {
+        let admitted = self.flows.iter_mut().filter(|(flow, _)| admits(**flow));
         let (_, tasks) = admitted.min_by_key(|(flow, tasks)| (pace.load(**flow), tasks[0].0))?;
         let (_, task) = tasks.pop_front()?;
         if tasks.is_empty() {

@@ -2,7 +2,7 @@
 
 use super::pace::Pace;
 use super::{Io, TICK};
-use crate::task::{Overrun, Task};
+use crate::task::{Flow, HOOK_FLOW, Overrun, Task};
 use crate::workers::{START_TIMEOUT, Source, WorkerId};
 use chatroom_entity_protocol::{Assignment, TaskId, ToWorker};
 use chatroom_manifest::Manifest;
@@ -119,8 +119,25 @@ impl Worker {
         }
     }
 
-    pub(super) fn has_room(&self, concurrency: usize) -> bool {
-        self.heard.is_some() && !self.is_draining() && self.load() < self.capacity.min(concurrency)
+    /// Returns whether it can take a task of a flow. The hook may wait for a call, so its questions
+    /// and the calls each have `concurrency` to themselves.
+    pub(super) fn has_room(&self, flow: Flow, concurrency: usize) -> bool {
+        let questions = self.pace.load(HOOK_FLOW);
+        let taken = if flow == HOOK_FLOW {
+            questions
+        } else {
+            self.load() - questions
+        };
+        self.heard.is_some()
+            && !self.is_draining()
+            && self.load() < self.capacity
+            && taken < concurrency
+    }
+
+    pub(super) fn has_room_for_first(&self, queue: &VecDeque<Task>, concurrency: usize) -> bool {
+        queue
+            .front()
+            .is_some_and(|task| self.has_room(task.flow, concurrency))
     }
 
     pub(super) fn run(&mut self, io: &mut impl Io, mut task: Task, deadline: Duration) {
@@ -175,7 +192,7 @@ impl Worker {
     }
 
     pub(super) fn ping_interval(&self, concurrency: usize) -> Duration {
-        if self.ping.is_none() && !self.unsent.is_empty() && self.has_room(concurrency) {
+        if self.ping.is_none() && self.has_room_for_first(&self.unsent, concurrency) {
             STAGGER
         } else {
             TICK
