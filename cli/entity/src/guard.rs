@@ -1,5 +1,6 @@
 //! Reports what is probably a mistake, but also occurs in correct programs.
 
+use crate::effect::plain;
 use crate::json::loss::{Kind, Loss};
 use crate::{Error, Result};
 use std::collections::BTreeSet;
@@ -81,6 +82,8 @@ pub(crate) fn warnings() -> Vec<String> {
 pub(crate) fn warn_once(handler: &str, topic: &'static str, message: impl Display) {
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
     if warned.insert((handler.to_owned(), topic)) {
+        // It may quote a user's text, such as a key of a map.
+        let message = plain(&message.to_string());
         let _ = io::stderr().write_all(format!("warning: {message}\n").as_bytes());
     }
 }

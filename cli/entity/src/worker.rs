@@ -173,6 +173,8 @@ pub(crate) fn unknown_message(line: &str) -> Error {
 
 /// Logs with one write, so that processes do not interleave, and survives a closed standard error.
 fn log(message: &str) {
+    // A reason has no control characters, but some readers of logs end a line at these too.
+    let message = message.replace(['\u{2028}', '\u{2029}'], " ");
     let _ = io::stderr().write_all(format!("error: {message}\n").as_bytes());
 }
 

@@ -1,5 +1,6 @@
 //! The journal of systemd, in its native protocol (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL>).
 
+use crate::logging::is_unprintable;
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
@@ -76,7 +77,7 @@ impl Visit for Fields<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let name = field.name().to_ascii_uppercase();
         // A newline would end the field.
-        let value = format!("{value:?}").replace('\n', " ");
+        let value = format!("{value:?}").replace(is_unprintable, " ");
         self.1 = self.1.and_then(|()| writeln!(self.0, "{name}={value}"));
     }
 }

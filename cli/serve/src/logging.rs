@@ -59,7 +59,7 @@ pub fn start(verbosity: Verbosity, format: LogFormat) -> Option<WorkerGuard> {
             .init();
         return Some(guard);
     }
-    let (writer, guard) = buffered(io::stderr());
+    let (writer, guard) = buffered(Escaping(io::stderr()));
     let log = tracing_subscriber::fmt()
         .with_max_level(level)
         .with_writer(writer)
@@ -78,4 +78,51 @@ fn buffered(writer: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
         .buffered_lines_limit(BUFFERED_LINES)
         .thread_name("log")
         .finish(writer)
+}
+
+/// Returns whether a terminal or a reader of lines would act on a character, and not show it.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    character.is_control() && character != '\t' || matches!(character, '\u{2028}' | '\u{2029}')
+}
+
+/// Keeps a user's text in a record from passing for another record. Each write is one record.
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(record);
+        let mut escaped = String::with_capacity(text.len());
+        for character in text.trim_end_matches('\n').chars() {
+            if character == '\n' {
+                escaped.push_str("\n  | ");
+            } else if is_unprintable(character) {
+                // In a string of JSON, this stands for the same character.
+                escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+            } else {
+                escaped.push(character);
+            }
+        }
+        escaped.push('\n');
+        self.0.write_all(escaped.as_bytes())?;
+        Ok(record.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+#[test]
+fn no_character_begins_another_record() {
+    for character in ('\0'..='\u{9f}').chain(['\u{2028}', '\u{2029}']) {
+        let mut log = Escaping(Vec::new());
+        log.write_all(format!("a{character}b\n").as_bytes())
+            .unwrap();
+        let text = String::from_utf8(log.0).unwrap().replace("\n  | ", "");
+        let line = text.strip_suffix("b\n").unwrap();
+        assert!(
+            line.bytes().all(|byte| matches!(byte, b'\t' | b' '..=b'~')),
+            "{line:?}"
+        );
+    }
 }

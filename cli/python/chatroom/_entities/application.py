@@ -15,6 +15,7 @@ from typing import cast
 from .._startup import restore_path
 from . import jobs
 from .definition import EntityType, is_entity, type_of
+from .logs import format_traceback
 from .loops import unbind_from_loop
 from .wire import Mismatch, describe
 
@@ -131,19 +132,20 @@ def _import_from_package(path: str, root: str) -> ModuleType:
 
 def format_failure(error: BaseException, path: str) -> str:
     """Explains why an application or its tests could not be loaded."""
-    text = format_exception(error).rstrip()
+    text = format_exception(error, is_trusted=True).rstrip()
     name = os.path.splitext(os.path.basename(path))[0]
     if f"_application_{name}" in sys.modules and not isinstance(error, SyntaxError):
         text += f"\n`import {name}` gives Python's own module: rename {os.path.basename(path)}, if anything imports it"
     return text
 
 
-def format_exception(error: BaseException) -> str:
-    """Returns a traceback without the frames of this package."""
+def format_exception(error: BaseException, *, is_trusted: bool = False) -> str:
+    """Returns a traceback without the frames of this package. Unless it `is_trusted`, it may quote a user."""
     try:
         summary = traceback.TracebackException.from_exception(error)
     except Exception:  # noqa: BLE001 (an exception's `__getattr__` may raise anything)
         summary = traceback.TracebackException(Exception, Exception(describe(error)), error.__traceback__)
     summary.stack[:] = [frame for frame in summary.stack if not frame.filename.startswith(_PACKAGE)]
-    text = "".join(summary.format()).replace(f"{Mismatch.__module__}.{Mismatch.__name__}:", "ValueError:")
+    text = "".join(summary.format()) if is_trusted else format_traceback(summary)
+    text = text.replace(f"{Mismatch.__module__}.{Mismatch.__name__}:", "ValueError:")
     return f"{text.rstrip()} (in {sys.executable})\n" if isinstance(error, ImportError) else text

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .definition import EntityType
+from .logs import escape
 from .protocol import Task
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class Host(ABC):
             # Most workers never need this module, and should start quickly.
             import logging
 
-            logging.getLogger("chatroom").warning("warning in %s.%s: %s", task.type, task.handler, warning)
+            logging.getLogger("chatroom").warning("warning in %s.%s: %s", task.type, task.handler, escape(warning))
 
     @abstractmethod
     def read(self, task: Task, request: Sequence[str]) -> list[str]:
