@@ -4,7 +4,7 @@ import unittest
 from unittest import mock
 
 import chatroom
-from chatroom._entities import protocol, task
+from chatroom._entities import protocol, task, tracing
 from chatroom._entities.memory.entity import Call
 
 try:
@@ -72,9 +72,18 @@ class Spans(unittest.TestCase):
         self.assertEqual((attempt.attributes["chatroom.key"], callback.events[0].name), ("a", "Refused: lost"))
         self.assertIs(trace.get_current_span(), trace.INVALID_SPAN)
 
+    def test_a_parent_is_kept_even_if_its_id_ends_that_of_its_trace(self):
+        self.set_up_tracing()
+        self.effects(f"00-{TRACE_ID}-{TRACE_ID[16:]}-01")
+        (span,) = self.exporter.get_finished_spans()
+        self.assertEqual((span.context.trace_id, span.parent.span_id), (int(TRACE_ID, 16), int(TRACE_ID[16:], 16)))
+
     def test_a_trace_that_a_server_has_begun_has_the_call_as_its_root(self):
         self.set_up_tracing()
-        reply, passed_on, _ = self.effects(f"00-{TRACE_ID}-{TRACE_ID[16:]}-01")
+        call = self.call("")
+        parent = f"{tracing.placeholder_span(call.id):016x}"
+        call = call._replace(trace=f"00-{TRACE_ID[:16]}{parent}-{parent}-01")
+        reply, passed_on, _ = protocol.effects_of(task.start(self.harness._servers, call))
         (span,) = self.exporter.get_finished_spans()
         self.assertIsNone(span.parent)
         self.assertRegex(passed_on.trace, f"^00-{span.context.trace_id:032x}-{span.context.span_id:016x}-0[13]$")

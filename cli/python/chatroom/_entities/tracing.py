@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 import sys
 from typing import Any
 
@@ -14,6 +15,22 @@ from .wire import describe
 
 # An application that has not imported this module has not set it up.
 TRACER = "opentelemetry.trace"
+
+_MASK = (1 << 64) - 1
+
+
+def _hash(data: bytes) -> int:
+    """The servers' hash: FNV-1a, and a final mixing step."""
+    value = 0xCBF29CE484222325
+    for byte in data:
+        value = (value ^ byte) * 0x100000001B3 & _MASK
+    value = (value ^ value >> 32) * 0xD6E8FEB86659FD93 & _MASK
+    return value ^ value >> 32
+
+
+def placeholder_span(call_id: str) -> int:
+    """Returns the parent that a server gives a call without a trace. No such span exists."""
+    return _hash(struct.pack("<QQ", _hash(call_id.encode()), 2))
 
 
 class Span:
@@ -34,8 +51,7 @@ class Span:
             attributes["chatroom.attempt"] = task.attempt
         parent = None
         _, trace_id, span_id, flags = (int(part, 16) for part in (task.trace or "0-0-0-0").split("-")[:4])
-        # A trace that a server has begun has the end of its id in place of a span, and this call as its root.
-        if span_id != trace_id % (1 << 64):
+        if task.trace and span_id != placeholder_span(task.id):
             remote = api.SpanContext(trace_id, span_id, is_remote=True, trace_flags=api.TraceFlags(flags))
             parent = api.set_span_in_context(api.NonRecordingSpan(remote))
         kind = api.SpanKind.SERVER if task.origin in (protocol.CLIENT, protocol.QUERY) else api.SpanKind.CONSUMER
