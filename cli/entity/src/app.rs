@@ -57,7 +57,8 @@ impl App {
 
     /// Sets the hook that decides about each call, subscription and `find` at the HTTP gateway.
     ///
-    /// It returns the [caller](crate::Context::caller), which is not empty. Any error or panic
+    /// It returns the [caller](crate::Context::caller), which is not empty. [`Error::retry`] says
+    /// that it can't decide now, and the request gets the status 503. Any other error or a panic
     /// refuses the request, and only the reason of [`Error::refused`] reaches the client.
     ///
     /// # Panics

@@ -33,6 +33,8 @@ pub struct Request {
     pub conditions: Map<String, Value>,
     /// The HTTP headers, with names in lower case.
     pub headers: BTreeMap<String, String>,
+    /// A call's body byte for byte, which is what a webhook's signature covers.
+    pub body: String,
     /// The arguments in the client's order, on which the handler's call may depend.
     #[serde(skip)]
     sent: Option<Json>,
@@ -103,7 +105,7 @@ pub(crate) fn run(hook: &Hook, json: &str) -> Result<Json> {
         ..serde_json::from_str(json)?
     };
     let caller = hook(&request).map_err(|error| {
-        if error.kind() == ErrorKind::Refused {
+        if matches!(error.kind(), ErrorKind::Refused | ErrorKind::Retry) {
             return error;
         }
         Error::failed(error.reason())

@@ -68,6 +68,8 @@ def authorize(request):
     verb, _, rest = request.headers["Step"].partition(" ")
     if verb == "return":
         return json.loads(rest)
+    if verb == "body":
+        return request.body.decode()
     if verb == "cookie":
         return request.cookies[rest]
     if verb == "identify":

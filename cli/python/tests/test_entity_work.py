@@ -311,3 +311,14 @@ class Hook(unittest.TestCase):
             ask("find", Desk, where={"owner": "bob"}, headers={"X-User": "ann"})
         self.assertRaises(KeyError, ask, "call", Desk, "a", "note")
         self.assertRaisesRegex(TypeError, "without a hook", chatroom.Harness(Desk).authorize, "call", Desk)
+
+    def test_the_hook_gets_a_body_and_may_ask_for_a_retry(self):
+        def authorize(request):
+            if not request.body:
+                raise chatroom.Retry("later")
+            return f"{request.body.decode()} {request.arguments['a']}"
+
+        ask = chatroom.Harness(Desk, authorize=authorize).authorize
+        self.assertEqual(ask("call", Desk, body=b'{ "a": 1 }'), '{ "a": 1 } 1')
+        self.assertEqual(ask("call", Desk, arguments={"a": 1}), '{"a":1} 1')
+        self.assertRaisesRegex(chatroom.Retry, "^later$", ask, "events", Desk)

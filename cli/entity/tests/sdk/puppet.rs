@@ -253,6 +253,7 @@ impl Task for Work {
 fn hook(request: &Request) -> Result<String> {
     match first_word(request.header("Step").unwrap_or_default()) {
         ("return", caller) => Ok(serde_json::from_str(caller)?),
+        ("body", _) => Ok(request.body.clone()),
         ("cookie", name) => Ok(request.cookie(name).unwrap_or_default().to_owned()),
         ("identify", _) => Ok(format!(
             "{} {} {} {} {} {}",

@@ -18,10 +18,10 @@ from .host import Code
 from .jobs import function_of
 from .memory.agenda import Agenda
 from .memory.entity import Address, Listener
-from .memory.queues import Job, Queue
+from .memory.queues import AGAIN, Job, Queue
 from .proxy import Invocation, Ref, type_name
 from .requests import Options, call_message
-from .results import Refused
+from .results import Refused, Retry
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -373,19 +373,31 @@ class Harness:
         arguments: Mapping[str, object] | None = None,
         where: Mapping[str, object] | None = None,
         headers: Mapping[str, str] | None = None,
+        body: bytes | None = None,
     ) -> str:
-        """Asks the hook about a request, and returns the caller. Raises `Refused`, or the hook's own exception."""
+        """Asks the hook about a request, and returns the caller. Raises `Refused`, or the hook's own exception.
+
+        Of a call's `arguments` and its raw `body`, either follows from the other.
+        """
         if self._servers.code.hook is None:
             raise TypeError("Harness.authorize without a hook: expected Harness(..., authorize=FUNCTION)")
         if action not in ("call", "result", "events", "find"):
             raise wire.expected("call, result, events or find", action, "Harness.authorize: action")
+        if arguments is None and body and body.strip():
+            arguments = json.loads(body)
         parts = {"arguments": arguments, "where": where, "headers": headers}
         request = {name: INFERRED.encode(dict(part or {}), None) for name, part in parts.items()}
+        if body is not None:
+            request["body"] = body.decode()
+        elif arguments is not None:
+            request["body"] = wire.dumps(request["arguments"], "arguments")
         request.update(action=action, type=type_name(entity), key=key, handler=handler)
         task = self._servers.task(("", ""), protocol.AUTHORIZE, "", wire.dumps(request, "request"), "", "")
         with self._agenda.turn():
             code, result = self._servers.query(task)
             self._agenda.raise_error()
+        if code == AGAIN:
+            raise Retry(result.rpartition("\t")[2])
         if code != protocol.OK:
             raise (Refused if code == protocol.REFUSED else ForbiddenError)(result)
         return str(json.loads(result))

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from .._errors import FullError, UnavailableError, UncertainError
 from . import protocol, run, wire
 from .definition import F
 from .hints import signature_of
 from .host import Host
 from .jobs import is_same
-from .results import Retry
 
 Hook = Callable[["Request"], object]
 
@@ -22,8 +22,12 @@ _DEFINED: list[Hook] = []
 def authorize(function: F) -> F:
     """Makes a function decide on each request to the gateway. An application has at most one.
 
-    It takes a `Request`, and returns the name that handlers get as `ctx.caller`. Anything else refuses the
-    request, and so does any exception. Only the reason of `Refused` reaches the client.
+    It takes a `Request`, and returns the name that handlers get as `ctx.caller`. It may be an `async def`, and
+    may call entities with a client.
+
+    `Retry` says that it can't decide now, and the request gets the status 503. So does a client's
+    `UnavailableError`, `UncertainError` or `FullError`. Any other exception or result refuses the request with 403.
+    Only the reason of `Refused` reaches the client.
     """
     try:
         signature_of(function).bind(None)
@@ -70,7 +74,9 @@ class Request:
     where: Mapping[str, Any] = field(default_factory=dict)
     """The value of each field that a `find` compares with exactly one."""
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The case of their names does not matter."""
+    """The case of their names does not matter. Unlike arguments, headers are not stored."""
+    body: bytes = field(default=b"", repr=False)
+    """A call's body byte for byte, which is what a webhook's signature covers."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "headers", _Headers(self.headers))
@@ -94,6 +100,7 @@ class _Decision(run.Run):
     def _call(self) -> object:
         given = json.loads(self._task.arguments)
         known = {name: given[name] for name in Request.__dataclass_fields__ if given.get(name) is not None}
+        known["body"] = known.get("body", "").encode()
         assert self._host.code.hook is not None
         return self._host.code.hook(Request(**known))
 
@@ -102,7 +109,8 @@ class _Decision(run.Run):
         return run.result(self._task, protocol.OK, wire.dumps(caller, ""))
 
     def _failed(self, error: BaseException) -> str:
-        if isinstance(cause := run.gravest(error), Retry):
-            # A request has no mailbox in which it could wait.
-            return run.failure(self._task, protocol.FAILED, wire.describe(cause))
+        if isinstance(cause := run.gravest(error), (FullError, UnavailableError, UncertainError)):
+            # An outage of the entity that keeps a login must not log its user out.
+            self._report(error)
+            return run.again(self._task, cause)
         return super()._failed(error)
