@@ -10,7 +10,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "entities")
 os.environ["CHATROOM_TEST_BINARY"] = sys.argv[1]
 
 from driver import Browser
-from support import ROOT, App
+from support import ROOT, App, until
 
 ROOMS = ROOT / "examples/rooms"
 TABS = 8
@@ -23,6 +23,20 @@ FOLLOW = """
     for (let number = 0; number < 140; number++) chatroom.subscribe("Room", `k/${number}`, note(number));
     chatroom.subscribe("Room", "gap", note("gap"), { after: 99, onError: note("gap") });
     await new Promise((onStatus) => chatroom.subscribe("Room", "k/139", note("now"), { after: "now", onStatus }));
+"""
+SESSIONS = """
+    import os, chatroom
+
+    @chatroom.entity
+    class Room:
+        def say(self, ctx, text: str) -> None:
+            ctx.publish(text)
+
+    @chatroom.authorize
+    def authorize(request: chatroom.Request) -> str:
+        if os.path.exists("expired") and (request.cookies["login"] == "old" or request.key == "closed"):
+            raise chatroom.Refused("log in")
+        return "ann"
 """
 
 
@@ -67,6 +81,29 @@ class Tabs(unittest.TestCase):
             for tab, room in tabs:
                 self.switch_to(tab)
                 self.expect("[...document.querySelectorAll('li p')].map((p) => p.textContent)", [f"{text} in {room}" for text in said])
+
+    def test_a_renewed_cookie_keeps_many_subscriptions_and_no_url_is_long(self):
+        app = App(self, SESSIONS, http=True)
+        self.browser.open(f"{app.url}/healthz")
+        self.evaluate("""
+            Object.assign(window, { told: [], longest: 0, chatroom: await import("/chatroom.js") });
+            const plain = fetch;
+            window.fetch = (url, init) => {
+              longest = Math.max(longest, String(url).length);
+              return plain(url, init);
+            };
+            document.cookie = "login=old";
+            for (const key of ["open", "closed", ...Array.from({ length: 40 }, (_, number) => `${number}`.padEnd(250, "x"))]) {
+              chatroom.subscribe("Room", key, (text) => told.push(text), { onError: ({ code }) => told.push(`${key} ${code}`) });
+            }
+            await chatroom.call("Room", "open", "say", { text: "first" });
+        """)
+        self.expect("told", ["first"])
+        self.evaluate("document.cookie = 'login=new'")
+        (app.folder / "expired").touch()
+        until(lambda: self.evaluate("return told.length > 1"), "the hook is asked again")
+        self.evaluate("await chatroom.call('Room', 'open', 'say', { text: 'second' })")
+        self.expect("[told, longest < 4096]", [["first", "closed forbidden", "second"], True])
 
     def test_a_page_of_a_named_origin_follows_many_entities(self):
         page = App(self, ROOMS / "rooms.py", http=True)

@@ -1,8 +1,14 @@
 """The HTTP gateway for an application with users: its hook, HTTPS, CORS, searches and shared streams."""
 
+import hashlib
+import http.client
 import json
+import socket
 import ssl
+import struct
 import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from urllib.parse import urlencode
 
 from support import HTTP_PORT, PROGRAM, TIMEOUT, App, until
@@ -204,6 +210,16 @@ class Users(Case):
         self.assert_error(self.merged([*keys, "ann"]), 400, "invalid", "1 to 128")
         self.assert_error(self.merged(keys, "&after=1,2"), 400, "invalid", "2 positions")
 
+    def test_the_entities_of_a_stream_may_be_in_the_body(self):
+        form = urlencode([("entity", f"Order/ann.{number:0200}") for number in range(128)])
+        stream = self.request("POST", "/events", form, ANN)
+        next_block(stream)
+        self.app.post(f"/Order/ann.{127:0200}/place", headers=ANN)
+        self.assertEqual(next_block(stream)["data"]["index"], 127)
+        self.assert_error(self.request("POST", "/events", form, BOB), 403, "forbidden", "no events")
+        self.assert_error(self.request("POST", "/events", form, {**ANN, "Origin": "http://a.test"}), 403, "forbidden", "origin")
+        self.assert_error(self.request("POST", "/events", form * 2, ANN), 413, "too-long")
+
     def test_a_refusal_or_a_gap_ends_only_its_entity(self):
         single = self.request("GET", "/Order/ann.revoked/events", headers=ANN)
         stream = self.merged(["bob.s", "ann.gap", "ann.revoked", "ann.kept"], "&after=0,99,0,0")
@@ -220,6 +236,101 @@ class Users(Case):
         self.assertEqual(next_block(stream)["data"], {"entity": "Order/ann.kept", "index": 3, "id": "1", "event": 5})
         next_block(single)
         self.assertEqual((next_block(single)["data"]["code"], next_block(single)), ("forbidden", None))
+
+
+SESSIONS = """
+    import hashlib, os, chatroom
+    from chatroom._entities.tracing import placeholder_span
+
+    client = chatroom.Entities(os.environ["SERVER"])
+
+    @chatroom.entity
+    class Session:
+        def user(self, ctx) -> str:
+            return ctx.key
+
+        def whose(self, ctx, **rest) -> str:
+            return ctx.caller
+
+        def is_root(self, ctx) -> bool:
+            return int(ctx.traceparent.split("-")[2], 16) == placeholder_span(ctx.id)
+
+        @chatroom.query
+        def is_root_query(self, ctx) -> bool:
+            return self.is_root(ctx)
+
+        def wait(self, ctx) -> int:
+            ctx.defer()
+            return chatroom.LATER
+
+    @chatroom.authorize
+    def authorize(request: chatroom.Request) -> str:
+        if "Raise" in request.headers:
+            raise getattr(chatroom, request.headers["Raise"])("an outage")
+        if "session" in request.cookies:
+            return client.get(Session, request.cookies["session"]).user()
+        return hashlib.sha256(request.body).hexdigest()
+"""
+METRICS_PORT = 9111
+
+
+class Sessions(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.app = App(cls, SESSIONS, "--concurrency=1", "--http-access-log", "--log-format=json", http=True, start=False)
+        cls.app.options.append(f"--metrics={cls.app.host}:{METRICS_PORT}")
+        cls.app.environment["SERVER"] = cls.app.addresses[0]
+        cls.app.start()
+
+    def metrics(self):
+        with closing(http.client.HTTPConnection(self.app.host, METRICS_PORT, timeout=TIMEOUT)) as connection:
+            connection.request("GET", "/metrics")
+            return connection.getresponse().read().decode()
+
+    def test_a_hook_leaves_room_for_the_calls_that_it_waits_for(self):
+        users = [f"user{number}" for number in range(8)]
+        with ThreadPoolExecutor(len(users)) as pool:
+            results = pool.map(lambda user: self.app.post("/Session/a/whose", headers={"Cookie": f"session={user}"}), users)
+        self.assertEqual(list(results), [(200, user) for user in users])
+
+    def test_an_outage_in_the_hook_is_no_refusal(self):
+        for error in "Retry", "UnavailableError", "UncertainError", "FullError":
+            for request in ("POST", "/Session/a/whose"), ("GET", "/events?entity=Session/a"):
+                self.assert_error(self.request(*request, headers={"Raise": error}), 503, "unavailable")
+
+    def test_the_hook_gets_the_body_byte_for_byte(self):
+        for body in "", '\ufeff{ "b":\t1.10,\r\n"a": "é\\u00e9\u2028" }\n', "{}".ljust(256 << 10, "\n"):
+            response = self.request("POST", "/Session/a/whose", body.encode())
+            self.assertEqual(json.load(response), hashlib.sha256(body.encode()).hexdigest())
+
+    def test_a_worker_tells_a_servers_trace_from_a_clients(self):
+        for path in "/Session/a/is_root", "/Session/a/is_root_query":
+            self.assertEqual(self.app.post(path), (200, True))
+            self.assertEqual(self.app.post(path, headers={"traceparent": f"00-{'1' * 32}-{'1' * 16}-01"}), (200, False))
+
+    def test_metrics_and_the_access_log_hold_only_declared_names(self):
+        headers = {"Cookie": "session=SECRET", "Authorization": "SECRET", "Idempotency-Key": "SECRET"}
+        for request in ("POST /Session/SECRET/SECRET", "POST /SECRET/SECRET/SECRET", "GET /Session/SECRET/calls/SECRET",
+                        "GET /Session?SECRET=SECRET", "GET /SECRET", "SECRET /"):
+            self.request(*request.split(), '{"SECRET": "SECRET"}', headers)
+        self.app.post("/Session/SECRET/user")
+        self.app.wait_for('"route":"call","type":"Session","handler":"user","status":200')
+        metrics = self.metrics()
+        self.assertNotIn("SECRET", metrics + self.app.log())
+        self.assertIn('chatroom_http_requests_total{route="call",type="Session",handler="user",status="200"} 1\n', metrics)
+        self.assertIn('chatroom_http_request_duration_seconds_count{route="other"} 2\n', metrics)
+
+    def test_metrics_follow_clients_that_leave(self):
+        stream = self.raw(b"GET /Session/a/events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        call = self.raw(b"POST /Session/a/wait HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: w\r\n\r\n")
+        until(lambda: "chatroom_http_streams 1\n" in self.metrics(), "the stream is counted")
+        until(lambda: self.request("GET", "/Session/a/calls/w").status == 202, "the call is pending")
+        for connection in stream, call:
+            # A reset, since a client that has merely closed its sending half still gets its response.
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            connection.close()
+        until(lambda: "chatroom_http_streams 0\n" in self.metrics(), "the stream has ended")
+        until(lambda: 'handler="wait",status="499"} 1\n' in self.metrics(), "the call is counted")
 
 
 class Deploys(Case):

@@ -4,6 +4,7 @@
 //! Nothing is admitted by default: not before the manifest is known, not if the hook gives no
 //! answer, and not if new code has lost the hook.
 
+use crate::metrics::Metrics;
 use crate::response::Failure;
 use chatroom_client::entities::Code;
 use chatroom_entity_protocol::limits::MAX_NAME;
@@ -11,10 +12,11 @@ use chatroom_entity_protocol::{self as protocol, Outcome};
 use chatroom_manifest::Manifest;
 use hyper::HeaderMap;
 use hyper::header::COOKIE;
+use prometheus_client::collector::Collector;
 use serde_json::{Map, Value, json};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
@@ -29,6 +31,7 @@ pub struct Application {
     state: Arc<Mutex<State>>,
     ask: Arc<dyn Fn(String, Reply) + Send + Sync>,
     room: Arc<Semaphore>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +41,7 @@ struct State {
     needs_hook: bool,
 }
 
-/// Takes the hook's answer to one question. Dropping it says that the hook could not be asked.
+/// Takes the hook's answer to one question. Dropping it says that the hook could not decide.
 #[derive(Debug)]
 pub struct Reply {
     sender: oneshot::Sender<Result<String, Failure>>,
@@ -52,6 +55,8 @@ pub(crate) enum Action<'a> {
     Call {
         handler: &'a str,
         arguments: &'a str,
+        /// As the client has sent it, which is what a signature covers.
+        body: &'a str,
     },
     Result,
     Events,
@@ -75,7 +80,14 @@ impl Application {
             state: Arc::default(),
             ask: Arc::new(ask),
             room: Arc::new(Semaphore::new(MAX_QUESTIONS)),
+            metrics: Arc::default(),
         }
+    }
+
+    /// Returns the metrics of its gateway.
+    #[must_use]
+    pub fn collector(&self) -> Box<dyn Collector> {
+        Box::new(Arc::clone(&self.metrics))
     }
 
     /// Tells what the current code declares.
@@ -138,7 +150,10 @@ impl Application {
             (self.ask)(json, Reply { sender, _room });
             answer.await.ok()
         };
+        let began = Instant::now();
         let answer = timeout(limit, asked).await.ok().flatten();
+        let waited = began.elapsed().as_secs_f64();
+        self.metrics.hook_durations.observe(waited);
         let silence = || Failure::new(Code::Unavailable, "the application's hook does not answer");
         answer.ok_or_else(silence)?
     }
@@ -189,11 +204,15 @@ impl Reply {
 
 impl Question<'_> {
     fn to_json(&self) -> String {
-        let (action, handler, arguments, equal) = match self.action {
-            Action::Call { handler, arguments } => ("call", handler, arguments, "{}"),
-            Action::Result => ("result", "", "{}", "{}"),
-            Action::Events => ("events", "", "{}", "{}"),
-            Action::Find(equal) => ("find", "", "{}", equal),
+        let (action, handler, arguments, body, equal) = match self.action {
+            Action::Call {
+                handler,
+                arguments,
+                body,
+            } => ("call", handler, arguments, body, "{}"),
+            Action::Result => ("result", "", "{}", "", "{}"),
+            Action::Events => ("events", "", "{}", "", "{}"),
+            Action::Find(equal) => ("find", "", "{}", "", equal),
         };
         let mut headers = Map::new();
         for name in self.headers.keys() {
@@ -203,11 +222,11 @@ impl Question<'_> {
             headers.insert(name.to_string(), joined.into());
         }
         let headers = Value::Object(headers);
-        let [entity_type, key, handler] =
-            [self.entity_type, self.key, handler].map(|text| json!(text));
+        let [entity_type, key, handler, body] =
+            [self.entity_type, self.key, handler, body].map(|text| json!(text));
         // The hook gets the very text that the handler or the index will get.
         format!(
-            r#"{{"action":"{action}","type":{entity_type},"key":{key},"handler":{handler},"arguments":{arguments},"where":{equal},"headers":{headers}}}"#
+            r#"{{"action":"{action}","type":{entity_type},"key":{key},"handler":{handler},"arguments":{arguments},"where":{equal},"headers":{headers},"body":{body}}}"#
         )
     }
 }

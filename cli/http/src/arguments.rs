@@ -1,31 +1,46 @@
 //! Reads a request's body, and turns it into a call's arguments.
 
 use crate::response::Failure;
+use crate::routes::Site;
 use chatroom_client::entities::Code;
-use chatroom_client::entities::sans_io::MAX_ARGUMENTS;
 use chatroom_entity_protocol::limits::MAX_DEPTH;
+use hyper::StatusCode;
 use hyper::body::{Body, Incoming};
 use serde::de::IgnoredAny;
 use std::future::poll_fn;
 use std::pin::Pin;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
 
 /// The most bytes that the bodies of all open requests may have together.
 pub(crate) const BUDGET: usize = 64 << 20;
 /// A body of up to this many bytes needs no budget, so large uploads can't starve ordinary calls.
 const SMALL: usize = 4 << 10;
 
-/// Returns the arguments in a body, and their share of `budget`.
+/// Returns a body of at most `limit` bytes, and its share of the site's budget.
 pub(crate) async fn read(
+    site: &Site,
+    body: Incoming,
+    limit: usize,
+) -> Result<(Vec<u8>, Option<SemaphorePermit<'_>>), Failure> {
+    let read = timeout(site.timeout, collect(body, limit, &site.body_budget)).await;
+    read.map_err(|_| {
+        let message = format!("the body did not arrive within {:?}", site.timeout);
+        Failure::invalid(StatusCode::REQUEST_TIMEOUT, message)
+    })?
+}
+
+async fn collect(
     mut body: Incoming,
+    limit: usize,
     budget: &Semaphore,
-) -> Result<(String, Option<SemaphorePermit<'_>>), Failure> {
+) -> Result<(Vec<u8>, Option<SemaphorePermit<'_>>), Failure> {
     let mut bytes = Vec::new();
     let mut share = None;
     loop {
         let size = body.size_hint().lower().saturating_add(bytes.len() as u64);
-        if size > MAX_ARGUMENTS as u64 {
-            let message = format!("the body is too long: expected at most {MAX_ARGUMENTS} bytes");
+        if size > limit as u64 {
+            let message = format!("the body is too long: expected at most {limit} bytes");
             return Err(Failure::new(Code::TooLong, message));
         }
         if bytes.len() > SMALL {
@@ -42,13 +57,12 @@ pub(crate) async fn read(
         let frame = frame.map_err(|error| Failure::new(Code::Invalid, error))?;
         bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
     }
-    let arguments = compact(bytes).map_err(|why| Failure::new(Code::Invalid, why))?;
-    Ok((arguments, share))
+    Ok((bytes, share))
 }
 
 /// Validates a JSON object, and removes the white space between its tokens. Numbers and strings
 /// keep their spelling, so no precision is lost.
-fn compact(mut body: Vec<u8>) -> Result<String, String> {
+pub(crate) fn compact(mut body: Vec<u8>) -> Result<String, String> {
     const EXPECTED: &str = "expected a JSON object with each argument under its name";
     // Windows editors begin a file with it, and RFC 8259 lets a parser ignore it.
     const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

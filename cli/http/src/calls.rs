@@ -6,13 +6,12 @@ use crate::origin::header;
 use crate::response::{self, Failure, Response};
 use crate::routes::Site;
 use chatroom_client::entities::Code;
-use chatroom_client::entities::sans_io::{Request, random_id};
+use chatroom_client::entities::sans_io::{MAX_ARGUMENTS, Request, random_id};
 use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 use hyper::{HeaderMap, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
-use tokio::time::timeout;
 
 /// What a segment of a path can't contain.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -27,11 +26,10 @@ pub(crate) async fn call(
 ) -> Result<Response, Failure> {
     static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
     static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-    let read = timeout(site.timeout, arguments::read(body, &site.body_budget)).await;
-    let (arguments, _share) = read.map_err(|_| {
-        let message = format!("the body did not arrive within {:?}", site.timeout);
-        Failure::invalid(StatusCode::REQUEST_TIMEOUT, message)
-    })??;
+    let (body, _share) = arguments::read(site, body, MAX_ARGUMENTS).await?;
+    let arguments =
+        arguments::compact(body.clone()).map_err(|why| Failure::new(Code::Invalid, why))?;
+    let body = String::from_utf8(body).map_err(|why| Failure::new(Code::Invalid, why))?;
     let idempotency_key = header(headers, &IDEMPOTENCY_KEY)?;
     let unquoted = idempotency_key.and_then(unquote);
     let idempotency_key = unquoted.as_deref().or(idempotency_key);
@@ -43,6 +41,7 @@ pub(crate) async fn call(
     let action = Action::Call {
         handler,
         arguments: &arguments,
+        body: &body,
     };
     let caller = site
         .admit(Question {
@@ -53,6 +52,7 @@ pub(crate) async fn call(
         })
         .await?;
     drop(arguments);
+    drop(body);
     // The W3C's rule is to ignore a trace that can't be read.
     let traceparent = header(headers, &TRACEPARENT).unwrap_or_default();
     let request = request.with_lineage(&caller, traceparent.unwrap_or_default())?;

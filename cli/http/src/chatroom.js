@@ -1,5 +1,6 @@
 // Calls, finds and follows entities from a web page. The gateway serves this as /chatroom.js, and
-// docs/entities/ENTITIES-HTTP.md describes it.
+// docs/entities/http.md has an example. An error has the gateway's `code` and `message`. Numbers are
+// JavaScript's, so integers above 2 ** 53 lose digits.
 //
 // A browser opens only six connections to a server, so all tabs share their event stream. The tab
 // that holds a lock is the *leader*: it reads the stream, and passes each event on. Each tab keeps
@@ -13,6 +14,8 @@ const SILENCE_MS = 70_000;
 // What fits into one request.
 const MAX_ENTITIES = 128;
 const MAX_QUERY = 24_000;
+// A longer query goes into the body, since proxies refuse long URLs.
+const MAX_URL_QUERY = 2000;
 
 const randomId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 const pause = () => new Promise((resolve) => setTimeout(resolve, RETRY_MS));
@@ -38,7 +41,27 @@ async function request(path, init, { signal, onRetry }) {
   }
 }
 
-/** Calls a handler, and returns its result. All attempts are one call. */
+async function openStream(query, init) {
+  if (query.length > MAX_URL_QUERY) {
+    const response = await fetch(new URL("events", GATEWAY), { ...init, method: "POST", body: query });
+    // During an upgrade, the request may reach a gateway that knows only GET.
+    if (response.status !== 404) return response;
+  }
+  return fetch(new URL(`events?${query}`, GATEWAY), init);
+}
+
+function parseBlock(block) {
+  const [type, id, data] = ["event", "id", "data"].map((name) => block.match(`(?:^|\n)${name}: ([^\n]*)`)?.[1]);
+  return { type, id, data: data && JSON.parse(data) };
+}
+
+/**
+ * Calls a handler, and returns its result. During an outage, it tries again each second. The options:
+ * - `headers`: further headers, such as `Authorization`. Cookies are always sent.
+ * - `onRetry`: is called before each repetition.
+ * - `signal`: an `AbortSignal` that gives up.
+ * - `idempotencyKey`: replaces the random one that makes all attempts one call.
+ */
 export async function call(type, key, handler, args = {}, options = {}) {
   const headers = new Headers(options.headers);
   headers.set("Content-Type", "application/json");
@@ -47,7 +70,10 @@ export async function call(type, key, handler, args = {}, options = {}) {
   return request(path, { method: "POST", headers, body: JSON.stringify(args) }, options);
 }
 
-/** Returns a page of the keys that meet the conditions, as `{ keys, next }`. */
+/**
+ * Returns a page of the keys that meet the conditions, as `{ keys, next }`. The options are `headers`,
+ * `onRetry` and `signal`, as for `call`.
+ */
 export async function find(type, conditions = {}, options = {}) {
   const query = new URLSearchParams();
   for (const [name, condition] of Object.entries(conditions)) {
@@ -62,7 +88,13 @@ export async function find(type, conditions = {}, options = {}) {
   return request(`${encodeURIComponent(type)}?${query}`, { headers: new Headers(options.headers) }, options);
 }
 
-/** Passes each event of an entity to `onEvent`, with its id. Returns a function that stops this. */
+/**
+ * Passes each event of an entity to `onEvent`, with its id. Returns a function that stops this. The options:
+ * - `after`: "now", an event's id, or by default 0 for the oldest retained event.
+ * - `headers`: as for `call`. Subscriptions with the same headers share a connection for each 128 entities.
+ * - `onStatus`: gets "connected" or "reconnecting". After "now", read the state once it is connected.
+ * - `onError`: gets the error that has ended the subscription, such as `forbidden` or `expired`.
+ */
 export function subscribe(type, key, onEvent, { after = 0, headers, onStatus, onError = reportError } = {}) {
   // Only subscriptions with the same credentials can share a stream.
   const pairs = [...new Headers(headers)];
@@ -220,43 +252,55 @@ class Leader {
   async follow(feeds, signal) {
     while (feeds.length > 0 && !signal.aborted) {
       // A broken connection is like the end of the stream.
-      await this.read(feeds, signal).catch(() => null);
+      const needsRenewal = await this.read(feeds, signal).catch(() => null);
       if (signal.aborted) return;
       feeds = feeds.filter((feed) => !feed.state.failure);
+      if (needsRenewal) continue;
       for (const feed of feeds) this.tell(feed, { status: "reconnecting" });
       await pause();
     }
   }
 
+  // Reads one stream. Returns true if the hook no longer admits its request. That has the cookies of
+  // its start, which may have been renewed since, so only the refusal of a new request is final.
   async read(feeds, signal) {
     const after = feeds.map((feed) => feed.state.position).join(",");
-    const url = new URL(`events?${feeds.map((feed) => feed.query).join("&")}&after=${after}`, GATEWAY);
+    const query = `${feeds.map((feed) => feed.query).join("&")}&after=${after}`;
     const silent = new AbortController();
     let timer = setTimeout(() => silent.abort(), SILENCE_MS);
     const init = { headers: this.headers, credentials: "include", signal: AbortSignal.any([signal, silent.signal]) };
-    const response = await fetch(url, init);
+    const response = await openStream(query, init);
     if (!response.ok) {
       const failure = await failureOf(response);
       if (response.status < 500 && !signal.aborted) for (const feed of feeds) this.tell(feed, { failure });
-      return;
+      return false;
     }
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let isOpen = false;
     for (let rest = "", chunk; !(chunk = await reader.read()).done && !signal.aborted; ) {
       clearTimeout(timer);
       timer = setTimeout(() => silent.abort(), SILENCE_MS);
       const blocks = (rest + chunk.value).split("\n\n");
       rest = blocks.pop();
-      for (const block of blocks) this.handle(feeds, block);
+      for (const block of blocks.map(parseBlock)) {
+        if (isOpen && block.type === "ended" && block.data.code === "forbidden") {
+          await reader.cancel();
+          return true;
+        }
+        // What is refused from the start comes before the first id.
+        if (block.id) isOpen = true;
+        this.handle(feeds, block);
+      }
     }
+    return false;
   }
 
-  handle(feeds, block) {
-    const [type, id, data] = ["event", "id", "data"].map((name) => block.match(`(?:^|\n)${name}: ([^\n]*)`)?.[1]);
+  handle(feeds, { type, id, data }) {
     if (type === "ended") {
-      const { index, ...failure } = JSON.parse(data);
+      const { index, ...failure } = data;
       this.tell(feeds[index], { failure });
     } else if (id && data) {
-      const { index, id: position, event } = JSON.parse(data);
+      const { index, id: position, event } = data;
       this.tell(feeds[index], { position, event });
     } else if (id) {
       for (const [index, position] of id.split(",").entries()) {

@@ -4,6 +4,7 @@
 //! and it would take effect twice.
 
 use crate::events::COMMENT;
+use crate::metrics::Counted;
 use crate::probe::{Probe, Probed};
 use crate::response::{Body, Failure, Response};
 use crate::routes::Site;
@@ -19,6 +20,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,6 +38,7 @@ const LAST_RESPONSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     site: Rc<Site>,
+    peer: SocketAddr,
     /// Makes an event stream send a comment at once.
     comment: Notify,
     probe: Probe,
@@ -46,9 +49,10 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(site: Rc<Site>) -> Rc<Self> {
+    pub(crate) fn new(site: Rc<Site>, peer: SocketAddr) -> Rc<Self> {
         Rc::new(Self {
             site,
+            peer,
             comment: Notify::new(),
             probe: Probe::default(),
             evicted: Arc::default(),
@@ -72,6 +76,7 @@ impl Client {
         distrusted: impl Future<Output = ()>,
     ) {
         let service = service_fn(|request| async {
+            let observation = self.site.observe(&request, self.peer);
             let origin = self.site.origins.of(request.headers()).cloned();
             self.probe.awaits_read.set(self.site.is_read(&request));
             let response = match &role {
@@ -81,6 +86,7 @@ impl Client {
             self.probe.awaits_read.set(false);
             let mut response = response.unwrap_or_else(Failure::into_response);
             self.site.origins.share(origin, &mut response);
+            observation.end(response.status());
             Ok::<_, Infallible>(response.map(|body| self.track(body)))
         });
         let mut connection = pin!(
@@ -136,14 +142,15 @@ impl Client {
             Body::Whole(bytes) => Body::Whole(bytes.map(|bytes| self.hold(bytes))),
             Body::File(bytes) => Body::File(bytes),
             Body::Stream(chunks) => {
-                let start = (chunks, Rc::clone(self));
-                let tracked = stream::unfold(start, |(mut chunks, client)| async {
+                let counted = Counted::new(&self.site.metrics().streams);
+                let start = (chunks, Rc::clone(self), counted);
+                let tracked = stream::unfold(start, |(mut chunks, client, counted)| async {
                     let probe = async {
                         client.comment.notified().await;
                         Some(Bytes::from_static(COMMENT))
                     };
                     let chunk = or(chunks.next(), probe).await?;
-                    Some((client.hold(chunk), (chunks, client)))
+                    Some((client.hold(chunk), (chunks, client, counted)))
                 });
                 Body::Stream(tracked.boxed_local())
             }

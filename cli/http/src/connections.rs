@@ -1,6 +1,7 @@
 //! Accepting, limiting and closing HTTP connections.
 
 use crate::client::Client;
+use crate::metrics::Counted;
 use crate::routes::Site;
 use crate::stream::WriteTimeout;
 use chatroom_tls::Role;
@@ -61,11 +62,12 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// Serves connections until the gateway stops.
 pub(crate) async fn accept(listener: TcpListener, site: Rc<Site>) {
     let limit = site.max_connections;
+    site.metrics().max_connections.set(limit.into());
     let slots = Arc::new(Semaphore::new(limit as usize));
     let accepting = async {
         let mut has_warned = false;
         loop {
-            let Ok((socket, _)) = listener.accept().await else {
+            let Ok((socket, peer)) = listener.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
@@ -73,7 +75,7 @@ pub(crate) async fn accept(listener: TcpListener, site: Rc<Site>) {
                 return;
             };
             let site = Rc::clone(&site);
-            spawn_local(async move { serve(socket, &site, slot.semaphore()).await });
+            spawn_local(async move { serve(socket, peer, &site, slot.semaphore()).await });
             if slots.available_permits() == 0 && !has_warned {
                 has_warned = true;
                 tracing::warn!(
@@ -90,9 +92,10 @@ pub(crate) async fn accept(listener: TcpListener, site: Rc<Site>) {
 }
 
 /// Errors are ignored here: each concerns one client, and ends with its connection.
-async fn serve(mut socket: TcpStream, site: &Rc<Site>, slots: &Semaphore) {
+async fn serve(mut socket: TcpStream, peer: SocketAddr, site: &Rc<Site>, slots: &Semaphore) {
     let _ = socket.set_nodelay(true);
-    let client = Client::new(Rc::clone(site));
+    let _counted = Counted::new(&site.metrics().connections);
+    let client = Client::new(Rc::clone(site), peer);
     let requests = async {
         let stream = WriteTimeout::new(&socket, site.timeout);
         let Some(tls) = &site.tls else {

@@ -76,7 +76,7 @@ pub fn http_requests(input: &[u8]) -> String {
         };
         let client = async {
             let stream = Box::new(tokio::io::join(input, &mut output));
-            let client = Client::new(Rc::new(site));
+            let client = Client::new(Rc::new(site), ([127, 0, 0, 1], 1).into());
             client.serve(stream, Ok(Role::Speak), pending()).await;
             Ok(())
         };

@@ -1,7 +1,7 @@
 //! The HTTP gateway of entities, which are small durable states with a type and a key.
 //!
 //! `POST /Type/key/handler` calls a handler, and `GET /Type/key/events` streams an entity's events.
-//! docs/entities/ENTITIES-HTTP.md has all routes.
+//! docs/reference/http.md has all routes.
 //! One thread serves all HTTP connections and one connection to a server, so requests that arrive
 //! together reach the server in one write. The gateway stores nothing.
 
@@ -21,6 +21,7 @@ mod find;
 pub mod fuzz;
 mod links;
 mod merged;
+mod metrics;
 mod openapi;
 mod options;
 mod origin;

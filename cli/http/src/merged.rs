@@ -3,14 +3,19 @@
 //! Each entity has a [`Subscriber`] of its own. An id lists the positions of all, so a client
 //! resumes with it as with the stream of one. A refusal or a gap ends only the entity that it
 //! concerns. An outage ends the whole stream, since only then does a browser try again.
+//!
+//! `POST /events` has the query as its body, since proxies refuse long URLs.
 
+use crate::arguments;
 use crate::events::{self, Batch, COMMENT, KEEP_ALIVE, RETRY, Start, Subscriber};
 use crate::response::{Body, Failure, Response};
-use crate::routes::{Site, parameters};
+use crate::routes::{Site, parameters, parse_form};
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use futures_lite::{StreamExt, stream};
+use hyper::body::Incoming;
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method};
 use serde_json::json;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,8 +23,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// The most entities of one stream. Their names and positions must fit into a request's head.
+/// The most entities of one stream.
 const MAX_ENTITIES: usize = 128;
+/// The most bytes in the body of a `POST`, which is as much as fits into the head of a `GET`.
+const MAX_FORM: usize = 32 << 10;
 
 /// An entity's index, and its next events or why it has no more.
 type Fetched = (usize, Result<(Subscriber, Batch), Failure>);
@@ -36,19 +43,35 @@ struct Merged {
     _slot: OwnedSemaphorePermit,
 }
 
-/// Answers `GET /events`. Notifies `evicted` if the client must leave to free the memory of events.
+/// Answers `/events`. Notifies `evicted` if the client must leave to free the memory of events.
 pub(crate) async fn subscribe(
     site: &Rc<Site>,
     head: &Parts,
+    body: Incoming,
     evicted: &Arc<Notify>,
 ) -> Result<Response, Failure> {
-    events::respond(&head.headers, open(site, head, evicted).await)
+    let parameters = if head.method == Method::POST {
+        let (form, _share) = arguments::read(site, body, MAX_FORM).await?;
+        parse_form(
+            str::from_utf8(&form)
+                .map_err(|why| Failure::new(Code::Invalid, format!("the body has {why}")))?,
+        )?
+    } else {
+        parameters(&head.uri)?
+    };
+    let opened = open(site, parameters, &head.headers, evicted).await;
+    events::respond(&head.headers, opened)
 }
 
-async fn open(site: &Rc<Site>, head: &Parts, evicted: &Arc<Notify>) -> Result<Body, Failure> {
-    let (entities, positions) = parse(head)?;
+async fn open(
+    site: &Rc<Site>,
+    parameters: Vec<(String, String)>,
+    headers: &HeaderMap,
+    evicted: &Arc<Notify>,
+) -> Result<Body, Failure> {
+    let (entities, positions) = parse(parameters, headers)?;
     let _slot = site.feeds.stream_slot()?;
-    let headers = Rc::new(head.headers.clone());
+    let headers = Rc::new(headers.clone());
     let mut opening = JoinSet::new();
     for (index, (entity, position)) in entities.iter().zip(&positions).enumerate() {
         let invalid = |message| Failure::new(Code::Invalid, message);
@@ -112,11 +135,14 @@ async fn open(site: &Rc<Site>, head: &Parts, evicted: &Arc<Notify>) -> Result<Bo
 }
 
 /// Returns the entities, and the position of each.
-fn parse(head: &Parts) -> Result<(Vec<String>, Vec<String>), Failure> {
+fn parse(
+    parameters: Vec<(String, String)>,
+    headers: &HeaderMap,
+) -> Result<(Vec<String>, Vec<String>), Failure> {
     let invalid = |message| Failure::new(Code::Invalid, message);
     let mut entities = Vec::new();
     let mut after = None;
-    for (name, value) in parameters(&head.uri)? {
+    for (name, value) in parameters {
         match &*name {
             "entity" => entities.push(value),
             "after" if after.is_none() => after = Some(value),
@@ -133,7 +159,7 @@ fn parse(head: &Parts) -> Result<(Vec<String>, Vec<String>), Failure> {
             "the query has entity=TYPE/KEY {count} times: expected 1 to {MAX_ENTITIES}"
         )));
     }
-    let after = events::last_event_id(&head.headers)?.or(after.as_deref());
+    let after = events::last_event_id(headers)?.or(after.as_deref());
     let positions = Vec::from_iter(after.unwrap_or("0").split(',').map(String::from));
     match &positions[..] {
         [common] => Ok((entities, vec![common.clone(); count])),

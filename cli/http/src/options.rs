@@ -43,6 +43,10 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 16_384)]
     #[arg(value_parser = clap::value_parser!(u32).range(8..=MAX_CONNECTIONS))]
     pub(crate) http_max_connections: u32,
+    /// Log each HTTP request at the level info, with its route, type, handler, status, duration and
+    /// the client's address. Keys, arguments, headers and callers are left out.
+    #[arg(long, requires = "http")]
+    pub(crate) http_access_log: bool,
     #[arg(skip)]
     pub(crate) application: Option<PathBuf>,
 }

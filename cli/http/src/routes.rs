@@ -5,6 +5,7 @@ use crate::application::{Application, Question};
 use crate::cors::Origins;
 use crate::events::Feeds;
 use crate::files::Directory;
+use crate::metrics::{Labels, Metrics, Observation};
 use crate::origin::{check_host, check_origin};
 use crate::response::{self, Body, Failure, Response};
 use crate::tls::{Certificates, Https};
@@ -23,6 +24,7 @@ use hyper::{HeaderMap, Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +55,7 @@ pub(crate) struct Site {
     pub(crate) body_budget: Semaphore,
     upstream: Rc<Upstream>,
     application: Application,
+    has_access_log: bool,
     title: String,
     hosts: Vec<String>,
     directory: Option<Directory>,
@@ -102,11 +105,27 @@ impl Site {
             body_budget: Semaphore::new(arguments::BUDGET),
             upstream,
             application,
+            has_access_log: options.http_access_log,
             title: title.unwrap_or("entities").into(),
             hosts: options.http_host.clone(),
             directory: directory.transpose()?,
             stopped,
         })
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.application.metrics
+    }
+
+    /// Begins to measure a request.
+    pub(crate) fn observe(
+        &self,
+        request: &hyper::Request<Incoming>,
+        peer: SocketAddr,
+    ) -> Observation<'_> {
+        let manifest = self.application.manifest().ok();
+        let labels = Labels::new(request.method(), request.uri().path(), manifest.as_deref());
+        Observation::begin(self.metrics(), labels, self.has_access_log.then_some(peer))
     }
 
     /// Waits until the gateway is told to stop.
@@ -208,9 +227,9 @@ impl Site {
                 let document = openapi::document(&self.title, &*self.application.manifest()?);
                 Ok(response::json(document.to_string()))
             }
-            (&Method::GET, ["events"]) => {
+            (&Method::GET | &Method::POST, ["events"]) => {
                 self.check_origin(&head.headers)?;
-                merged::subscribe(self, &head, evicted).await
+                merged::subscribe(self, &head, body, evicted).await
             }
             (&Method::GET, &[entity_type, key, "calls", id]) => {
                 self.check_call(&head, role)?;
@@ -282,7 +301,7 @@ fn wrong_method(head: &Parts, allowed: &'static str) -> Response {
 }
 
 /// Splits a path before decoding it, so that a key can contain `%2F`.
-fn decode(path: &str) -> Result<Vec<Cow<'_, str>>, Failure> {
+pub(crate) fn decode(path: &str) -> Result<Vec<Cow<'_, str>>, Failure> {
     let segments = path.split('/').skip(1);
     segments
         .map(|segment| percent_decoded(segment, "path"))
@@ -291,9 +310,13 @@ fn decode(path: &str) -> Result<Vec<Cow<'_, str>>, Failure> {
 
 /// Returns the names and values in a query, which is encoded like a form.
 pub(crate) fn parameters(uri: &Uri) -> Result<Vec<(String, String)>, Failure> {
+    parse_form(uri.query().unwrap_or_default())
+}
+
+pub(crate) fn parse_form(form: &str) -> Result<Vec<(String, String)>, Failure> {
     let decode =
         |text: &str| percent_decoded(&text.replace('+', " "), "query").map(Cow::into_owned);
-    let pairs = uri.query().unwrap_or_default().split('&');
+    let pairs = form.split('&');
     let pairs = pairs.filter(|pair| !pair.is_empty()).map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         Ok((decode(name)?, decode(value)?))

@@ -4,7 +4,7 @@ use chatroom_serve::input::duration;
 use chatroom_serve::logging::{LogFormat, Verbosity};
 use chatroom_serve::process::Runtime;
 use clap::{Args, value_parser};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u8).range(1..=32))]
     pub(crate) workers: u8,
     /// The most calls that one worker runs at once. Others wait, and their timeout does not run.
+    ///
+    /// The gateway's hook may run as many times beside them, so that it can call entities.
     #[arg(long, value_name = "N", default_value = "4096", value_parser = value_parser!(u16).range(1..=4096))]
     pub(crate) concurrency: u16,
     /// Do not watch the code for changes. SIGHUP still reloads it.
@@ -45,6 +47,10 @@ pub struct Options {
         default_value = "text"
     )]
     pub(crate) log_format: LogFormat,
+    /// Serve `GET /metrics` for Prometheus on this address, with the metrics of this process and its
+    /// HTTP gateway. Anybody who reaches it can read them.
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) metrics: Option<SocketAddr>,
     /// Be the process that kills the children of a supervisor after its exit.
     #[arg(long, hide = true, exclusive = true)]
     pub(crate) reaper: bool,

@@ -19,6 +19,7 @@ use chatroom_http::{Application, Gateway, Reply};
 use chatroom_manifest::{Manifest, Type};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::logging::{self, Verbosity};
+use chatroom_serve::metrics::serve_collectors;
 use chatroom_serve::output::{print_line, shell_path, shell_word};
 use chatroom_serve::process::LIMITS;
 use chatroom_tls::{Credentials, Files, Identity};
@@ -145,6 +146,13 @@ pub fn run(
         takes_tasks: true,
         site,
     };
+    if let Some(address) = options.metrics {
+        let mut collectors = Vec::new();
+        if options.http.address().is_some() {
+            collectors.push(supervisor.application.collector());
+        }
+        serve_collectors(address, collectors)?;
+    }
     if !options.no_reload {
         supervisor.watch(Watch::new(program))?;
     }

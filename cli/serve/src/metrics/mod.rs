@@ -206,15 +206,9 @@ impl Metrics {
     }
 
     /// Returns a registry with these metrics, those of `others`, and those of the process.
-    fn registry(self: &Arc<Self>, others: Vec<Box<dyn Collector>>) -> Registry {
-        let mut all = Registry::default();
-        all.register_collector(Box::new(Process::started_now()));
-        let registry = all.sub_registry_with_prefix("chatroom");
-        registry.register_collector(Box::new(Arc::clone(self)));
-        for other in others {
-            registry.register_collector(other);
-        }
-        all
+    fn registry(self: &Arc<Self>, mut others: Vec<Box<dyn Collector>>) -> Registry {
+        others.insert(0, Box::new(Arc::clone(self)));
+        process_registry(others)
     }
 
     /// Serves `/metrics`, `/healthz` and `/readyz` at an address until the process ends, with the
@@ -248,6 +242,46 @@ impl Metrics {
             )
         })
     }
+}
+
+/// Serves `/metrics` for a process that is no server, until it ends. The names of the collectors'
+/// metrics get the prefix `chatroom_`. This is not a stable interface.
+///
+/// # Errors
+/// The address is taken or not available, or a thread cannot be started.
+#[doc(hidden)]
+pub fn serve_collectors(
+    at: SocketAddr,
+    collectors: Vec<Box<dyn Collector>>,
+) -> Result<(), Failure> {
+    let endpoints = Endpoints {
+        registry: process_registry(collectors),
+        liveness: Box::new(|| (true, "ok".into())),
+        readiness: Box::new(|| {
+            (
+                false,
+                "this port has only metrics: ask that of --http".into(),
+            )
+        }),
+    };
+    let served = TcpListener::bind(at).and_then(|listener| scrape::serve(listener, endpoints));
+    served.map_err(|error| {
+        Failure::denied(
+            format!("cannot serve metrics at {at}: {error}"),
+            "use a different free port for the metrics of each process",
+        )
+    })
+}
+
+/// Returns a registry with the metrics of the process, and those of `collectors`.
+fn process_registry(collectors: Vec<Box<dyn Collector>>) -> Registry {
+    let mut all = Registry::default();
+    all.register_collector(Box::new(Process::started_now()));
+    let registry = all.sub_registry_with_prefix("chatroom");
+    for collector in collectors {
+        registry.register_collector(collector);
+    }
+    all
 }
 
 impl Collector for Metrics {
