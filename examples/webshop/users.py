@@ -1,10 +1,16 @@
-"""Users, and the signed tokens that prove their logins."""
+"""Users, and the signed tokens that prove their logins.
 
+A call's arguments are stored, so a password is never one. It comes in a header, the hook hashes it, and the handler
+gets only that hash, as its caller:
+
+    curl -X POST $URL/User/ann/challenge | curl -u ann:PASSWORD $URL/User/ann/login -d @-
+"""
+
+import base64
 import hashlib
 import hmac
 import os
 import re
-import secrets
 import time
 
 import chatroom
@@ -19,14 +25,25 @@ class User:
     salt: bytes = b""
     digest: bytes = b""
 
-    def login(self, ctx: Context, password: str) -> str:
+    @chatroom.query
+    def challenge(self, ctx: Context) -> dict[str, str]:
+        """Returns the arguments for `login`."""
+        return {"salt": self._salt(ctx.key).hex()}
+
+    def login(self, ctx: Context, salt: str) -> str:
         """Returns a token for the cookie `login`. The first login chooses the password."""
         if not re.fullmatch("[a-z0-9]{1,32}", ctx.key):
             raise Refused("a name has 1 to 32 lower-case letters or digits")
-        if not self.salt:
-            self.salt = secrets.token_bytes(16)
-            self.digest = self._hash(os.environ["SHOP_SECRET"] if ctx.key == MANAGER else password)
-        if not hmac.compare_digest(self._hash(password), self.digest):
+        self.salt = self._salt(ctx.key)
+        if salt != self.salt.hex() or not re.fullmatch("[0-9a-f]{128}", ctx.caller):
+            raise Refused("log in over HTTP, with the result of `challenge`")
+        digest = bytes.fromhex(ctx.caller)
+        if ctx.key == MANAGER:
+            password = os.environ.get("SHOP_MANAGER_PASSWORD") or os.environ["SHOP_SECRET"]
+            self.digest = hash_password(password.encode(), self.salt)
+        elif not self.digest:
+            self.digest = digest
+        if not hmac.compare_digest(digest, self.digest):
             raise Refused("wrong name or password")
         return sign(ctx.key, int(time.time()) + LOGIN_SECONDS)
 
@@ -35,13 +52,32 @@ class User:
         """Tells the user's open pages of a new order."""
         ctx.publish(order)
 
-    def _hash(self, password: str) -> bytes:
-        return hashlib.scrypt(password.encode(), salt=self.salt, n=2**14, r=8, p=1)
+    def _salt(self, name: str) -> bytes:
+        return self.salt or signature(f"salt of {name}")[:16]
+
+
+def admit_guest(request: chatroom.Request) -> str:
+    """Returns the caller of `challenge` or `login`. Refuses other arguments than theirs, before they are stored."""
+    if request.handler == "challenge" and not request.arguments:
+        return "guest"
+    scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
+    if scheme.lower() != "basic" or set(request.arguments) != {"salt"}:
+        raise Refused("send the result of `challenge` to `login`, and the password by Basic authentication")
+    _, _, password = base64.b64decode(credentials).partition(b":")
+    return hash_password(password, bytes.fromhex(request.arguments["salt"])).hex()
+
+
+def hash_password(password: bytes, salt: bytes) -> bytes:
+    return hashlib.scrypt(password, salt=salt, n=2**14, r=8, p=1)
+
+
+def signature(text: str) -> bytes:
+    return hmac.digest(os.environ["SHOP_SECRET"].encode(), text.encode(), "sha256")
 
 
 def sign(name: str, expiry: int) -> str:
     claim = f"{name}.{expiry}"
-    return f"{claim}.{hmac.digest(os.environ['SHOP_SECRET'].encode(), claim.encode(), 'sha256').hex()}"
+    return f"{claim}.{signature(claim).hex()}"
 
 
 def verify(token: str) -> str:

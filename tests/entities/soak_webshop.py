@@ -31,7 +31,7 @@ from pathlib import Path
 from urllib.parse import quote, urlencode
 
 from cluster import Cluster
-from support import ENVIRONMENT, HTTP_PORT, PROGRAM, ROOT, TIMEOUT, Servers, until
+from support import ENVIRONMENT, HTTP_PORT, PROGRAM, ROOT, TIMEOUT, Servers, basic, until
 
 import chatroom
 
@@ -112,11 +112,13 @@ class Visitor:
 
     def __init__(self, host, name, password="secret"):
         self.host, self.name, self.token, self.connection = host, name, "", None
-        status, self.token = self.ask("POST", f"/User/{name}/login", {"password": password})
+        _, challenge = self.ask("POST", f"/User/{name}/challenge")
+        status, self.token = self.ask("POST", f"/User/{name}/login", challenge, basic(name, password))
         assert status == 200, self.token
 
-    def ask(self, method, path, arguments=None):
-        headers = {"Cookie": f"login={self.token}", "Idempotency-Key": f"{random.getrandbits(64):x}"}
+    def ask(self, method, path, arguments=None, credentials=None):
+        credentials = credentials or {"Cookie": f"login={self.token}"}
+        headers = {**credentials, "Idempotency-Key": f"{random.getrandbits(64):x}"}
         end = time.monotonic() + 3 * TIMEOUT
         while True:
             port = HTTP_PORT + random.randrange(3)

@@ -1,5 +1,6 @@
 """Runs an application of entities with `chatroom run`, on a loopback address of its own."""
 
+import base64
 import http.client
 import json
 import os
@@ -27,6 +28,11 @@ HTTP_PORT = 8080
 def until(holds, what):
     """Waits until `holds()` is true."""
     wait(holds, what, TIMEOUT)
+
+
+def basic(name, password):
+    """Returns the header of Basic authentication."""
+    return {"Authorization": "Basic " + base64.b64encode(f"{name}:{password}".encode()).decode()}
 
 
 def without_progress(output):

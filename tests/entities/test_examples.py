@@ -6,11 +6,24 @@ import subprocess
 import sys
 import unittest
 
-from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, App, until
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, App, basic, until
 
 import chatroom
 
 EXAMPLES = ROOT / "examples"
+# Stores a user as the shop of version 0.1.1 did.
+EARLIER_SHOP = """
+    import hashlib, os, chatroom
+
+    @chatroom.entity
+    class User:
+        salt: bytes = b""
+        digest: bytes = b""
+
+        def create(self, ctx) -> None:
+            self.salt = os.urandom(16)
+            self.digest = hashlib.scrypt(b"of-old", salt=self.salt, n=2**14, r=8, p=1)
+"""
 
 
 class Examples(unittest.TestCase):
@@ -50,6 +63,22 @@ class Examples(unittest.TestCase):
         self.assertEqual((name, kind), ("report", "schedule"))
         self.assertRegex(date, r"T0[78]:00:00Z$")
         self.assertIn("attrs.retention", app.chatroom("entity", "result", "Queue", "q", "unknown").stderr)
+
+    def test_the_shop_stores_no_password_and_knows_its_earlier_users(self):
+        app = App(self, EARLIER_SHOP, http=True, env={"SHOP_SECRET": "signing-key", "SHOP_MANAGER_PASSWORD": "in-charge"})
+        app.post("/User/bob/create")
+        app.stop()
+        app.file = EXAMPLES / "webshop/main.py"
+        app.start()
+        logins = [("ann", "grüne:Tür", 200), ("ann", "mistyped", 409), ("ann", "grüne:Tür", 200), ("bob", "mistyped", 409),
+                  ("bob", "of-old", 200), ("manager", "signing-key", 409), ("manager", "in-charge", 200)]
+        for name, password, status in logins:
+            _, challenge = app.post(f"/User/{name}/challenge")
+            self.assertEqual(app.post(f"/User/{name}/login", challenge, basic(name, password))[0], status, (name, password))
+            self.assertEqual(app.post(f"/User/{name}/login", {"password": password})[0], 403)
+        stored = b"".join(file.read_bytes() for file in app.folder.rglob("*") if file.is_file() and file.name != "app.py")
+        self.assertTrue(challenge["salt"].encode() in stored, "an argument is found")
+        self.assertEqual([password for _, password, _ in logins if password.encode() in stored], [])
 
     def test_orders_are_found_from_a_shell(self):
         app = App(self, EXAMPLES / "webshop/main.py")

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import unittest
 
-from support import ROOT, TIMEOUT, App
+from support import ROOT, TIMEOUT, App, basic
 
 SECRET = "for this test"
 # What the examples lack: an index of each kind.
@@ -75,7 +75,8 @@ class Examples(unittest.TestCase):
     def test_webshop(self):
         app = self.start("webshop/main.py", SHOP_SECRET=SECRET)
         # The hook admits all requests of the manager.
-        _, token = app.post("/User/manager/login", {"password": SECRET})
+        _, challenge = app.post("/User/manager/challenge")
+        _, token = app.post("/User/manager/login", challenge, basic("manager", SECRET))
         self.check(app, f"--header=Cookie: login={token}")
 
     def test_indexes(self):

@@ -10,6 +10,13 @@ function showError(error) {
   $("error").textContent = error.message;
 }
 
+// A call's arguments are stored, so the password goes into a header.
+async function logIn(name, password) {
+  const credentials = btoa(String.fromCharCode(...new TextEncoder().encode(`${name}:${password}`)));
+  const challenge = await call("User", name, "challenge");
+  return call("User", name, "login", challenge, { headers: { Authorization: `Basic ${credentials}` } });
+}
+
 function setLogin(token) {
   document.cookie = `login=${token}; SameSite=Strict; Path=/`;
   location.reload();
@@ -58,7 +65,7 @@ async function showReport() {
 
 $("login").onsubmit = (event) => {
   event.preventDefault();
-  call("User", $("name").value, "login", { password: $("password").value }).then(setLogin, showError);
+  logIn($("name").value, $("password").value).then(setLogin, showError);
 };
 $("logout").onclick = () => setLogin("");
 $("items").onclick = ({ target }) => {
