@@ -108,6 +108,8 @@ STEPS = [
     Step("all-tests", RELEASE, MAIN, "REQUIRE_RELEASES=1 python3 tests/run.py --all",
          needs="build suites-build earlier-releases", packages=TEST_TOOLS),
     Step("long", RELEASE, MAIN, ".ci/long", needs="build earlier-releases", packages="iproute2"),
+    Step("export", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_export.py 1000000",
+         needs="build", packages="time"),
     Step("browser", RELEASE, MAIN, "CHATROOM_BROWSER=must tests/browser/run.sh",
          needs="suites-build", packages=f"{BROWSER} npm"),
 

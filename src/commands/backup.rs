@@ -9,7 +9,7 @@ mod entities;
 mod file;
 mod progress;
 
-pub(super) use entities::open_entities;
+pub(super) use entities::{EntityBackup, open_entities};
 
 use super::client_options::{ClientOptions, failure};
 use chatroom_cli::failure::Failure;

@@ -1,6 +1,7 @@
 //! `chatroom entity`: calls, inspects and repairs entities from a shell.
 
 mod dead_letters;
+mod export;
 mod find;
 mod pending;
 
@@ -10,6 +11,7 @@ use chatroom_cli::failure::Failure;
 use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
 use clap::{Args, Subcommand};
 use dead_letters::{Listing, Selection};
+use export::Export;
 use find::Search;
 use serde_json::{Map, Value};
 use std::io::{self, ErrorKind, IsTerminal, Write, stdout};
@@ -35,6 +37,7 @@ EXAMPLE
     chatroom entity keys --stuck
     chatroom entity show Account ann
     chatroom entity dead-letters
+    chatroom entity export > all.jsonl
 
 DEAD LETTERS
     All are kept while their shard is less than half full. Beyond that, each 64th of the type's
@@ -55,7 +58,14 @@ EXIT STATUS
     4  the command may have taken effect, or may still do so")]
 pub(crate) struct Entity {
     #[command(subcommand)]
-    action: Action,
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Action(Action),
+    Export(Export),
 }
 
 /// One entity, and the servers that have it.
@@ -71,6 +81,7 @@ struct Target {
     client: ClientOptions,
 }
 
+// The commands that make requests of entities.
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Print the names of the entity types.
@@ -183,8 +194,12 @@ impl From<Error> for Stop {
 
 impl Entity {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let client = Entities::new(self.action.client().config()?);
-        match self.action.run(&client) {
+        let action = match &self.command {
+            Command::Action(action) => action,
+            Command::Export(export) => return export.run(),
+        };
+        let client = Entities::new(action.client().config()?);
+        match action.run(&client) {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(Stop::Output(error)) if error.kind() == ErrorKind::BrokenPipe => {
                 Ok(ExitCode::SUCCESS)
@@ -195,7 +210,7 @@ impl Entity {
             )),
             Err(Stop::Request(error)) => {
                 let message = escape_untrusted(&error.to_string());
-                let failed = Failure::denied(message, self.action.hint(error.code)).report();
+                let failed = Failure::denied(message, action.hint(error.code)).report();
                 Ok(if error.code == Code::Refused {
                     REFUSED.into()
                 } else if error.code == Code::Uncertain {

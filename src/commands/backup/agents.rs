@@ -2,15 +2,18 @@
 //! coordinates the work. This command moves the backup between that server and the file, in chunks
 //! called *parts*.
 
+use super::draft::{self, Draft};
 use super::file::{Contents, Reader, Writer, unwritable};
 use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};
-use crate::commands::client_options::failure;
+use crate::commands::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;
 use chatroom_agents::backup::{Manifest, import};
 use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, Error, ErrorCode, Frames};
 use chatroom_paxos::{KeyValue, StateMachine};
 use chatroom_serve::output::{print, print_error};
+use std::fs::File;
+use std::io::{self, Seek};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -160,16 +163,15 @@ impl Backup {
             "@grid backup"
         };
         let begin = |frames: &mut Frames| {
-            let reply = ask(frames, command, b"")?;
-            let manifest = reply
-                .strip_prefix(b"part ")
-                .and_then(Manifest::read)
-                .ok_or_else(unexpected)?;
+            let manifest = begin_backup(frames, command)?;
             self.protect(|before| loss(&manifest, before))?;
             Ok(manifest)
         };
         let saved = with_failover(config, self.client.timeout, begin, |frames, manifest| {
-            self.download(frames, manifest)
+            let failed = |error| unwritable(&self.file, &error);
+            let draft = Draft::of(&self.file).map_err(failed)?;
+            download(frames, manifest, &draft.file, failed)?;
+            Ok(draft.commit().map_err(failed)?)
         });
         let hint = "nothing was written. `chatroom status` shows how the servers are; if a majority is lost for good, add --alone";
         let mut manifest = saved.map_err(|why| why.into_failure(hint))?;
@@ -180,22 +182,60 @@ impl Backup {
             &manifest.notes,
         )
     }
+}
 
-    fn download(&self, frames: &mut Frames, manifest: &Manifest) -> Result<(), Interruption> {
-        let failed = |error| unwritable(&self.file, &error);
-        let mut writer = Writer::new(&self.file, manifest).map_err(failed)?;
-        let mut progress = Progress::new("saved", manifest.store_size());
-        let mut reply = ask(frames, "@grid backup more", b"")?;
-        while reply != b"done" {
-            // The server prepares the next part while this one is written.
-            frames.send("@grid backup more", b"")?;
-            let part = reply.strip_prefix(b"part ").ok_or_else(unexpected)?;
-            writer.add(part).map_err(failed)?;
-            progress.add(part.len());
-            reply = frames.reply()?;
-        }
-        Ok(writer.commit().map_err(failed)?)
+fn begin_backup(frames: &mut Frames, command: &str) -> Result<Manifest, Interruption> {
+    let reply = ask(frames, command, b"")?;
+    let manifest = reply.strip_prefix(b"part ").and_then(Manifest::read);
+    Ok(manifest.ok_or_else(unexpected)?)
+}
+
+/// Writes a backup that has begun to an empty file. `failed` explains an error of that file.
+fn download(
+    frames: &mut Frames,
+    manifest: &Manifest,
+    file: &File,
+    failed: impl Fn(io::Error) -> Failure + Copy,
+) -> Result<(), Interruption> {
+    let mut writer = Writer::new(file, manifest).map_err(failed)?;
+    let mut progress = Progress::new("saved", manifest.store_size());
+    let mut reply = ask(frames, "@grid backup more", b"")?;
+    while reply != b"done" {
+        // The server prepares the next part while this one is written.
+        frames.send("@grid backup more", b"")?;
+        let part = reply.strip_prefix(b"part ").ok_or_else(unexpected)?;
+        writer.add(part).map_err(failed)?;
+        progress.add(part.len());
+        reply = frames.reply()?;
     }
+    Ok(writer.finish().map_err(failed)?)
+}
+
+/// Takes a backup into a temporary file, and returns that file, ready to be read.
+pub(super) fn save_temporarily(client: &ClientOptions) -> Result<File, Failure> {
+    let config = client.config()?;
+    let folder = std::env::temp_dir();
+    let failed = |error: io::Error| {
+        Failure::denied(
+            format!(
+                "cannot write a temporary file in {}: {error}",
+                folder.display()
+            ),
+            "set TMPDIR to a folder that has room for a backup",
+        )
+    };
+    let mut file = draft::unnamed(&folder).map_err(failed)?;
+    let begin = |frames: &mut Frames| begin_backup(frames, "@grid backup");
+    let saved = with_failover(&config, client.timeout, begin, |frames, manifest| {
+        file.set_len(0)
+            .and_then(|()| file.rewind())
+            .map_err(failed)?;
+        download(frames, manifest, &file, failed)
+    });
+    let hint = "name the servers with --server or --grid; `chatroom status` shows how they are";
+    saved.map_err(|why| why.into_failure(hint))?;
+    file.rewind().map_err(failed)?;
+    Ok(file)
 }
 
 const RESTORE_HINT: &str = "a restore needs empty agents like those in the backup; --agent NAME --force discards the data of one. If it was interrupted, run it again: they serve no client until it has completed";

@@ -46,10 +46,17 @@ impl Drop for Draft {
     }
 }
 
+/// Creates a file without a name in `folder`, which is gone when the process ends in any way.
+pub(super) fn unnamed(folder: &Path) -> io::Result<File> {
+    let (file, path) = create(&folder.join("chatroom"))?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
 /// Creates and locks a draft of `path`.
 fn create(path: &Path) -> io::Result<(File, PathBuf)> {
     let mut options = File::options();
-    options.write(true).create_new(true).mode(0o600);
+    options.read(true).write(true).create_new(true).mode(0o600);
     loop {
         let mut draft = path.to_owned();
         let number = RandomState::new().hash_one(()) % 1_000_000;

@@ -95,8 +95,14 @@ fn parse(bytes: &[u8]) -> Result<KeyValue, &'static str> {
 }
 
 pub(super) fn read(path: &Path) -> Result<Contents, Failure> {
+    let file = File::open(path).map_err(|error| unreadable(path, &error))?;
+    read_from(file, path)
+}
+
+/// Reads an open file, which errors call `path`.
+pub(super) fn read_from(file: File, path: &Path) -> Result<Contents, Failure> {
     let failed = |error| unreadable(path, &error);
-    let (file, mut bytes) = (File::open(path).map_err(failed)?, Vec::new());
+    let mut bytes = Vec::new();
     (&file)
         .take(AGENTS.len() as u64)
         .read_to_end(&mut bytes)
@@ -125,20 +131,20 @@ pub(super) fn read(path: &Path) -> Result<Contents, Failure> {
 }
 
 /// Writes the backup of a grid of agents.
-pub(super) struct Writer {
-    draft: Draft,
+pub(super) struct Writer<'a> {
+    file: &'a File,
     checksum: u32,
     unsynced: usize,
 }
 
-impl Writer {
-    pub(super) fn new(path: &Path, manifest: &Manifest) -> io::Result<Self> {
+impl<'a> Writer<'a> {
+    pub(super) fn new(file: &'a File, manifest: &Manifest) -> io::Result<Self> {
         let mut writer = Self {
-            draft: Draft::of(path)?,
+            file,
             checksum: 0,
             unsynced: 0,
         };
-        writer.draft.file.write_all(AGENTS)?;
+        writer.file.write_all(AGENTS)?;
         writer.add(&manifest.to_bytes())?;
         Ok(writer)
     }
@@ -146,19 +152,18 @@ impl Writer {
     pub(super) fn add(&mut self, block: &[u8]) -> io::Result<()> {
         self.checksum = crc32c_append(self.checksum, block);
         let header = [block.len() as u32, self.checksum].map(u32::to_le_bytes);
-        self.draft.file.write_all(header.as_flattened())?;
-        self.draft.file.write_all(block)?;
+        self.file.write_all(header.as_flattened())?;
+        self.file.write_all(block)?;
         self.unsynced += block.len();
         if self.unsynced >= SYNC_INTERVAL {
             self.unsynced = 0;
-            self.draft.file.sync_data()?;
+            self.file.sync_data()?;
         }
         Ok(())
     }
 
-    pub(super) fn commit(mut self) -> io::Result<()> {
-        self.add(&[])?;
-        self.draft.commit()
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.add(&[])
     }
 }
 
@@ -170,6 +175,11 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// Returns the size of the file in bytes, or 0 if it is unknown.
+    pub(super) fn size(&self) -> u64 {
+        self.file.metadata().map_or(0, |file| file.len())
+    }
+
     pub(super) fn next_block(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let failed = |error| unreadable(&self.path, &error);
         let mut header = [[0; 4]; 2];

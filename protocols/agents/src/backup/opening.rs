@@ -3,7 +3,7 @@
 use crate::backup_format::Manifest;
 use crate::codec::Read;
 use crate::entities::entity_type;
-use crate::entities::saved::{SavedEntities, Streams};
+use crate::entities::saved::{Entry, SavedEntities, Streams};
 use crate::state::Bucket;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,6 +19,20 @@ impl SavedEntities {
         parts: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<Self, String> {
         Self::read_with(manifest, parts, read_streams)
+    }
+
+    /// Passes each entry of a backup to `visit`, with the type and the key of its entity. Unlike
+    /// [`read`](Self::read), it keeps only one bucket and the pending messages and jobs in memory.
+    /// Returns the backup's [date](Self::date).
+    ///
+    /// # Errors
+    /// The first error of `visit`, or one of `read`, except that entity types may be empty.
+    pub fn export<E: From<String>>(
+        manifest: &Manifest,
+        parts: impl IntoIterator<Item = Vec<u8>>,
+        visit: impl FnMut(&str, &str, Entry<'_>) -> Result<(), E>,
+    ) -> Result<Option<u64>, E> {
+        Self::export_with(manifest, parts, read_streams, visit)
     }
 }
 

@@ -103,6 +103,21 @@ impl<'a> DeadLetter<'a> {
     }
 }
 
+/// Decodes a dead letter as a listing shows it. `now` is the log time in microseconds.
+pub(super) fn listed(number: u64, letter: &[u8], now: u64) -> reply::DeadLetter<'_> {
+    let DeadLetter { time, error, work } = DeadLetter::decode(letter);
+    let (origin, invocation) = work.describe();
+    let mut error = Fields::new(error);
+    reply::DeadLetter {
+        number,
+        age: now.saturating_sub(time) / 1_000,
+        origin,
+        invocation,
+        code: error.text(),
+        reason: error.rest(),
+    }
+}
+
 impl Entities {
     /// Keeps `work` of the entity `key`, which has ended with `error`.
     pub(super) fn keep_dead_letter(
@@ -216,19 +231,8 @@ impl Entities {
     pub(super) fn list_dead_letters(&self, turn: &Turn<'_>, key: &str, after: u64) -> String {
         let numbers = after.saturating_add(1)..=u64::MAX;
         let letters = self.records.numbered(Kind::Dead, key, numbers);
-        let letters = letters.map(|(number, letter)| {
-            let DeadLetter { time, error, work } = DeadLetter::decode(letter);
-            let (origin, invocation) = work.describe();
-            let mut error = Fields::new(error);
-            reply::DeadLetter {
-                number,
-                age: turn.now().as_micros().saturating_sub(time) / 1_000,
-                origin,
-                invocation,
-                code: error.text(),
-                reason: error.rest(),
-            }
-        });
+        let letters =
+            letters.map(|(number, letter)| listed(number, letter, turn.now().as_micros()));
         reply::DeadLetter::encode_page(letters, PAGE)
     }
 

@@ -5,11 +5,13 @@
 //! one place, whatever instant the backup has caught.
 
 mod delivery;
+mod export;
 mod links;
 mod reader;
 mod view;
 mod work;
 
+pub use export::Entry;
 pub(crate) use reader::Streams;
 pub use view::SavedEntity;
 pub use work::{Ask, Call, Callback, Deferred, DelayedSend, Due, Job, Timer, Waiter, Work};
@@ -121,19 +123,30 @@ impl SavedEntities {
         parts: impl IntoIterator<Item = Vec<u8>>,
         read_streams: reader::ReadStreams,
     ) -> Result<Self, String> {
+        let saved = Self::open::<String>(manifest, parts, read_streams, |_, _| Ok(()))?;
+        if saved.iter().next().is_none() {
+            return Err("has no entities: its entity types are empty".into());
+        }
+        Ok(saved)
+    }
+
+    /// Reads a backup. `on_bucket` gets each bucket as it was saved, with the name of its type.
+    fn open<E: From<String>>(
+        manifest: &Manifest,
+        parts: impl IntoIterator<Item = Vec<u8>>,
+        read_streams: reader::ReadStreams,
+        on_bucket: impl FnMut(&str, &mut SavedBucket) -> Result<(), E>,
+    ) -> Result<Self, E> {
         let mut saved = Self {
             types: reader::entity_types(manifest)?,
             buckets: BTreeMap::new(),
             former_ids: BTreeMap::new(),
             first_id: manifest.first_id,
         };
-        let in_flight = saved.load(manifest, parts, read_streams)?;
+        let in_flight = saved.load(manifest, parts, read_streams, on_bucket)?;
         let undelivered = saved.deliver(in_flight);
         saved.end_hopeless_jobs();
         saved.link(undelivered);
-        if saved.iter().next().is_none() {
-            return Err("has no entities: its entity types are empty".into());
-        }
         Ok(saved)
     }
 

@@ -3,6 +3,7 @@
 
 use super::{SavedBucket, SavedEntities};
 use crate::agent::{Address, Agent, BucketAddress, Origin, Output, Turn};
+use crate::entities::events::HISTORY;
 use crate::entities::ports::{OnReply, Port, Receipt};
 use crate::entities::post_record::{Post, Stage, Target};
 use crate::entities::posts::{HAD_BEGUN, LOST};
@@ -29,6 +30,8 @@ impl SavedBucket {
     /// Handles a message, and returns the replies that this causes.
     fn receive(&mut self, format: Format, message: Message) -> impl Iterator<Item = Message> {
         let mut outputs = Vec::new();
+        // A backup does not say how many events a type retains, so none is trimmed.
+        let attributes = BTreeMap::from([(HISTORY.into(), usize::MAX.to_string().into())]);
         let mut turn = Turn {
             format,
             address: message.to,
@@ -39,7 +42,7 @@ impl SavedBucket {
             buckets: 1,
             port: &message.port,
             sender: &Address::new(Origin::Agent(message.from, message.reply_port)),
-            attributes: &BTreeMap::new(),
+            attributes: &attributes,
             routes: &BTreeMap::new(),
             declared: None,
             outputs: &mut outputs,

@@ -98,23 +98,34 @@ pub(crate) type ReadStreams = fn(&[u8]) -> Option<Streams>;
 
 impl SavedEntities {
     /// Loads the buckets, and returns the messages that their receivers have not had.
-    pub(super) fn load(
+    pub(super) fn load<E: From<String>>(
         &mut self,
         manifest: &Manifest,
         parts: impl IntoIterator<Item = Vec<u8>>,
         read_streams: ReadStreams,
-    ) -> Result<VecDeque<Message>, String> {
+        mut on_bucket: impl FnMut(&str, &mut SavedBucket) -> Result<(), E>,
+    ) -> Result<VecDeque<Message>, E> {
         let mut streams = BTreeMap::new();
         let mut partial = Partial::default();
         for part in parts {
             let mut records = &*part;
             while !records.is_empty() {
-                let record = Record::read(&mut records).ok_or("is damaged: a record is invalid")?;
+                let record = Record::read(&mut records)
+                    .ok_or_else(|| String::from("is damaged: a record is invalid"))?;
                 if self
                     .add(record, &mut partial, &mut streams, read_streams)
                     .is_none()
                 {
-                    return Err(damaged(manifest, record.address, "invalid"));
+                    return Err(damaged(manifest, record.address, "invalid").into());
+                }
+                if record.section == Section::End
+                    && let Some(bucket) = self.buckets.get_mut(&record.address)
+                    && let Some(kind) = self
+                        .types
+                        .iter()
+                        .find(|kind| kind.id == record.address.agent)
+                {
+                    on_bucket(&kind.name, bucket)?;
                 }
             }
         }
@@ -123,7 +134,7 @@ impl SavedEntities {
                 let agent = agent.id;
                 let address = BucketAddress { agent, bucket };
                 if !streams.contains_key(&address) {
-                    return Err(damaged(manifest, address, "missing"));
+                    return Err(damaged(manifest, address, "missing").into());
                 }
             }
         }

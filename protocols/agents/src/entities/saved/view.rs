@@ -84,7 +84,9 @@ impl<'a> SavedEntity<'a> {
             status: head.as_ref().map_or(Status::Idle, |head| head.status()),
             reason: head.unwrap_or_default().reason,
             calls,
-            timers: timers.filter_map(|record| self.timer(record)).collect(),
+            timers: timers
+                .filter_map(|record| self.bucket.timer(record))
+                .collect(),
             sends: Vec::new(),
             jobs: Vec::new(),
             asks: Vec::new(),
@@ -152,26 +154,6 @@ impl<'a> SavedEntity<'a> {
         }
     }
 
-    /// Returns `None` for a timer that has fired for the last time.
-    fn timer(self, record: Pair<'a>) -> Option<Timer<'a>> {
-        let timer = timers::Timer::decode(record.value)?;
-        let due = match timer.dated.map(|dated| (dated, dated.schedule)) {
-            None => Due::After(self.bucket.left(record.tag)),
-            Some((dated, None)) => Due::At(dated.date),
-            Some((dated, Some(schedule))) => {
-                let is_planned = dated.stage == dated::Stage::Planned;
-                Due::Every(schedule, is_planned.then_some(dated.date))
-            }
-        };
-        Some(Timer {
-            name: name_of(record.key),
-            is_unnamed: timer.is_unnamed,
-            due,
-            invocation: timer.invocation,
-            lineage: timer.lineage,
-        })
-    }
-
     fn job(self, post: &Post<'a>, id: &'a str, policy: Policy, delay: u64) -> Job<'a> {
         let mut job = Job {
             id,
@@ -211,5 +193,27 @@ impl<'a> SavedEntity<'a> {
             id: name_of(record.key),
             waiter: Waiter::Nobody,
         }))
+    }
+}
+
+impl SavedBucket {
+    /// Returns `None` for a timer that has fired for the last time.
+    pub(super) fn timer<'a>(&self, record: Pair<'a>) -> Option<Timer<'a>> {
+        let timer = timers::Timer::decode(record.value)?;
+        let due = match timer.dated.map(|dated| (dated, dated.schedule)) {
+            None => Due::After(self.left(record.tag)),
+            Some((dated, None)) => Due::At(dated.date),
+            Some((dated, Some(schedule))) => {
+                let is_planned = dated.stage == dated::Stage::Planned;
+                Due::Every(schedule, is_planned.then_some(dated.date))
+            }
+        };
+        Some(Timer {
+            name: name_of(record.key),
+            is_unnamed: timer.is_unnamed,
+            due,
+            invocation: timer.invocation,
+            lineage: timer.lineage,
+        })
     }
 }
