@@ -71,7 +71,7 @@ STEPS = [
     Step("released-build", GATE, BUILDS, ".ci/released build"),
     Step("clippy", GATE, BUILDS, f"{BESIDE} cargo clippy --workspace --all-targets --locked -- -D warnings"),
     Step("released", GATE, MAIN, ".ci/released", needs="build released-build", packages="iproute2 curl"),
-    Step("docs", GATE, MAIN, "python3 tests/manual/docs.py", needs="servers", packages="curl"),
+    Step("docs", GATE, MAIN, "python3 tests/manual/docs.py", needs="servers", packages="curl jq"),
     Step("seeds", GATE, SWEEPS, ".ci/sweeps fresh", needs="build"),
 
     Step("suites-build", RELEASE, BUILDS, "cargo test --workspace --locked --quiet --no-run"),

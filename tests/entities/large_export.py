@@ -67,7 +67,7 @@ def compare(file: Path, states: dict[str, str]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("entities", type=int)
+    parser.add_argument("entities", type=int, help="from some 150,000 on, they outweigh the program's own code")
     count = parser.parse_args().entities
     with closing(App(None, CODE)) as app:
         fill(app, count)
