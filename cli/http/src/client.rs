@@ -12,9 +12,10 @@ use crate::stream::Socket;
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use chatroom_tls::Role;
-use futures_lite::future::or;
+use futures_lite::future::{or, poll_once};
 use futures_lite::{StreamExt, stream};
 use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request};
@@ -31,8 +32,8 @@ use tokio::time::timeout;
 /// The size in bytes at which an unfinished request head is refused, and at which a connection with
 /// unsent output stops fetching events.
 const MAX_BUFFER: usize = 32 << 10;
-/// How long a stopping gateway waits for the results of open calls.
-const DRAIN: Duration = Duration::from_secs(5);
+/// How long a stopping gateway waits for the results of open calls, after its grace period.
+const DRAIN: Duration = Duration::from_secs(4);
 /// How long a client gets to take the response to a call that was given up.
 const LAST_RESPONSE: Duration = Duration::from_secs(1);
 
@@ -87,6 +88,10 @@ impl Client {
             let mut response = response.unwrap_or_else(Failure::into_response);
             self.site.origins.share(origin, &mut response);
             observation.end(response.status());
+            if poll_once(self.site.stopped()).await.is_some() {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(CONNECTION, close);
+            }
             Ok::<_, Infallible>(response.map(|body| self.track(body)))
         });
         let mut connection = pin!(
@@ -104,7 +109,7 @@ impl Client {
         };
         let served = async {
             let stopped = async {
-                self.site.stopped().await;
+                self.site.grace_ended().await;
                 None
             };
             let ended = or(async { Some(connection.as_mut().await) }, stopped).await;

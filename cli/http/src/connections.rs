@@ -104,7 +104,11 @@ async fn serve(mut socket: TcpStream, peer: SocketAddr, site: &Rc<Site>, slots: 
                 .await;
         };
         let handshake = timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream)));
-        if let Some(Ok(Ok((stream, peer)))) = site.until_stopped(handshake).await {
+        let stopped = async {
+            site.grace_ended().await;
+            None
+        };
+        if let Some(Ok((stream, peer))) = or(async { handshake.await.ok() }, stopped).await {
             client
                 .serve(stream, peer.role.clone(), peer.distrusted())
                 .await;

@@ -34,6 +34,9 @@ const EXPECTED: &str = "expected POST /TYPE/KEY/HANDLER, GET /TYPE/KEY/events, o
     type with an index";
 /// How long a readiness check waits for a server, which is enough to pass over one that hangs.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stopping gateway keeps idle connections. A call may be on its way, which a proxy could
+/// not repeat elsewhere. A proxy that reuses connections only within this time loses none.
+const GRACE: Duration = Duration::from_secs(1);
 /// What strangers are told in place of a message that may quote an exception or name a server.
 const PUBLIC_MESSAGES: [(Code, &str); 3] = [
     (Code::Failed, "the call has failed"),
@@ -131,6 +134,12 @@ impl Site {
     /// Waits until the gateway is told to stop.
     pub(crate) async fn stopped(&self) {
         let _ = self.stopped.clone().changed().await;
+    }
+
+    /// Waits until the gateway is told to stop, and then for [`GRACE`].
+    pub(crate) async fn grace_ended(&self) {
+        self.stopped().await;
+        tokio::time::sleep(GRACE).await;
     }
 
     /// Returns the output of `work`, unless the gateway is told to stop first.
