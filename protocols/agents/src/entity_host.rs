@@ -60,6 +60,7 @@ use batches::entity_of;
 use calls::{Calls, EntityRequest, Unlogged};
 use chatroom_core::ErrorCode;
 use chatroom_entity_protocol::descriptions::IndexRequest;
+use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::{OK, encode_types};
 use chatroom_entity_protocol::{
@@ -525,6 +526,12 @@ impl EntityHost {
     /// Forgets what a peer has announced, because its session has begun or ended.
     pub(crate) fn forget_peer(&mut self, peer: u32) {
         self.executors.note(peer, Vec::new());
+    }
+
+    /// Returns whether a supervisor runs handlers here. Those of other hosts take only jobs.
+    pub(crate) fn has_own_supervisor(&self) -> bool {
+        let mut types = self.supervisors.types().iter();
+        types.any(|name| !name.starts_with(JOB_TYPE_PREFIX))
     }
 
     pub(crate) fn has_supervisor(&self, entity_type: &str) -> bool {

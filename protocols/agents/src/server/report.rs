@@ -6,6 +6,7 @@ use super::membership::Membership;
 use super::peers::Peers;
 use super::usage::{describe_usage, usage_gauges};
 use crate::entity_host::{self, EntityHost};
+use crate::format::Format;
 use crate::replica::Unready;
 use crate::state::Scope;
 use alloc::collections::BTreeSet;
@@ -43,9 +44,13 @@ impl Report<'_> {
             .chain(running)
     }
 
-    /// Returns an entity type of which this server has a replica, but for which it has no
-    /// supervisor.
+    /// Returns an entity type of which this server has a replica, if it lacks a supervisor.
     fn unsupervised_type(&self) -> Option<&str> {
+        // A type that the deployed code lacks is missing on all servers at once, and they still
+        // serve the other types.
+        if self.groups.format >= Format::V4 && self.entities.has_own_supervisor() {
+            return None;
+        }
         let mut agents = self
             .groups
             .owners
