@@ -100,6 +100,14 @@ pub(crate) struct Target {
     /// were not lost keep their state.
     #[arg(long, value_name = "AGENT", value_delimiter = ',')]
     reset: Vec<String>,
+    /// Add this entity type, if the file has `auto-create-types`. `chatroom run` does that for the
+    /// types of its code.
+    #[arg(long, value_name = "TYPE", value_delimiter = ',')]
+    add_type: Vec<String>,
+    /// Do not keep this entity type, which `auto-create-types` has added. Applying that requires
+    /// --delete.
+    #[arg(long, value_name = "TYPE", value_delimiter = ',')]
+    delete_type: Vec<String>,
     #[command(flatten)]
     tls: Tls,
 }
@@ -208,6 +216,8 @@ struct Operator {
     file: GridFile,
     /// The request lines for `--reset`. Cleared once the grid has accepted the change.
     resets: String,
+    /// Those for `--add-type` and `--delete-type`.
+    types: String,
     /// Whether requests state the number of servers, which earlier releases do not understand.
     states_size: bool,
     dialler: Dialler,
@@ -237,11 +247,21 @@ impl Operator {
             dialler = dialler.for_grid(&grid)?;
             servers = resolve_grid(&grid)?;
         }
-        let reset = |name: &String| format!("@grid want reset {}\n", name.escape_default());
+        let file = GridFile::read(&target.file)?;
+        let types =
+            wants("add-type", &target.add_type) + &wants("delete-type", &target.delete_type);
+        if !types.is_empty() && !file.auto_creates_types() {
+            let failure = Failure::usage(
+                "--add-type and --delete-type require `auto-create-types = true`",
+                "add or remove the type's table [agent.NAME] instead",
+            );
+            return Err(failure.at(target.file.display()));
+        }
         Ok(Self {
-            resets: target.reset.iter().map(reset).collect(),
+            resets: wants("reset", &target.reset),
+            types,
             states_size: true,
-            file: GridFile::read(&target.file)?,
+            file,
             dialler,
             servers,
             connection: None,
@@ -318,7 +338,7 @@ impl Operator {
         let size = self
             .states_size
             .then(|| format!("@grid want servers {}\n", self.file.servers()));
-        size.unwrap_or_default() + &self.file.orders() + &self.resets
+        size.unwrap_or_default() + &self.file.orders() + &self.types + &self.resets
     }
 
     /// Returns the version of the grid's configuration, and the steps that lead from it to the
@@ -412,6 +432,12 @@ impl Operator {
             sleep(RETRY_INTERVAL);
         }
     }
+}
+
+/// Returns a line `@grid want ITEM NAME` for each name.
+fn wants(item: &str, names: &[String]) -> String {
+    let line = |name: &String| format!("@grid want {item} {}\n", name.escape_debug());
+    names.iter().map(line).collect()
 }
 
 /// Returns the numbers that follow `word` in a reply's first field, or none if the field does not

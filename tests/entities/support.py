@@ -92,13 +92,13 @@ class App:
         draft.write_text(textwrap.dedent(source))
         draft.replace(self.folder / "app.py")
 
-    def start(self):
-        before = self.log().count("ready: ")
+    def start(self, awaited="ready: "):
+        before = self.log().count(awaited)
         with open(self.folder / "log", "ab") as log:
             self.process = subprocess.Popen(
                 [*self.prefix, PROGRAM, "run", self.file, *self.options],
                 cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.wait_for("ready: ", before + 1)
+        self.wait_for(awaited, before + 1)
 
     def log(self):
         """Returns the standard output and standard error of all starts."""

@@ -9,12 +9,24 @@ use chatroom_tls::{Credentials, Files, Holder, Identity, Role};
 use clap::{Args, Command};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use tracing::warn;
 
 const TLS_HINT: &str = "set --tls-cert, --tls-key and --tls-ca to a certificate from `chatroom cert client GRID admin`";
+
+/// How a grid gets the types that the code has gained.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NewTypes {
+    /// The supervisor appends them to its own grid file, and applies that.
+    AppendToFile,
+    /// The supervisor adds them to the running grid alone, since the file has `auto-create-types`.
+    AutoCreate,
+    AwaitOperator,
+}
 
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) grid: PathBuf,
+    pub(crate) new_types: NewTypes,
     /// The client addresses of the servers whose calls run here.
     pub(crate) servers: Vec<SocketAddr>,
     /// Those of the other servers, until they are dialled.
@@ -22,6 +34,8 @@ pub(crate) struct Site {
     /// For clients, which may fail over to any server of the grid.
     pub(crate) config: Config,
     pub(crate) tls: Option<Tls>,
+    /// The files from which `tls` was read.
+    pub(crate) admin_files: Option<Files>,
     /// The gateway's certificate, and the authorities that it trusts.
     gateway_files: Option<Files>,
 }
@@ -33,7 +47,9 @@ impl Site {
             grid,
             servers,
             others: Vec::new(),
+            new_types: NewTypes::AppendToFile,
             tls: None,
+            admin_files: None,
             gateway_files: None,
         })
     }
@@ -52,7 +68,7 @@ impl Site {
             return Err(wrong(&message, "use the id of this host's server"));
         }
         if !file.has_agents() {
-            let hint = "give each entity type a table [agent.NAME] with type = \"entity\"";
+            let hint = "put `auto-create-types = true` at the top of the file, on all hosts";
             return Err(wrong("there are no agents", hint));
         }
         let mut own =
@@ -63,9 +79,23 @@ impl Site {
             SocketAddr::V6(_) => own.set_ip(Ipv6Addr::LOCALHOST.into()),
         }
         let others = (0..).zip(all.servers).filter(|(other, _)| *other != id);
-        let others = others.filter_map(|(_, remote)| Some(remote.ok()?.to_string()));
         let mut site = Self::local(grid.to_owned(), vec![own])?;
-        site.others = others.collect();
+        for (other, remote) in others {
+            match remote {
+                Ok(remote) => site.others.push(remote.to_string()),
+                Err(clients) => warn!(
+                    "{}: calls and tasks can't fail over to server {other}, whose `clients` is the \
+                     loopback address {clients}: expected one that this host reaches, such as 0.0.0.0:{}",
+                    grid.display(),
+                    clients.port()
+                ),
+            }
+        }
+        site.new_types = if file.auto_creates_types() {
+            NewTypes::AutoCreate
+        } else {
+            NewTypes::AwaitOperator
+        };
         site.config = config(grid, [&own.to_string()].into_iter().chain(&site.others))?;
 
         let Some((mut files, credentials, identity)) = credentials else {
@@ -84,6 +114,7 @@ impl Site {
         credentials.set_nodes(all.node_names);
         watch_credentials(files.clone(), credentials.clone(), identity)?;
         let tls = Tls::new(credentials).map_err(|error| Failure::usage(error.message, TLS_HINT))?;
+        site.admin_files = Some(files.clone());
         let path = |name| option(&file, id, name).map(PathBuf::from);
         let given = options.https.pair();
         if let Some(pair) = given.or_else(|| path("tls-cert").zip(path("tls-key"))) {

@@ -137,10 +137,7 @@ pub fn run(
         upgrades: None,
         is_supported: false,
         support_due: None,
-        registrar: Some(Box::new(Registrar::new(
-            &site,
-            folder.as_ref().map(|_| children.clone()),
-        ))),
+        registrar: Some(Box::new(Registrar::new(&site, children.clone()))),
         register_at: None,
         announcement: None,
         takes_tasks: true,
@@ -200,9 +197,9 @@ impl Supervisor {
                 self.servers.maintain(self.announcement.is_none())?;
                 next_check = Instant::now() + TICK;
             }
-            if !self.manifest.tasks.is_empty() {
+            if !self.manifest.tasks.is_empty() || self.manifest.authorizes {
                 // One server offers all jobs of a function. Through the others, leases also outlast
-                // the loss of this host's server.
+                // the loss of this host's server, and the hook can begin without that one.
                 let others = mem::take(&mut self.site.others);
                 self.dial_all(others, false)?;
             }

@@ -2,13 +2,16 @@
 
 use crate::children::Children;
 use crate::folder::append_types;
-use crate::site::Site;
+use crate::site::{NewTypes, Site};
 use chatroom_client::Config;
 use chatroom_client::entities::{Code, Entities, Filter, Find};
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_manifest::{Manifest, Type};
+use chatroom_tls::Files;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tracing::{info, warn};
@@ -42,8 +45,11 @@ pub(crate) struct Registration {
 pub(crate) struct Registrar {
     grid: PathBuf,
     config: Config,
-    /// Runs `chatroom grid`. `None` for a grid that only its operator may change.
-    children: Option<Children>,
+    new_types: NewTypes,
+    /// What `chatroom grid` is run with.
+    children: Children,
+    own_server: SocketAddr,
+    admin_files: Option<Files>,
     /// The types of the last attempt, and the warnings that were logged about them.
     types: Vec<String>,
     warnings: BTreeSet<String>,
@@ -60,11 +66,14 @@ enum Obstacle {
 }
 
 impl Registrar {
-    pub(crate) fn new(site: &Site, children: Option<Children>) -> Self {
+    pub(crate) fn new(site: &Site, children: Children) -> Self {
         Self {
             grid: site.grid.clone(),
             config: site.config.clone(),
+            new_types: site.new_types,
             children,
+            own_server: site.servers[0],
+            admin_files: site.admin_files.clone(),
             types: Vec::new(),
             warnings: BTreeSet::new(),
             waiting_since: None,
@@ -116,8 +125,9 @@ impl Registrar {
                 }
                 Err(Obstacle::Passing(why)) => return Err(why),
                 Err(Obstacle::Lasting(why)) => self.warn_once(format!(
-                    "the grid lacks {names}: {why}. Check that {grid} has each with type = \"entity\", and \
-                     that `chatroom grid plan` shows only changes that you want; then run `chatroom grid apply`"
+                    "the grid lacks {names}: {why}. Check that {grid} has each with type = \"entity\", or has \
+                     `auto-create-types = true`, and that `chatroom grid plan` shows only changes that you \
+                     want; then run `chatroom grid apply`"
                 )),
             }
         }
@@ -127,31 +137,43 @@ impl Registrar {
                 .keys(name, Filter::Stuck, "")
                 .map_err(|error| error.message)?;
         }
-        if self.children.is_some() {
+        if self.new_types != NewTypes::AwaitOperator {
             for name in present.iter().filter(|name| !types.contains(name)) {
                 let what = match name.strip_prefix(JOB_TYPE_PREFIX) {
                     Some(function) => format!("task {function}"),
                     None => format!("type {name}"),
                 };
+                let how = if self.new_types == NewTypes::AutoCreate {
+                    format!("run `chatroom grid apply --delete --delete-type {name}` with {grid}")
+                } else {
+                    format!(
+                        "remove it from {grid}, and run `chatroom grid apply --delete` with that file"
+                    )
+                };
                 self.warn_once(format!(
-                    "the code has no {what}: its data is kept, and its calls wait. To delete it, \
-                     remove it from {grid}, and run `chatroom grid apply --delete` with that file"
+                    "the code has no {what}: its data is kept, and its calls wait. To delete it, {how}"
                 ));
             }
         }
         Ok(served)
     }
 
-    /// Appends types to the grid file, and applies it, unless that would change more: the user has
+    /// Applies the grid file with further types, unless that would change more: the user has
     /// then edited the file, or applied another one.
     fn add(&self, types: &[String]) -> Result<(), Obstacle> {
         let lasting = |why: &str| Obstacle::Lasting(why.to_owned());
-        let Some(children) = &self.children else {
-            return Err(lasting("only its operator changes it"));
-        };
-        append_types(&self.grid, types).map_err(|failure| lasting(failure.message()))?;
-        let mut command = children.chatroom();
+        let mut command = self.children.chatroom();
         command.args(["grid", "apply", "--only-new-entity-types"]);
+        match self.new_types {
+            NewTypes::AppendToFile => {
+                append_types(&self.grid, types).map_err(|failure| lasting(failure.message()))?;
+            }
+            NewTypes::AutoCreate => {
+                command.arg("--add-type").arg(types.join(","));
+                self.add_connection_options(&mut command);
+            }
+            NewTypes::AwaitOperator => return Err(lasting("only its operator changes it")),
+        }
         let output = command.arg(&self.grid).output();
         let output = output.map_err(|error| Obstacle::Passing(error.to_string()))?;
         let why = String::from_utf8_lossy(&output.stderr);
@@ -160,6 +182,17 @@ impl Registrar {
             Some(WRONG_FILE) => Err(lasting(why.trim())),
             Some(OTHER_CHANGES) => Err(lasting("its file has other changes too")),
             _ => Err(Obstacle::Passing(why.trim().to_owned())),
+        }
+    }
+
+    /// Lets a command reach this host's server as the supervisor does.
+    fn add_connection_options(&self, command: &mut Command) {
+        command.arg("--server").arg(self.own_server.to_string());
+        if let Some(files) = &self.admin_files {
+            command.arg("--tls-cert").arg(&files.certificate);
+            command.arg("--tls-key").arg(&files.key);
+            command.arg("--tls-ca").arg(&files.roots);
+            command.arg("--tls-grid").arg(&self.grid);
         }
     }
 }

@@ -54,7 +54,7 @@ impl AgentTables {
     /// Reads the `[agent.NAME]` tables. `zones` holds the zone of each server, by id.
     pub(crate) fn read(
         source: &Source<'_>,
-        tables: &Spanned<DeValue<'_>>,
+        tables: Option<&Spanned<DeValue<'_>>>,
         zones: Vec<String>,
         removed: Vec<u32>,
     ) -> Result<Self, Failure> {
@@ -62,6 +62,9 @@ impl AgentTables {
             zones,
             removed,
             ..Self::default()
+        };
+        let Some(tables) = tables else {
+            return Ok(read);
         };
         let Some(found) = tables.get_ref().as_table() else {
             let expected = "expected tables that begin with a line such as [agent.till]";

@@ -41,7 +41,7 @@ const NOT_IN_FILE: [&str; 8] = [
     "accept-replay",
 ];
 /// Keys of the file and of a server that are not options.
-const TOP_KEYS: [&str; 3] = ["name", "server", "agent"];
+const TOP_KEYS: [&str; 4] = ["name", "server", "agent", "auto-create-types"];
 const SERVER_KEYS: [&str; 5] = ["id", "address", "tls-name", "zone", "removed"];
 
 /// The maximum size of the file, in bytes: 4 KiB for each server of the largest grid.
@@ -56,6 +56,7 @@ pub struct GridFile {
     /// Ordered by id.
     servers: Arc<[Server]>,
     agents: Arc<AgentTables>,
+    auto_creates_types: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -189,21 +190,34 @@ impl GridFile {
         let zones = servers.iter().map(|server| server.zone.clone()).collect();
         let removed = servers.iter().filter(|server| server.is_removed);
         let removed = removed.map(|server| server.id).collect();
-        let agents = table.get("agent");
-        let agents = agents.map(|tables| AgentTables::read(source, tables, zones, removed));
+        let agents = AgentTables::read(source, table.get("agent"), zones, removed);
+        let auto_creates_types = match table.get("auto-create-types") {
+            Some(value) => value.get_ref().as_bool().ok_or_else(|| {
+                source.invalid_value("auto-create-types", value, "expected true or false")
+            })?,
+            None => false,
+        };
         Ok(Self {
             path: source.path.to_owned(),
             name,
             options: source.options(table, &TOP_KEYS)?.into(),
             servers: servers.into(),
-            agents: agents.transpose()?.unwrap_or_default().into(),
+            agents: agents?.into(),
+            auto_creates_types,
         })
     }
 
-    /// Returns whether the file has agents.
+    /// Returns whether the file has agents, or leaves them to an application.
     #[must_use]
     pub fn has_agents(&self) -> bool {
-        !self.agents.is_empty()
+        self.auto_creates_types || !self.agents.is_empty()
+    }
+
+    /// Returns whether the grid also has entity types that the file does not list, which
+    /// `chatroom run` adds.
+    #[must_use]
+    pub const fn auto_creates_types(&self) -> bool {
+        self.auto_creates_types
     }
 
     /// Returns whether `other` defines the same agents and, if there are any, gives the servers the
@@ -233,7 +247,11 @@ impl GridFile {
     /// their types.
     #[must_use]
     pub fn orders(&self) -> String {
-        self.agents.unchecked(&[]).to_orders()
+        let mut orders = self.agents.unchecked(&[]).to_orders();
+        if self.auto_creates_types {
+            orders.push_str("@grid want keep-types\n");
+        }
+        orders
     }
 
     /// Prefixes a server's error about the [requested agents](Self::orders) with this file's path
@@ -861,6 +879,7 @@ mod tests {
             "additionalProperties": false,
             "properties": with(json!({
                 "name": { "type": "string", "pattern": "^[A-Za-z0-9_-][A-Za-z0-9_.-]{0,62}$" },
+                "auto-create-types": { "type": "boolean", "description": "Whether `chatroom run` adds the application's entity types to the grid, so that they need no tables in this file" },
                 "server": { "type": "array", "minItems": 1, "maxItems": MAX_SERVERS, "items": {
                     "type": "object",
                     "required": ["id"],

@@ -16,6 +16,7 @@ use crate::format::Format;
 use crate::spec_text::{escape, unescape};
 use crate::table::Table;
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -27,6 +28,10 @@ pub(super) const MAX_TABLE: usize = 4 << 20;
 const RESET: &str = "reset ";
 /// The `@grid want` item that asks `plan` for steps that a program can read.
 pub(super) const TYPED_STEPS: &str = "typed-steps";
+/// The agent type of entities.
+const ENTITY: &str = "entity";
+/// The most voters of an entity type with default settings. More would only slow its commits down.
+const MAX_DEFAULT_VOTERS: usize = 5;
 
 /// An administrative command. Except for `want` and `trace`, its reply is one line, whose parts are
 /// separated by tabs.
@@ -37,6 +42,9 @@ pub enum Order<'a> {
     /// configuration, which the next `plan` or `apply` consumes. `COUNT` is the number of servers,
     /// by default that in this server's configuration file. `SERVER` is a server's id, and
     /// `SETTINGS` is an agent's name and settings, as in `stock type=kv voters=3`. Has no reply.
+    ///
+    /// The item `keep-types` wants all entity types that the grid has, after which `add-type NAME`
+    /// and `delete-type NAME` make exceptions. Those without an `agent` item get default settings.
     Want(&'a str),
     /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
     /// the desired configuration. Changes nothing. After `@grid want typed-steps`, each step has
@@ -104,6 +112,21 @@ impl Composition {
         zones.chain(agents).collect()
     }
 
+    /// Adds an entity type with default settings for each of `names` that no agent has.
+    fn add_entity_types(&mut self, mut names: BTreeSet<&str>) {
+        for agent in &self.agents {
+            names.remove(agent.name.as_str());
+        }
+        let servers = (0..self.zones.len() as u32).filter(|id| !self.is_removed(*id));
+        let voters = servers.count().min(MAX_DEFAULT_VOTERS) as u32;
+        self.agents.extend(names.into_iter().map(|name| AgentSpec {
+            voters,
+            // An agent without `shards` could never be split.
+            shards: Some(1),
+            ..AgentSpec::new(name, ENTITY)
+        }));
+    }
+
     /// Applies a `@grid want` item that is about servers. Returns `None` if it is invalid.
     fn set_servers(&mut self, item: &str) -> Option<()> {
         let mut words = item.splitn(3, ' ');
@@ -142,9 +165,18 @@ impl Planner<'_> {
             ));
         }
         let is_setting = |line: &&str| !line.starts_with(RESET) && *line != TYPED_STEPS;
+        let mut entity_types = BTreeSet::new();
         for line in lines.lines().filter(is_setting) {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
+            } else if line == "keep-types" {
+                let agents = self.groups.directory.table.wanted();
+                let present = agents.filter(|agent| agent.kind == ENTITY);
+                entity_types.extend(present.map(|agent| agent.name.as_str()));
+            } else if let Some(name) = line.strip_prefix("add-type ") {
+                entity_types.insert(name);
+            } else if let Some(name) = line.strip_prefix("delete-type ") {
+                entity_types.remove(name);
             } else if goal.set_servers(line).is_none() {
                 let (line, last) = (crate::agent::echo(line.as_bytes()), goal.zones.len() - 1);
                 return Err(format!(
@@ -153,6 +185,7 @@ impl Planner<'_> {
                 ));
             }
         }
+        goal.add_entity_types(entity_types);
         // Group agents are configured by each server's file, not by the table.
         let mut goal = goal.without_groups().with_entity_routes();
         if goal.agents.is_empty() {

@@ -47,14 +47,10 @@ impl Agents {
                 return self.refusal.refuse(why);
             };
             let wanted: BTreeMap<_, _> = table.wanted().map(|spec| (&spec.name, spec)).collect();
-            if wanted
-                != self
-                    .setup
-                    .file
-                    .agents
-                    .iter()
-                    .map(|spec| (&spec.name, spec))
-                    .collect()
+            let listed = &self.setup.file.agents;
+            // A file without agents leaves them to the application.
+            if !listed.is_empty()
+                && wanted != listed.iter().map(|spec| (&spec.name, spec)).collect()
             {
                 cx.emit(AgentsEvent::Outdated);
             }

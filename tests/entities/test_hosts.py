@@ -1,0 +1,90 @@
+"""Supervisors beside servers that run separately: who adds types, who is ready, and failing over."""
+
+import unittest
+
+from support import HTTP_PORT, PROGRAM, TIMEOUT, App, Servers, until
+
+AUTO_CREATE = "auto-create-types = true"
+HOOK = """
+@chatroom.authorize
+def authorize(request: chatroom.Request) -> str:
+    return "ann"
+"""
+
+
+def code(*types):
+    body = "    count: int = 0\n    def add(self, ctx) -> int:\n        self.count += 1\n        return self.count\n"
+    return "import chatroom\n" + "".join(f"@chatroom.entity\nclass {name}:\n{body}" for name in types)
+
+
+def table(name, shards=1):
+    return f'[agent.{name}]\ntype = "entity"\nvoters = 1\nshards = {shards}\n'
+
+
+class Hosts(unittest.TestCase):
+    def serve(self, count, head="", tail=""):
+        self.grid = Servers(count, PROGRAM)
+        self.addCleanup(self.grid.close)
+        self.grid.write(head, tail)
+        self.grid.start_all("--state", ".", "--log", "error")
+
+    def attach(self, source, number=0):
+        app = App(self, source, start=False)
+        app.options = ["--grid", self.grid.file, "--id", str(number), "--http", f"{app.host}:{HTTP_PORT}"]
+        app.start()
+        return app
+
+    def apply(self, app, *options):
+        return app.chatroom("grid", "apply", self.grid.file, *options).returncode
+
+    def test_types_come_with_the_code_and_go_only_by_name(self):
+        self.serve(1, AUTO_CREATE)
+        app = self.attach(code("Lamp"))
+        self.assertEqual(app.post("/Lamp/a/add"), (200, 1))
+        self.grid.write(AUTO_CREATE, table("Fan", shards=2))
+        self.assertEqual(self.apply(app, "--delete"), 0)
+        self.assertEqual(app.post("/Lamp/a/add"), (200, 2))
+
+        app.write(code("Fan", "Door"))
+        app.wait_for("--delete-type Lamp")
+        self.assertEqual(app.post("/Door/a/add"), (200, 1))
+        self.assertEqual(self.apply(app, "--delete-type", "Lamp"), 2)
+        self.assertEqual(self.apply(app, "--delete", "--delete-type", "Lamp"), 0)
+        self.assertEqual(app.post("/Lamp/a/add")[0], 404)
+        self.assertEqual(app.post("/Door/a/add"), (200, 2))
+
+    def test_a_stale_file_undoes_no_change(self):
+        self.serve(1, AUTO_CREATE, table("Lamp", shards=2))
+        app = self.attach(code("Lamp"))
+        self.grid.write(AUTO_CREATE)
+        app.write(code("Lamp", "Fan"))
+        app.wait_for("its file has other changes too")
+        self.grid.write(AUTO_CREATE, table("Lamp", shards=2))
+        app.wait_for("added Fan")
+
+    def test_readiness_needs_a_supervisor_but_not_for_every_type(self):
+        self.serve(1, tail=table("Lamp") + table("Fan"))
+        app = self.attach(code("Lamp"))
+        self.grid.await_ready(TIMEOUT)
+        app.stop()
+        until(lambda: "no%20worker" in self.grid.ask(0, "status"), "the server is not ready")
+
+    def test_a_gateway_with_a_hook_starts_without_its_own_server(self):
+        self.serve(3, AUTO_CREATE)
+        self.attach(code("Lamp") + HOOK, 1)
+        self.grid.kill(0)
+        app = App(self, code("Lamp") + HOOK, start=False)
+        app.options = ["--grid", self.grid.file, "--id", "0", "--http", f"{app.host}:{HTTP_PORT}"]
+        app.start("waiting for the server")
+        until(lambda: app.post("/Lamp/a/add")[0] == 200, "another server answers")
+
+    def test_a_file_that_prevents_failover_gets_a_warning(self):
+        with Servers(2, PROGRAM) as grid:
+            grid.write(AUTO_CREATE, 'address = "elsewhere.invalid:3000"\n')
+            app = App(self, code("Lamp"), start=False)
+            app.options = ["--grid", grid.file, "--id", "0"]
+            app.start("can't fail over to server 1")
+
+
+if __name__ == "__main__":
+    unittest.main()
