@@ -89,6 +89,8 @@ STEPS = [
          f"{PYTHON} .ci/manifests docs/deploy/kubernetes/chatroom.yaml docs/deploy/sweep-job.yaml; .ci/overlays",
          needs="python"),
     Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
+    Step("go-live", RELEASE, MAIN, "tests/packages/go_live.py",
+         needs="build", packages="systemd nginx prometheus iproute2 openssl curl"),
     Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
     Step("pythons", RELEASE, MAIN, f"{PROGRAM} .ci/pythons", needs="build"),
     Step("pytest", RELEASE, MAIN,

@@ -162,10 +162,12 @@ class Ways(Installation):
             return [call for call in calls.read_text().splitlines() if call != "daemon-reload"]
 
         self.assertEqual(dpkg("--install", package), [])
-        self.assertEqual(dpkg("--install", package), ["try-restart chatroom-grid.service chatroom@*.service"])
+        self.assertEqual(dpkg("--install", package),
+                         ["try-restart chatroom-grid.service chatroom-app.service chatroom@*.service"])
         self.assertEqual(dpkg("--install", package, systemd="true"), [])
         self.assertEqual(dpkg("--remove", "chatroom"),
-                         ["disable --now chatroom-grid.service", "stop chatroom@*.service"])
+                         ["disable --now chatroom-grid.service chatroom-app.service chatroom-backup.timer",
+                          "stop chatroom@*.service"])
         self.assertFalse((self.work / "usr/bin/chatroom").exists())
 
     def test_debian_package(self):
@@ -174,6 +176,8 @@ class Ways(Installation):
         self.assertRegex(self.run_alone("dpkg-deb", "--field", package, "Depends"), r"libc6 \(>= 2\.")
         # An installation would also tell this machine's systemd.
         self.install("dpkg-deb", "--extract", package, self.prefix)
+        for file in "go-live/configure", "go-live/nginx.conf", "webshop/main.py", "webshop/static/index.html":
+            self.assertTrue((self.prefix / "usr/share/chatroom" / file).is_file(), file)
         self.programs = self.prefix / "usr/bin"
         self.check_lab()
 
