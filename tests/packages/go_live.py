@@ -4,6 +4,7 @@
 Needs root, systemd, nginx and Prometheus.
 """
 
+import base64
 import http.client
 import itertools
 import json
@@ -62,16 +63,17 @@ class Shop:
     def __init__(self, folder):
         self.tls = ssl.create_default_context(cafile=folder / "site.pem")
         self.tls.check_hostname = False
-        self.token = ""
         password = re.search("SHOP_MANAGER_PASSWORD=(.*)", (folder / "app.env").read_text())[1]
-        self.token = self.call(ALPHA, "/User/manager/login", password=password)
+        self.credentials = {"Authorization": "Basic " + base64.b64encode(f"manager:{password}".encode()).decode()}
+        token = self.call(ALPHA, "/User/manager/login", **self.call(ALPHA, "/User/manager/challenge"))
+        self.credentials = {"Cookie": f"login={token}"}
         self.orders = itertools.count()
         self.restocked = []
 
     def request(self, host, method, path, body=None):
         connection = http.client.HTTPSConnection(host, context=self.tls, timeout=TIMEOUT)
         try:
-            headers = {"Host": SITE, "Content-Type": "application/json", "Cookie": f"login={self.token}"}
+            headers = {"Host": SITE, "Content-Type": "application/json", **self.credentials}
             connection.request(method, path, body, headers)
             response = connection.getresponse()
             return response.status, response.read()

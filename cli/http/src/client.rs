@@ -166,3 +166,46 @@ impl Client {
         self.site.unsent.hold(bytes, &self.evicted)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::upstream::Upstream;
+    use crate::{Application, Options, block_on};
+    use chatroom_client::Config;
+    use clap::{Args, Command, FromArgMatches};
+    use futures_lite::future::pending;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn a_request_that_crosses_the_stop_gets_the_last_response() {
+        let matches =
+            Options::augment_args(Command::new("run")).get_matches_from(["run", "--http=80"]);
+        let options = Options::from_arg_matches(&matches).unwrap();
+        let mut response = String::new();
+        block_on(async {
+            // Nothing dials this address.
+            let address = SocketAddr::from(([127, 0, 0, 1], 1));
+            let upstream = Upstream::new(Config::new([address]).unwrap());
+            let (running, stopped) = watch::channel(());
+            let site = Site::new(
+                &options,
+                upstream,
+                None,
+                Application::new(|_, _| ()),
+                stopped,
+            )?;
+            let client = Client::new(Rc::new(site), address);
+            let (near, mut far) = tokio::io::duplex(1 << 16);
+            let mut serving = pin!(client.serve(Box::new(near), Ok(Role::Speak), pending()));
+            drop(running);
+            assert!(poll_once(serving.as_mut()).await.is_none());
+            far.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").await?;
+            serving.await;
+            far.read_to_string(&mut response).await.map(drop)
+        })
+        .unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+        assert!(response.contains("connection: close"), "{response}");
+    }
+}

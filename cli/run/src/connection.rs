@@ -150,7 +150,7 @@ impl Connection {
             return;
         }
         self.offer = Some((window, Arc::clone(manifest)));
-        if is_own && known_window.is_none() {
+        if known_window.is_none() {
             self.declare();
         }
         let mut types = all_types(manifest);
@@ -160,8 +160,17 @@ impl Connection {
         self.send(&Request::Work { window, types }.encode(WORK_TAG));
     }
 
+    /// Declares the code's types. The answers tell the server's [`Support`].
     fn declare(&mut self) {
-        if let Some((_, manifest)) = self.offer.clone() {
+        if !self.target.is_own {
+            // A declaration would attract that server's queries. This read came with the same release.
+            let probe = Request::Recent {
+                entity_type: "-",
+                key: "",
+                trace: "",
+            };
+            self.send(&probe.encode(DECLARE_TAG));
+        } else if let Some((_, manifest)) = self.offer.clone() {
             for (name, entity_type) in &manifest.types {
                 let descriptions = manifest.descriptions(entity_type);
                 self.send(&IndexRequest::Describe(descriptions).encode(DESCRIBE_TAG));

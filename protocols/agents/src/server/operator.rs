@@ -113,10 +113,9 @@ impl Composition {
     }
 
     /// Adds an entity type with default settings for each of `names` that no agent has.
-    fn add_entity_types(&mut self, mut names: BTreeSet<&str>) {
-        for agent in &self.agents {
-            names.remove(agent.name.as_str());
-        }
+    fn add_entity_types(&mut self, mut names: Vec<&str>) {
+        let mut known: BTreeSet<_> = self.agents.iter().map(|agent| agent.name.clone()).collect();
+        names.retain(|name| known.insert(String::from(*name)));
         let servers = (0..self.zones.len() as u32).filter(|id| !self.is_removed(*id));
         let voters = servers.count().min(MAX_DEFAULT_VOTERS) as u32;
         self.agents.extend(names.into_iter().map(|name| AgentSpec {
@@ -165,7 +164,8 @@ impl Planner<'_> {
             ));
         }
         let is_setting = |line: &&str| !line.starts_with(RESET) && *line != TYPED_STEPS;
-        let mut entity_types = BTreeSet::new();
+        // Their order stays, since the first agent is the clients' default.
+        let mut entity_types = Vec::new();
         for line in lines.lines().filter(is_setting) {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
@@ -174,9 +174,9 @@ impl Planner<'_> {
                 let present = agents.filter(|agent| agent.kind == ENTITY);
                 entity_types.extend(present.map(|agent| agent.name.as_str()));
             } else if let Some(name) = line.strip_prefix("add-type ") {
-                entity_types.insert(name);
+                entity_types.push(name);
             } else if let Some(name) = line.strip_prefix("delete-type ") {
-                entity_types.remove(name);
+                entity_types.retain(|kept| *kept != name);
             } else if goal.set_servers(line).is_none() {
                 let (line, last) = (crate::agent::echo(line.as_bytes()), goal.zones.len() - 1);
                 return Err(format!(

@@ -258,7 +258,9 @@ impl Table {
         let added = self.servers().filter(|id| !before.has_server(*id));
         steps.extend(added.map(|id| Step::new(format!("add server {id}"))));
         let first = |table: &Self| table.wanted().next().map(|spec| spec.name.clone());
-        if let Some(name) = first(self).filter(|_| first(self) != first(before)) {
+        if let Some(name) = first(self)
+            && first(before).is_some_and(|earlier| earlier != name)
+        {
             steps.push(Step::new(format!(
                 "send clients that name no agent to {name}"
             )));
