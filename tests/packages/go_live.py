@@ -23,7 +23,7 @@ from hosts import ROOT, TIMEOUT, Network, isolate, until
 HOSTS = ALPHA, BETA, GAMMA = [f"{name}.example.org" for name in ("alpha", "beta", "gamma")]
 SITE = "shop.example.org"
 # The pause of each client between two rounds, and how long a server stays dead, in seconds.
-PAUSE = 0.2
+PAUSE = 0.02
 OUTAGE = 20
 NEW_TYPE = """
 
@@ -185,6 +185,7 @@ class Recipe:
 
     def restart(self):
         with self.shop.load("a rolling restart"):
+            self.page.run("Renew certificates", 0)
             self.page.run("Restart and upgrade", 0)
 
     def kill_a_server(self):
@@ -243,7 +244,7 @@ def main():
         Recipe(network).run()
     except BaseException:
         for host in network.running:
-            print(f"== {host}", network.ssh(host, "journalctl -n 60; tail /var/log/nginx/error.log || true"), sep="\n")
+            print(f"== {host}", network.ssh(host, "journalctl -n 40 -u chatroom-*; tail /var/log/nginx/error.log || true"), sep="\n")
         raise
     print("the recipe works")
 
