@@ -13,7 +13,7 @@ validation:
 theme:
   name: material
   font: false
-  features: [content.code.copy, navigation.footer, search.highlight]
+  features: [content.code.copy, navigation.footer, search.highlight, toc.integrate]
 
 markdown_extensions:
   - md_in_html
@@ -37,6 +37,8 @@ plugins:
             merge_init_into_class: true
             separate_signature: true
             show_bases: false
+            show_if_no_docstring: true
+            show_object_full_path: true
             show_root_heading: true
             show_signature_annotations: true
             show_source: false
