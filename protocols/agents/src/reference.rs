@@ -9,6 +9,8 @@
 //! and hold some buckets. An *epoch* is one history of a state, from empty until the state is lost.
 //! An *incarnation* is one run of a server's process. The *table* is the versioned cluster metadata
 //! that places replicas and buckets; the *metadata agent* replicates it.
+//!
+//! The server image and `./build --lab` leave this module out.
 
 mod progress;
 mod reads;

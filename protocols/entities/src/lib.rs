@@ -1,5 +1,5 @@
 //! The protocol of entities as types: each message with its one parser and its one encoder, and
-//! each limit once. docs/entities/ENTITY-PROTOCOL.md specifies it.
+//! each limit once. docs/reference/entity-protocol.md specifies it.
 //!
 //! **This is not a stable interface.** Its enums are exhaustive on purpose, so that the compiler
 //! names every place that lacks a new variant. Chatroom's crates depend on its exact version, and

@@ -4,6 +4,17 @@
 //!
 //! A service implements [`StateMachine`]. The hidden modules serve only those two *hosts*, the
 //! key-value store and the command lines, which depend on this crate's exact version.
+//!
+//! The two hosts differ in three ways, on purpose:
+//!
+//! - **Log retention.** The Paxos crate sends a lagging peer the snapshot that it has stored, so it
+//!   retains the log since the previous snapshot. An agent takes a fresh snapshot for the peer, so
+//!   it retains only a log whose size is a fraction of its state's.
+//! - **Detecting divergence.** Replicas of the Paxos crate send each other their checksums in
+//!   messages, whereas agents put theirs into the log. Both use the checksum and its schedule in
+//!   `protocols/consensus/src/checksum.rs`.
+//! - **Applying entries.** Each crate has its own loop for that, because nearly every line of the
+//!   loop depends on the crate's own encoding or state.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

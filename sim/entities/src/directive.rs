@@ -297,7 +297,7 @@ impl Directive {
             Some(change) => fault(
                 0,
                 format!(
-                    "{}: expected client 0 to say call, submit, find, session, past, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, io, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/internals/PLANS.md",
+                    "{}: expected client 0 to say call, submit, find, session, past, repeat, slow, crash, timeout, skew, wait, pass, reach, deploy, rollback, io, reshard, disconnect or relocate, or a directive for the note `feed`, with the fields in docs/reference/plans.md",
                     excerpt(&change.to_string())
                 ),
             ),

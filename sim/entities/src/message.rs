@@ -1,5 +1,5 @@
-//! The messages between servers and workers, as docs/entities/ENTITY-PROTOCOL.md defines them. This
-//! parser shares no code with the servers', so that it can't share their mistakes.
+//! The messages between servers and workers, as docs/reference/entity-protocol.md defines them.
+//! This parser shares no code with the servers', so that it can't share their mistakes.
 
 use crate::MS;
 use crate::effect::{JOB_TYPE, millis};

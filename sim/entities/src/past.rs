@@ -90,7 +90,7 @@ impl Past {
         for line in lines(plan) {
             if past.read(&line).is_none() {
                 let line = excerpt(&line);
-                let expected = "the note `date`, and the fields in docs/internals/PLANS.md";
+                let expected = "the note `date`, and the fields in docs/reference/plans.md";
                 return fault(0, format!("past {line:?}: expected {expected}"));
             }
         }

@@ -1,4 +1,52 @@
 //! The check of the servers that host entities, for `chatroom sim --protocol entities`.
+//!
+//! # Properties
+//! All but `healthy` are judged only by the messages of clients and workers.
+//!
+//! - `exactly-once`, `in-order`: Each call, send and callback takes effect once. Sends from one
+//!   entity to another keep their order, and the time of an entity's calls does not go back.
+//! - `committed-state`, `stable-task`: A handler sees the state that one run of the previous call
+//!   returned. All attempts of a call have the same id, time and state, and no two calls commit
+//!   with one id. A run in a batch, or an early one, commits only on the state that it has seen,
+//!   and not after its call was cancelled or purged.
+//! - `atomic`, `true-reply`: Sends, timers, jobs, events and replies come from the same run as the
+//!   state.
+//! - `timers`: A timer runs once, never early, and not after it was cancelled or replaced. No
+//!   delayed send, timeout or pause between attempts ends early. The checker allows for the plan's
+//!   clock jumps and drift.
+//! - `dates`: A dated timer runs only once a supervisor has told that date. A schedule runs for its
+//!   own dates, in order, and once for those that it has missed.
+//! - `one-result`: The callback of a post or a job runs once. It gets `cancelled` exactly if that
+//!   came first, and a job's only when no attempt runs, but before the result of the next holder of
+//!   its name.
+//! - `attempts`, `concurrency`: A job has at most its attempts, one at a time, and none after its
+//!   end. No more jobs run than their function allows. An attempt whose supervisor is lost counts
+//!   as running until its lease ends.
+//! - `fairness`: After its pause, a job passes none that waits for its first attempt.
+//! - `lineage`: A call or job has the caller and the trace of its cause. Each run of a schedule has
+//!   a new trace.
+//! - `snapshot`: What a handler or query reads of maps and events belongs to the state in its task.
+//! - `linearizable`: A query, or an early run that only replies, sees a state that its entity had
+//!   between the request and the reply.
+//! - `find`: A key is found only if it has matched during the search. One that has kept its place
+//!   throughout is found once, and in order.
+//! - `no-gap`: A subscriber that changes servers gets every event in order, or `expired`. That
+//!   includes one that began before the first event, and one whose type was removed or restored. A
+//!   job's events arrive once, in order, and before its result.
+//! - `dead-letters`: Each send, timer, callback and job that fails with nobody listening is listed
+//!   once, and nothing else is.
+//! - `quota`: A shard's states and events stay below three times its quota, plus one result. Reads,
+//!   queries and deletions never get `full`.
+//! - `progress`: Once all faults have ended, or only a partial partition is left, nothing stays
+//!   pending through 15 s in which no call starts. After 5 s an operator lifts the quota, but only
+//!   if stored data may fill a shard: a backlog must drain by itself. Clocks are not advanced
+//!   beyond a date that has come, so a late one violates this too.
+//! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
+//!   snapshot.
+//!
+//! The checkers allow for three things. A call that got `full` may have taken effect if its client
+//! made another attempt too. A shard with a small quota may evict dead letters. Calls to a type
+//! that is removed may be lost, or run again after a restore.
 
 mod audit;
 mod exerciser;

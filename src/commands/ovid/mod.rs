@@ -128,7 +128,7 @@ fn describe(mistakes: &[Mistake], path: &Path) -> String {
 impl Ovid {
     fn read(&self) -> Result<(Vec<SocketAddr>, Composition), Failure> {
         let path = self.configuration.display();
-        let hint = "docs/labs/OVID.md in Chatroom's source describes configurations";
+        let hint = "docs/labs/ovid.md in Chatroom's source describes configurations";
         let bytes = input::read(&self.configuration, MAX_SIZE);
         let text = bytes.and_then(input::text);
         let text = text.map_err(|error| Failure::usage(error, hint).at(&path))?;

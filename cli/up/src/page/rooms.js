@@ -1,4 +1,4 @@
-// People and rooms in the texts of the chat, as specified in docs/services/PROTOCOL.md.
+// People and rooms in the texts of the chat, as specified in docs/reference/wire-protocol.md.
 
 const NAME = /^[A-Za-z_][A-Za-z0-9_-]{0,23}$/, ROOM = /^#[a-z0-9_-]{1,32}$/;
 const LOBBY = "#lobby";

@@ -1,4 +1,27 @@
-//! Reads what the directive `past` says of an entity. docs/internals/PLANS.md has the fields.
+//! Reads what the directive `past` says of an entity.
+//!
+//! Each line has `past TYPE KEY`, and then one of these. Durations are the milliseconds that are
+//! left, and an effect has its fields in docs/reference/entity-protocol.md#effects.
+//!
+//! - `state TIME STATE`: this state, which may be empty, at this log time
+//! - `items MAP KEY VALUE…`, `events EVENT…`: further items of a map, or further events
+//! - `timer CALLER …`, `at CALLER …`, `every CALLER …`, `post CALLER …`: the timer or delayed send
+//!   of that effect
+//! - `start CALLER ID FAILURES …`: the task of that effect, with its id and the number of its
+//!   failed attempts
+//! - `called CALLER HANDLER ARGUMENTS`: a client's call. This and the next three are its mailbox,
+//!   in the order of the lines
+//! - `sent CALLER HANDLER ARGUMENTS WAITER`: an entity's call
+//! - `fired CALLER HANDLER ARGUMENTS NAME DATE`: the call of a timer; `DATE` may be empty
+//! - `answered CALLER HANDLER CONTEXT NAME RESULT`: a callback with its result
+//! - `owes CALLER ID WAITER`: a deferred call
+//! - `awaits CALLER TYPE KEY`: a call at that entity, whose line has the callback; `CALLER` is
+//!   empty
+//! - `incomplete`: further work or data, which the plan lacks
+//! - `new`: nothing, since the backup lacks it
+//!
+//! `WAITER` is `TYPE KEY CALLBACK CONTEXT NAME TIMEOUT` if an entity waits for the result, and is
+//! otherwise left out. Calls to an entity without any line are withheld.
 
 use crate::effect::{Answer, Effect, Errand, UNNAMED, millis};
 use crate::history::Version;

@@ -1,5 +1,23 @@
 //! The features that only some plans use. Each is drawn by itself, so that a sweep has plans which
 //! dwell on one, and plans in which several meet.
+//!
+//! Three plans in four draw features, and about one in five has a given one:
+//!
+//! - posts: Sends with names, delays and timeouts. They take their names from each other, from
+//!   timers and from jobs.
+//! - jobs: Attempts that emit events, fail, ask for retries, crash, time out and are lost with
+//!   their supervisor. Their type is resharded like any other.
+//! - dates: Dated timers and schedules. Supervisors' clocks step by up to 3 s, and all servers may
+//!   be down for two minutes before a date.
+//! - maps: Changes and reads of two maps, and reads of events. The feed has a map too, which must
+//!   be restored with its state.
+//! - queries: Queries at random times, and one after each reply. At the end, a call blocks its key
+//!   until a query gets past it. Then a slow query must get its result beside one that retries on
+//!   the same connection (`no-starvation`).
+//! - indexes: Searches with small pages, during the faults and at the end. Two of the three indexes
+//!   are declared only when a search needs them.
+//! - callers, submits: Calls with callers, who use the same idempotency keys, and with traces;
+//!   calls whose result is fetched later.
 
 use super::{exerciser, fields};
 use crate::calendar::MAX_SKEW;

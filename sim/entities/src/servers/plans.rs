@@ -1,6 +1,22 @@
 //! Generates the plans with which the servers are checked. All have faults and random calls. Each
 //! of four costly themes is added to a few: a partial partition, a small quota, the feed, and a
 //! move to a new grid. Most also have some [features](super::features).
+//!
+//! These shares of the plans have each situation:
+//!
+//! - 50%: One or both types declare that they do no I/O, and may take that back. Bursts of calls
+//!   fill single mailboxes. Workers run batches and early tasks, stop or crash in the middle of a
+//!   batch, and are overtaken during an early run. An operator purges calls of a running batch.
+//! - 7% in `chaos` and `swarm`: Some or all links of one server are cut after the other faults,
+//!   mostly for good. Clients stay with a server until it answers.
+//! - 12%: The quota is small. Ordinary calls, a timer that publishes events, or a backlog of a
+//!   type's sends to itself fill a shard.
+//! - 10%: An operator adds, removes, backs up or restores a third type, the *feed*, which has a
+//!   slow subscriber. A periodic timer sends to it, even before it exists, and one server may not
+//!   hear of it. No call may fail for lack of the type, each callback gets one result, and no call
+//!   that has run gets `not-found` while the type exists.
+//! - 6%: While calls are under way, an operator takes a backup and restores it into a new grid. All
+//!   properties hold across that. These plans publish no events, whose numbers would jump.
 
 use super::exerciser;
 use super::features::add_features;

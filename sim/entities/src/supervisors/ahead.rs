@@ -2,6 +2,11 @@
 //!
 //! The protocol lets a worker end a batch after any call, and turn an early task down. They use that
 //! wherever the [model](crate::history) could not tell afterwards which runs have committed.
+//!
+//! For a user's application, a batch therefore ends before a timer and before the callback of a
+//! send or task that can be cancelled, an early run that leaves the state unchanged is discarded,
+//! and under lowered limits each call runs alone. The summary counts discarded runs as repeats, and
+//! a report leaves them out.
 
 use super::{Queued, Supervisors};
 use crate::application::Application;

@@ -3,6 +3,8 @@
 //! The limits are applied to the answer before the servers get it, as a worker's library applies the
 //! real one on a state's size. That includes the quota: if servers refused a result, the model could
 //! not tell, since a user's state does not show which run has committed.
+//!
+//! So a call that waits for room holds up its key's clients, unlike on real servers.
 
 use crate::effect::{Answer, Effect, Errand};
 use crate::grid::Note;

@@ -1,4 +1,17 @@
 //! Makes the plans that begin with entities of a backup, and adds those that their runs reach.
+//!
+//! No restore runs: the simulator recreates a sample with calls of its own. Handlers then see the
+//! backup's log time, date, callers, and ids of tasks and deferred calls. Three in four of a
+//! workload's keys are replaced by keys of the sample, 15% of the seeds have no calls from clients,
+//! and in 40% a deploy comes at once. With `--old`, every fourth seed begins empty.
+//!
+//! A call to an entity that the backup has and the sample lacks is *withheld*, as if it were very
+//! slow. The run is then repeated with those entities, up to four times and up to 60 entities. A
+//! run that still withholds a call is not checked at rest; if one entity has too much work, the
+//! others run once more without it. So no handler ever finds an entity empty that is not, also
+//! while the shrinker removes entities, and in a replay. A sample that fails at rest is first
+//! joined by the busy entities that name one of its keys, if at most three name that key, since it
+//! may only wait for their call.
 
 mod export;
 

@@ -1,6 +1,19 @@
 //! Gives a run more time if it has violated a property after some of its timers were dropped, or
 //! were left at the horizon. Those might have put things right, as a poll that gives up in the end.
 //! A few runs that pass get more time too, since those timers might also have done harm.
+//!
+//! A *round* is a call that sets a timer or delays a send or task, or a firing of a schedule. An
+//! entity normally has 50 after the last call from any client. These runs are repeated with a
+//! further month and more rounds:
+//!
+//! - A run that fails, also with only a schedule left, gets 500 rounds of timers, and 150 of sends
+//!   and tasks. So does every 25th seed that passes and begins without a backup.
+//! - A run that still fails once shrunk gets 2,000 rounds of timers, and then 10,000 unless those
+//!   have lasted two years. It gets 1,200 of sends and tasks.
+//!
+//! Rounds beyond the 50th end after 100 years, or after two while a client waits. If the shrunk run
+//! then passes or has no timer left, the whole run is judged with as many rounds. Otherwise the
+//! failure counts.
 
 use super::{ApplicationTest, Counterexample};
 use crate::directive::{Directive, Span};

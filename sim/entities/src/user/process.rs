@@ -1,4 +1,74 @@
 //! An application's worker process in test mode, in which it answers one line at a time.
+//!
+//! # Messages
+//! With `CHATROOM_WORKER=test`, the worker answers the messages one after the other, and must be
+//! deterministic. A `read` or an `emit` may precede its answer to a task. It takes these messages
+//! besides the `task` of docs/reference/entity-protocol.md:
+//!
+//! - `reset SEED`, answered with `ready`: A run begins: reset the mocks, and seed their randomness.
+//! - `workload SEED COUNT`, answered with `calls JSON`: Generate about `COUNT` calls, as an array
+//!   of objects with `type`, `key`, `handler`, `arguments`, and perhaps `caller`. An element may
+//!   also be `{"wait":MILLISECONDS}`, or `{"session":NAME}` for a workload that waits.
+//! - `session NAME SEED DATE`, answered with `steps JSON`, `violated NAME REASON` or `unknown`:
+//!   Begin a session of that workload, and run it until it waits. Only a plan with a session causes
+//!   this message. `DATE` is in milliseconds since 1970. The array has what the session begins:
+//!   calls and waits as above, and `{"find":TEXT}` with the fields of a client's `find` from `TYPE`
+//!   on, without `AFTER`. Each also has `step`, a number that is unique since `reset`. A session
+//!   ends when it has no step left.
+//! - `resume STEP DATE CODE TEXT`, answered with `steps JSON` or `violated NAME REASON`: That step
+//!   has ended, so run its session until it waits again. `TEXT` is a call's value, an error's
+//!   reason, all keys of a `find` as fields, or empty.
+//! - `check TYPE KEY STATE`, answered with `holds` or `violated NAME REASON`: Read one entity's
+//!   state, and check its invariants. `holds` may be followed by a JSON array of warnings, each
+//!   once after a `reset`. `NAME` is `servable` if the code can't read it. This leaves no trace on
+//!   the mocks, and many such messages may be sent before the first answer is read. Here and in
+//!   `rest`, a state has each of its maps as an object, and a type that the code lacks is ignored.
+//! - `rest JSON`, answered with the same: Check the invariants over all entities, once no call is
+//!   pending. The object has `entities`, with each state under its type and key; `events`, with
+//!   arrays of events in the same shape; and `calls`, the workload's calls, each with its `code`
+//!   and its `value` or `reason`.
+//!
+//! A handler's exception is reported once, as `violated no-exception` or `violated no-network`, in
+//! place of the answer to the next `check` or `rest`. So is `violated no-io`, for the I/O of a type
+//! with `"io": false`; its call need not have failed. A batch has no time limit here.
+//!
+//! The object of `rest` may also have `start`, with the `entities` and `events` at the start of the
+//! run; `"sample":true` if those are only a part of a backup; and `"own_mocks":true` if another
+//! process has run some handlers. A failing invariant is *set aside*, which is neither a violation
+//! nor an evaluation, in three cases:
+//!
+//! - `start` is not empty and the invariant has not looked at it, but has read calls, events or a
+//!   mock, or with `sample` the states of several types.
+//! - It has read a mock that the other version has not shared.
+//! - It has read the calls of a type, and one that has succeeded can be decoded only by the other
+//!   version.
+//!
+//! After an attempt of a job has failed or timed out, the simulator sends `check - - {}`. The
+//! answer may be `holds JSON`, an object whose `mocks` is `failed` if a mock has failed in that
+//! attempt, or else `ok`, and whose optional `place` is that of the exception. Without it, the
+//! failure counts as a mock's.
+//!
+//! The answer to `rest` may be `holds JSON`, from which the summary is made. The object has
+//! `invariants`, an array with `[NAME, COUNT]` for each declared invariant and its evaluations
+//! since `reset`, always in the same order; `warnings`, an array of sentences about what may be
+//! wrong; `set_aside`, an array of sentences about invariants that failed and could not know
+//! better; `handlers`, with each `TYPE.HANDLER` and `task FUNCTION` of the code; `fallible`, with
+//! the mocks that are declared to fail; and `mocks`, with `[NAME, CALLS, FAILURES]` since `reset`
+//! for each mock that is not declared never to fail.
+//!
+//! Only a Python worker gets these messages:
+//!
+//! - `old FILE`, answered with `manifest JSON`, then `hello 1 TYPE…`: Load the old version and its
+//!   tests. This precedes all other messages.
+//! - `load FILE`, answered with `ready`: Load a further file of declarations for the new version,
+//!   before the first `reset`.
+//! - `use old`, `use new`, without an answer: The following messages are for that version's
+//!   handlers, invariants and workloads. Old code without workloads uses the new ones, with
+//!   generated calls for the types that only it has. Its `again` reports no exception. `reset`
+//!   selects the new version.
+//! - `timeout MS`, answered with `ready`: Set the call timeout, which is 30,000 at first. A handler
+//!   whose simulated sleeps reach it answers `again`.
+//! - `isolate`, answered with `ready`: From now on, starting a program violates `no-network`.
 
 use crate::message::{excerpt, fields};
 use crate::rollout::Code;

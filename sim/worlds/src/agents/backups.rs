@@ -2,6 +2,11 @@
 //! of agents under faults. At the end of the run the checker restores the backups into other grids,
 //! each in a further run with its own faults, and compares what clients read there with what
 //! clients were told before.
+//!
+//! A backup is restored whole, one agent alone, or without a lost agent that then comes from an
+//! older backup. From clients' bytes alone the scenario checks that a backup has the writes of one
+//! instant (`point-in-time`), that pending messages and timers take effect once (`restored-once`),
+//! and that tokens and revisions rise (`fresh-ids`). A trace shows only the first grid.
 
 mod agents;
 mod checker;

@@ -1,6 +1,24 @@
 //! Generates client requests for arbitrary agents from the example messages of their types.
 //!
 //! A *plan* lists the requests and faults of one simulated run. A *host* is a simulated server.
+//!
+//! A plan of agents may have these notes:
+//!
+//! - `composition`: The agents to run: `shop`, or a number from which a set of agents is generated.
+//! - `changes`: Present if clients reconfigure the agents during the run.
+//! - `chains`: A bit mask of the agents that use chain replication if they are durable, by their
+//!   index.
+//! - `reads`: Present if the agents that `composition` generates, except `locks`, allow local
+//!   reads.
+//! - `scenario`: A targeted test with a few agents: `locks`, `reads`, `retries`, `keys`, `servers`,
+//!   `backup`, `flood`, `deploy` or `cuts`. The number in `composition` selects a variant.
+//! - `initial-servers`: The number of servers with which a grid of agents begins. The other hosts
+//!   join later.
+//! - `peer-lag`: `--max-lag` in bytes for servers with agents. It also sets small limits for
+//!   requests and replies. Without this note, the note `high-water` defaults to 1,000 bytes for
+//!   such servers, and they write snapshots to disk in chunks of half of `high-water`.
+//! - `deploys`: A bit mask that says in which of its runs each server has a changed version of an
+//!   agent's handler. Bit 0 is the server's first run, and bit 1 the run after its first restart.
 
 use crate::paxos::{LAST, add_damage, add_power_cuts, draw_durability};
 use crate::slow;

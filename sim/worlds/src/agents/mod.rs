@@ -7,6 +7,46 @@
 //!
 //! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
 //! settings. A *host* is a simulated computer, and an *incarnation* is one run of its server.
+//!
+//! # Properties
+//! The independent checkers take from the servers' reports only what they can't see otherwise, such
+//! as where replicas and leaders are, which requests took effect, and why a link closed.
+//! docs/internals/testing.md has `true-errors`, `progress` and `bounded`, which hold for any
+//! agents. The others are:
+//!
+//! - `lock-lasts`: A lock or lease never expires early: unless it is released, or lost with an
+//!   agent that is not durable, its full duration passes between the holder's request and the reply
+//!   to the next holder. The checker allows for the plan's clock jumps and drift, which is up to 5
+//!   % in generated plans.
+//! - `lock-ends`: A lock is free once its replica group has worked for the lock's duration plus 1.2
+//!   s without a break. After a fault, that time begins anew once the group must have recovered
+//!   (see `progress`).
+//! - `unique-ids`: No token of a lock and no lease id is given out twice, even after an agent has
+//!   lost its state.
+//! - `no-loss`: A key that was created in a durable store keeps its value, however a client escapes
+//!   the key.
+//! - `linearizable`: A `get`, a `scan` or an empty reply to a watch misses no key that any client
+//!   knew of when it was sent, also while a store is split into more shards. This and `no-gap` are
+//!   checked only in runs whose keys never change once created.
+//! - `no-gap`: A watch reports every change up to the revision that it names. `progress` checks
+//!   that it does so promptly.
+//! - `history`: When servers restart with a changed handler for a test wallet, earlier payments
+//!   stay accepted or refused, and its bank gets only accepted ones, in order and at most once
+//!   each.
+//! - `exactly-once`: All attempts of a request that a client retries in a session have one effect
+//!   and one reply, also while shards split and merge.
+//! - `one-reply`: Each request gets one reply, in order.
+//! - `drained`: Once a reconfiguration is complete, the servers that it removed have no replicas.
+//! - `balanced`: From 10 s after the last fault or reconfiguration, no leader moves, and no group
+//!   has a voter whose server leads at least two groups fewer than the leader's server. This and
+//!   `drained` are checked only in runs in which servers join and leave.
+//!
+//! # Exemptions
+//! A fault excuses a request only if it affects the client's server or a replica group that the
+//! request needs, and only if the request waited during the fault or the recovery from it. Two
+//! events waive checks to the end of a run. Once a link flips bits (only in the profile `bytes`),
+//! nothing is checked. Once a server runs a changed handler, the reference model stops, and the
+//! changed agent need not make progress.
 
 mod availability;
 mod backups;

@@ -1,6 +1,6 @@
 //! The names of the chat's coverage counters. Each counts a situation that exercises one of the
-//! properties that GUARANTEES.md numbers. A sweep (a run of many seeds) proves little unless all
-//! expected situations occurred.
+//! properties that docs/reference/guarantees.md numbers. A sweep (a run of many seeds) proves
+//! little unless all expected situations occurred.
 //!
 //! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
 //! connection between them. A *chunk* is the bytes that a connection delivers at once. The *lag

@@ -3,6 +3,13 @@
 //! The checker checks the atomic commit conditions AC1 to AC5 of Bernstein, Hadzilacos and Goodman
 //! (section 7.3), durability, that no two concurrent transactions change the same song, and that
 //! after a total failure (of all members) nothing is decided without the server that failed last.
+//!
+//! The protocols have no defence against corrupted input or undetected data loss. The checker
+//! therefore exempts a server once it has read a corrupted byte, started without records that were
+//! durable, or received a message from an exempt server. The other servers' decisions are still
+//! checked, and so are their final playlists unless an exempt server still runs. With three-phase
+//! commit, the first corrupted byte exempts all servers, because it may close a link, which acts as
+//! a partition. The sweep reports how often each exemption applied.
 
 mod checker;
 mod explored;

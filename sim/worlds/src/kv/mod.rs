@@ -4,6 +4,10 @@
 //! watchers must see the same revisions without a gap, and a lease must last its time and end soon
 //! after. Each request gets one reply. When all servers lose their state, a new history begins,
 //! which is checked in the same way and must refuse the ids of earlier ones.
+//!
+//! Among the properties, `unique` checks that ids are not reused, `expiry` checks how long leases
+//! last, `fencing` checks that a key's revisions never fall and that a write conditional on a
+//! revision directly follows that revision, and `reply` pairs requests with their replies.
 
 mod changes;
 mod checker;

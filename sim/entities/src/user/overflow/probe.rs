@@ -8,6 +8,14 @@
 //! programmer might choose as a bound, the handler runs once more on the whole pile, and must still
 //! add to it. Once the pile is large, the rounds between those sizes are skipped: their items are
 //! copies, and counters advance as in the last round.
+//!
+//! Rounds are an hour apart. An item is moved after ten minutes, and work that is still pending is
+//! dropped. The handler gets the pile back, dated years later, at each size up to 128, at round
+//! numbers and powers of two, and at 97% of the limit. Beyond 128 items, or 1,100 if other fields
+//! or existing entities change too, rounds are skipped. So a sender's bound above that is seen only
+//! if it is an integer counter. The search misses items that don't contain the other entity's key,
+//! growth inside one value of a map, and calls that depend on an agent's reply or on an earlier
+//! result.
 
 use super::collection::{self, extend, extrapolate, filter, gains, len, len_at, mentions, parse};
 use super::sandbox::{MAX_STOPS, Sandbox, Step};

@@ -1,6 +1,12 @@
 //! Scenarios: small clusters and workloads that each stress one guarantee of agents (replicated
 //! state machines that exchange messages). A *plan*, the schedule of one simulated run, selects and
 //! configures its scenario through *notes*, which are key-value settings.
+//!
+//! Without `--grid`, five seeds in eight, in every profile but `bytes`, run a scenario: clients
+//! that compete for locks, retry in sessions, or read and watch keys while shards split; a lost
+//! disk; servers that join and leave; a flood against small limits; or the deployment of a changed
+//! handler. In the profiles `chaos` and `swarm`, some further seeds run the scenario `cuts`, in
+//! which one or many links among three to five servers stay cut for up to 44 s, until the run ends.
 
 mod agents;
 mod generate;

@@ -1,4 +1,5 @@
-//! The names of the properties, as violations carry them, numbered as in GUARANTEES.md.
+//! The names of the properties, as violations carry them, numbered as in
+//! docs/reference/guarantees.md.
 //!
 //! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
 //! connection between them.

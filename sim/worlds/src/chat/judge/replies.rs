@@ -1,7 +1,8 @@
 //! Checks the replies to clients: each client reads its own writes (property 5), replies match what
 //! happened (property 9), and no client starves (property 12).
 //!
-//! The properties are numbered as in GUARANTEES.md. A *watcher* is a client that has sent `watch`.
+//! The properties are numbered as in docs/reference/guarantees.md. A *watcher* is a client that has
+//! sent `watch`.
 
 use super::client::{ClientState, PendingRequest, Request, WatchEvent, is_refusal};
 use super::sessions::shown;
