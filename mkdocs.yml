@@ -15,6 +15,8 @@ theme:
   font: false
   features: [content.code.copy, navigation.footer, search.highlight, toc.integrate]
 
+extra_css: [tools/site/style.css]
+
 markdown_extensions:
   - md_in_html
   - pymdownx.superfences
@@ -36,6 +38,7 @@ plugins:
             inherited_members: true
             merge_init_into_class: true
             separate_signature: true
+            show_attribute_values: false
             show_bases: false
             show_if_no_docstring: true
             show_object_full_path: true

@@ -11,7 +11,7 @@ PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")
 # A page as an error, a help text, an alert or a comment names it: by its path from the repository's root.
 MENTION = re.compile(r"((?<![\w-])docs/[\w/-]+\.md|(?<![\w/-])[A-Z][A-Z-]+\.md)(?:#([\w-]+))?")
 # These name pages that no checkout of this version has: those of earlier releases, and the generated ones.
-OTHER_PAGES = ["tests/released/*/*", ".ci/outside", "tools/site/hooks.py"]
+OTHER_PAGES = ["tests/released/*/*", "tools/site/hooks.py"]
 ARCHITECTURE = "docs/internals/architecture.md"
 # A command that starts something in the background, and the commands that wait for it by themselves.
 START = re.compile(r"(?!\w+\(\) ).*&(?: done)?")

@@ -42,7 +42,7 @@ def on_config(config: MkDocsConfig) -> None:
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Replaces the files that MkDocs has found in docs/, and keeps those of the theme."""
     site = [file for file in files if file.src_dir != config.docs_dir]
-    for name in project_files("docs/images"):
+    for name in [*project_files("docs/images"), *project_files("tools/site/*.css")]:
         site.append(File.generated(config, name, abs_src_path=str(ROOT / name)))
     for _, name, generate in REFERENCES:
         site.append(File.generated(config, name, content=generate()))
