@@ -122,8 +122,8 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Returns the call's W3C `traceparent`, or `""`. Make it the parent of the handler's span.
     ///
-    /// This crate makes no spans itself. If the parent's id equals the last 16 digits of the
-    /// trace's id, a server has begun the trace, and no such span exists.
+    /// This crate makes no spans itself. If the client gave no trace, a server has begun one, and
+    /// its parent is a span that nobody reports.
     #[must_use]
     pub fn traceparent(&self) -> &'a str {
         self.task.lineage.trace
