@@ -5,7 +5,7 @@
 use super::super::{End, Grid, spec};
 use crate::AgentSpec;
 use crate::backup::Manifest;
-use crate::backup::saved::{Due, SavedEntities, Waiter};
+use crate::backup::saved::{Due, Entry, SavedEntities, Waiter};
 use crate::backup_format::Record;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use chatroom_entity_protocol::{Assignment, Invocation, Origin, Task};
 use chatroom_replica::framing::push_frame;
+use core::cell::Cell;
 
 const TOKENS: usize = 24;
 
@@ -53,6 +54,8 @@ struct Relay {
     supervisor: End,
     /// The last step of each token that the worker has been given.
     steps: [u64; TOKENS],
+    /// Whether each job emits an event.
+    emits: bool,
 }
 
 impl Relay {
@@ -80,6 +83,7 @@ impl Relay {
             grid,
             supervisor,
             steps: [0; TOKENS],
+            emits: false,
         }
     }
 
@@ -96,6 +100,11 @@ impl Relay {
             let task = Task::parse(task).unwrap();
             let (token, step) = token_of(task.invocation);
             self.steps[token] = self.steps[token].max(step);
+            if self.emits
+                && let Origin::Job(attempt) = task.origin
+            {
+                answers += &format!("emit|m|task-f|f|holder|{}|0|{step}\n", attempt.ticket);
+            }
             answers += &match task.origin {
                 Origin::Job(attempt) => {
                     format!("end|e|task-f|f|holder|{}|ok|1\n", attempt.ticket)
@@ -219,6 +228,67 @@ fn find_tokens(saved: &SavedEntities, seen: &mut BTreeSet<String>) -> Vec<Vec<u6
     found
 }
 
+/// Compares an export with the same backup in memory. Returns the highest number of an event that
+/// was in flight.
+fn assert_export_is_whole(manifest: &Manifest, parts: &[Vec<u8>]) -> Option<u64> {
+    let describe = |kind: &str, key: &str, entry: Entry<'_>| format!("{kind} {key} {entry:?}");
+    let mut expected = Vec::new();
+    for entity in SavedEntities::read(manifest, parts.to_vec())
+        .unwrap()
+        .iter()
+    {
+        let mut work = entity.work();
+        let mut entries: Vec<_> = work.timers.drain(..).map(Entry::Timer).collect();
+        let events = (1..).zip(entity.events());
+        entries.extend(events.map(|(number, value)| Entry::Event { number, value }));
+        if !entity.state.is_empty() {
+            entries.push(Entry::State(entity.state));
+        }
+        if !work.is_empty() {
+            entries.push(Entry::Work(&work));
+        }
+        expected.extend(
+            entries
+                .iter()
+                .map(|entry| describe(entity.kind, entity.key, *entry)),
+        );
+    }
+    let is_read = Cell::new(false);
+    let end = core::iter::from_fn(|| {
+        is_read.set(true);
+        None
+    });
+    let mut exported = Vec::new();
+    let mut in_flight = None;
+    let parts = parts.iter().cloned().chain(end);
+    SavedEntities::export::<String>(manifest, parts, |kind, key, entry| {
+        if is_read.get()
+            && let Entry::Event { number, .. } = entry
+        {
+            in_flight = in_flight.max(Some(number));
+        }
+        exported.push(describe(kind, key, entry));
+        Ok(())
+    })
+    .unwrap();
+    exported.sort();
+    expected.sort();
+    assert_eq!(exported, expected);
+    in_flight
+}
+
+#[test]
+fn an_event_in_flight_continues_the_numbers_of_the_exported_ones() {
+    let mut relay = Relay::new(None);
+    relay.emits = true;
+    let is_caught = (0..50).any(|round| {
+        (0..round % 7).for_each(|_| relay.step());
+        let (manifest, parts) = relay.back_up();
+        assert_export_is_whole(&manifest, &parts) > Some(2)
+    });
+    assert!(is_caught, "no backup has caught such an event");
+}
+
 #[test]
 fn each_piece_of_work_is_in_each_backup_once() {
     for shards in [None, Some(2)] {
@@ -228,6 +298,7 @@ fn each_piece_of_work_is_in_each_backup_once() {
             (0..round % 7).for_each(|_| relay.step());
             let before = relay.steps;
             let (manifest, parts) = relay.back_up();
+            assert_export_is_whole(&manifest, &parts);
             let saved = SavedEntities::read(&manifest, parts).unwrap();
             assert!(saved.types().eq(["A", "B"]));
             for (token, steps) in find_tokens(&saved, &mut seen).iter().enumerate() {
