@@ -10,4 +10,4 @@ mod schedule;
 
 pub use kind::Kind;
 pub use manifest::{Function, Handler, Index, Manifest, Type, VERSION_FIELD};
-pub use schedule::next_date;
+pub use schedule::{built_in_zones, next_date};

@@ -7,7 +7,7 @@ use chatroom_entity_protocol::dates::Schedule;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 /// The shortest interval, in milliseconds.
 const MIN_INTERVAL: u64 = 1_000;
@@ -15,7 +15,9 @@ const MIN_INTERVAL: u64 = 1_000;
 /// Returns the first date of a schedule that is later than `after`, or why it has none.
 pub fn next_date(schedule: Schedule<'_>, after: u64) -> Result<u64, String> {
     let Schedule { rule, zone, from } = schedule;
-    let Ok(zone) = TimeZone::get(zone) else {
+    // The system's rules may be newer, but it may have only some zones.
+    let found = TimeZone::get(zone).or_else(|_| TimeZoneDatabase::bundled().get(zone));
+    let Ok(zone) = found else {
         let expected = "the name of a time zone, such as Europe/Berlin";
         return Err(format!("zone {zone:?}: expected {expected}"));
     };
@@ -33,6 +35,13 @@ pub fn next_date(schedule: Schedule<'_>, after: u64) -> Result<u64, String> {
                 .ok_or_else(|| format!("schedule {rule:?}: expected one that has a next date"))
         }
     }
+}
+
+/// Returns the names of the time zones that [`next_date`] finds on any system.
+#[must_use]
+pub fn built_in_zones() -> Vec<String> {
+    let zones = TimeZoneDatabase::bundled();
+    zones.available().map(|name| name.to_string()).collect()
 }
 
 fn parse_cron(rule: &str) -> Result<Cron, String> {

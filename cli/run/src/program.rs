@@ -107,6 +107,10 @@ impl Program {
             (None, _) => Command::new(&self.path),
         };
         command.env(PROTOCOL_VARIABLE, "2");
+        command.env(
+            "CHATROOM_TIME_ZONES",
+            chatroom_manifest::built_in_zones().join(" "),
+        );
         match mode {
             Mode::Serve => command.env("CHATROOM_WORKER", "serve"),
             Mode::Test => command.envs([("CHATROOM_WORKER", "test"), ("PYTHONHASHSEED", "0")]),

@@ -8,7 +8,7 @@ use std::env;
 
 const PREFIX: &str = "CHATROOM_";
 /// Variables of the project's tools and tests, which a server may inherit from them.
-const TOOLS: [&str; 19] = [
+const TOOLS: [&str; 20] = [
     "CHATROOM_ATTACKS",
     "CHATROOM_BROWSER",
     "CHATROOM_COMMIT_SEEDS",
@@ -25,6 +25,7 @@ const TOOLS: [&str; 19] = [
     "CHATROOM_TEST_INSIDE",
     "CHATROOM_TEST_LAST_RELEASE",
     "CHATROOM_TIMEOUT",
+    "CHATROOM_TIME_ZONES",
     "CHATROOM_TLS_GRID",
     "CHATROOM_WORKER",
     "CHATROOM_WORKER_PROTOCOL",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import os
 import re
 from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
@@ -11,6 +12,7 @@ from typing import NamedTuple
 
 from . import wire
 
+_BUILT_IN_ZONES = frozenset(os.environ.get("CHATROOM_TIME_ZONES", "").split())
 SHORTEST_INTERVAL = 1000
 
 _NICKNAMES = {
@@ -139,14 +141,16 @@ def _zone(name: str) -> tzinfo:
     try:
         return zoneinfo.ZoneInfo(name)
     except (KeyError, ValueError, OSError):
-        hint = "" if zoneinfo.available_timezones() else "; Python finds no zones here, so install the package tzdata"
+        hint = "; if this system lacks that zone, install Python's package tzdata"
         raise wire.Mismatch(f"expected the name of a time zone, such as Europe/Berlin, got {name!r}{hint}") from None
 
 
 def check(rule: str, zone: str) -> None:
     """Raises `Mismatch` unless a cron expression has dates in a zone."""
     _cron(rule)
-    _zone(zone)
+    # A worker computes no dates, so it is enough that the program which has started it knows the zone.
+    if zone not in _BUILT_IN_ZONES:
+        _zone(zone)
 
 
 def next_date(rule: str, zone: str, since: int, after: int) -> int:
