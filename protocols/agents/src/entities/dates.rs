@@ -10,6 +10,9 @@ use super::timers::due_at_a_time;
 use super::timers::{MINUTE, Timer};
 use super::{Bug, Entities};
 use crate::agent::Turn;
+use crate::format::Format;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::dates::{Plan, Schedule};
 use chatroom_entity_protocol::{Invocation, Lineage};
@@ -28,6 +31,15 @@ pub(crate) struct Unplanned<'a> {
     pub(crate) name: &'a str,
     pub(crate) schedule: Schedule<'a>,
     pub(crate) after: u64,
+}
+
+/// Returns the key of the record that marks a schedule as stuck, and holds the key of its timer. It
+/// sorts after the numbered marks of jobs.
+pub(super) fn stuck_mark(key: &str, name: &str) -> Vec<u8> {
+    let mut mark = Kind::Stuck.numbered(key, u64::MAX);
+    mark.push(0);
+    mark.extend_from_slice(name.as_bytes());
+    mark
 }
 
 impl Entities {
@@ -106,6 +118,30 @@ impl Entities {
             dated.date = plan.next.unwrap_or(dated.date);
             dated.planned_on = plan.today;
         });
+        // The mark stays while the question is repeated, so that an alert sees no gap.
+        let mark = stuck_mark(key, plan.name);
+        if plan.next.is_some() {
+            self.records.remove(&mark);
+        } else if turn.format >= Format::V4 {
+            self.records.put(&mark, &record);
+        }
+    }
+
+    /// Returns the keys of the records of an entity's schedules whose last plan had no date.
+    pub(super) fn stuck_schedules(&self, key: &str) -> impl Iterator<Item = &[u8]> + use<'_> {
+        let marks = self.records.with_prefix(stuck_mark(key, ""));
+        marks.map(|mark| mark.value)
+    }
+
+    /// Describes the first of these for an operator.
+    pub(super) fn describe_stuck_schedule(&self, key: &str) -> Option<String> {
+        let record = self.stuck_schedules(key).next()?;
+        let name = name_of(record);
+        let Schedule { rule, zone, .. } = self.timer(record)?.schedule()?;
+        Some(format!(
+            "the supervisor knows no next date for the schedule {name:?}, {rule} in {zone}: mend \
+             the cause that it has logged, or cancel the schedule"
+        ))
     }
 
     /// Returns whether any timer waits for a date or a plan.

@@ -45,6 +45,7 @@ impl Entities {
     pub(super) fn show(&self, epoch: u64, key: &str) -> String {
         let head = self.head(key);
         let count = |kind: Kind| self.records.count(kind.key(key)) as u64;
+        let stuck_schedule = self.describe_stuck_schedule(key);
         let mut summary = Summary {
             state: self.state(key),
             status: self.status(key).name(),
@@ -63,6 +64,9 @@ impl Entities {
                 handler: key,
                 arguments: job.arguments,
             });
+        }
+        if summary.reason.is_empty() {
+            summary.reason = stuck_schedule.as_deref().unwrap_or_default();
         }
         summary.encode()
     }

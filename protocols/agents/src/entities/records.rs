@@ -26,7 +26,7 @@ pub(super) enum Kind {
     /// The attempts at the oldest call of a mailbox. The deadline ends a backoff.
     Head = b'h',
     /// Marks a mailbox whose oldest call has had a failed attempt or, by its number, a job whose
-    /// last attempt was postponed.
+    /// last attempt was postponed. It also marks a schedule that can't be planned; see `dates.rs`.
     Stuck = b'k',
     /// The key of a call that may run, by its ticket. It has no owner.
     Ready = b'q',

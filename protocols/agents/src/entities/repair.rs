@@ -27,8 +27,9 @@ pub(super) enum Bulk {
 impl Entities {
     fn stuck_head(&self, key: &str) -> Result<Head, Failure> {
         self.head(key).filter(Head::is_stuck).ok_or_else(|| {
-            let reason =
-                format!("the key {key:?} is not stuck: expected one that is parked or retrying");
+            let reason = self.describe_stuck_schedule(key).unwrap_or_else(|| {
+                format!("the key {key:?} is not stuck: expected one that is parked or retrying")
+            });
             Failure::new(Code::Rejected, reason)
         })
     }
@@ -49,8 +50,19 @@ impl Entities {
             }
             return Ok(());
         }
-        self.stuck_head(key)?;
-        self.start_oldest(key);
+        let schedules: Vec<_> = self
+            .stuck_schedules(key)
+            .take(MAX_BATCH)
+            .map(Vec::from)
+            .collect();
+        for schedule in &schedules {
+            self.unplan(schedule);
+        }
+        match self.stuck_head(key) {
+            Ok(_) => self.start_oldest(key),
+            Err(failure) if schedules.is_empty() => return Err(failure),
+            Err(_) => {}
+        }
         Ok(())
     }
 

@@ -3,8 +3,9 @@
 //! The timers of an agent can't be cancelled, so only the earliest deadline gets one, the *alarm*.
 
 use super::dated::Dated;
+use super::dates::stuck_mark;
 use super::mailbox::{Caller, Details, read_invocation, write_invocation};
-use super::records::{Kind, number_of, owner_of};
+use super::records::{Kind, name_of, number_of, owner_of};
 use super::traces::{read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::Turn;
@@ -170,6 +171,8 @@ impl Entities {
     pub(super) fn cancel_timer(&mut self, record: &[u8]) {
         if let Some(call) = self.records.read(record, Read::number) {
             self.remove_timer(record);
+            self.records
+                .remove(&stuck_mark(owner_of(record), name_of(record)));
             if self.injected_bug != Some(Bug::CancelMissesMailbox) {
                 self.records
                     .remove(&Kind::Call.numbered(owner_of(record), call));

@@ -51,7 +51,7 @@ pub(crate) fn gauges(
         ),
         gauge(
             "entity_stuck",
-            "Entities whose oldest call is parked or being retried, and tasks that can't begin",
+            "Entities whose oldest call is parked or being retried, tasks that can't begin, and schedules that can't be planned",
             Entities::count_stuck,
         ),
         gauge(

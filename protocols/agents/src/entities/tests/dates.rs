@@ -103,6 +103,38 @@ fn a_late_plan_is_ignored_and_one_without_a_date_is_asked_for_again() {
 }
 
 #[test]
+fn a_schedule_without_a_next_date_is_stuck_until_it_gets_one_or_ends() {
+    let remedies: [fn(&mut Alone<Entities>); 6] = [
+        |host| assert_eq!(plan(host, 0, 7), Some(7)),
+        |host| drop(ask(host, "purge|ann|0|0|s")),
+        |host| commit(host, "cancel|s"),
+        |host| commit(host, "every|s|@daily|UTC|0|tick|{}"),
+        |host| commit(host, "at|s|5|tick|{}"),
+        |host| commit(host, "delete"),
+    ];
+    let find_no_date = |host: &mut Alone<Entities>| {
+        let number = host.agent.unplanned(0, true).next().unwrap().number;
+        ask(host, &format!("plan|ann|1|{number}|s|0|"));
+    };
+    for remedy in remedies {
+        let host = &mut Alone::default();
+        commit(host, "every|s|@daily|Mars|0|tick|{}");
+        assert_eq!(host.agent.count_stuck(), 0);
+        find_no_date(host);
+        let shown = ask(host, "show|ann");
+        assert!(shown.contains("|retrying|") && shown.contains("@daily in Mars"));
+        assert!(ask(host, "skip|ann").ends_with("cancel the schedule"));
+        assert_eq!(ask(host, "retry|ann"), "ok");
+        find_no_date(host);
+        commit(host, "cancel|another");
+        host.wait(MINUTE);
+        assert_eq!(host.agent.count_stuck(), 1);
+        remedy(host);
+        assert_eq!(host.agent.count_stuck(), 0);
+    }
+}
+
+#[test]
 fn an_operator_cancels_a_schedule_at_any_stage() {
     let stages: [fn(&mut Alone<Entities>); 3] = [
         |host| assert_eq!(plan(host, 0, 1_000), Some(1_000)),
