@@ -13,12 +13,16 @@ tests:
         alertname: ChatroomNoMajority
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: a is not connected to a majority of its grid}
+            exp_annotations:
+              summary: a is not connected to a majority of its grid
+              description: Check the network first.
       - eval_time: 110s
         alertname: ChatroomPeerMissing
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1"}
-            exp_annotations: {summary: a has not been connected to server 1 for a minute}
+            exp_annotations:
+              summary: a has not been connected to server 1 for a minute
+              description: Check that the peer has the same grid file, and the address that is listed there.
   - name: Clients fill a server
     interval: 10s
     input_series:
@@ -31,12 +35,16 @@ tests:
         alertname: ChatroomClientsNearLimit
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has few connection slots left for clients}
+            exp_annotations:
+              summary: a has few connection slots left for clients
+              description: Raise --max-clients, or spread the clients over more servers.
       - eval_time: 3m
         alertname: ChatroomClientsShed
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has disconnected clients to free memory}
+            exp_annotations:
+              summary: a has disconnected clients to free memory
+              description: Raise --max-client-memory, or spread the clients over more servers.
   - name: Two of three servers lost their files, so the links are up but nothing can be decided
     interval: 10s
     input_series:
@@ -51,13 +59,17 @@ tests:
         alertname: ChatroomNoQuorum
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: a cannot reach a quorum of voters}
+            exp_annotations:
+              summary: a cannot reach a quorum of voters
+              description: Run `chatroom status` to see which server is missing or has lost its files.
       - {eval_time: 5m, alertname: ChatroomNotReady, exp_alerts: []}
       - eval_time: 6m
         alertname: ChatroomNotReady
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has not been ready for five minutes}
+            exp_annotations:
+              summary: a has not been ready for five minutes
+              description: Run `chatroom health` on its host to see why.
   - name: A replica that keeps diverging alerts, and a restart does not
     interval: 1m
     input_series:
@@ -68,7 +80,9 @@ tests:
         alertname: ChatroomReplicaLacking
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has a replica that could not take over from its leader}
+            exp_annotations:
+              summary: a has a replica that could not take over from its leader
+              description: Find the agent under `lacking` in `chatroom status --json`. If its results differ, finish its deploy, or make its handler deterministic.
   - name: A removed server is not missed
     interval: 10s
     input_series:
@@ -86,7 +100,9 @@ tests:
         alertname: ChatroomNoMajority
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: a is not connected to a majority of its grid}
+            exp_annotations:
+              summary: a is not connected to a majority of its grid
+              description: Check the network first.
   - name: Missed messages, a certificate with a day left
     interval: 10s
     input_series:
@@ -98,12 +114,16 @@ tests:
         alertname: ChatroomMessagesMissed
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: "a lacks messages of its peers"}
+            exp_annotations:
+              summary: "a lacks messages of its peers"
+              description: The log names the sender. Raise --max-log if this server's chat log is full, or else the sender's --max-lag.
       - eval_time: 60s
         alertname: ChatroomCertificateEnds
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: The certificate of a expires in 1d 0h 0m 0s}
+            exp_annotations:
+              summary: The certificate of a expires in 1d 0h 0m 0s
+              description: Renew it with `chatroom cert node GRID ID --renew`.
   - name: A server that does not answer, sessions that never last, a slow peer
     interval: 10s
     input_series:
@@ -116,22 +136,30 @@ tests:
         alertname: ChatroomServerDown
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, job: chatroom}
-            exp_annotations: {summary: a does not answer}
+            exp_annotations:
+              summary: a does not answer
+              description: Restart it. Its log says why it exited.
       - eval_time: 5m
         alertname: ChatroomSessionsFlap
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a keeps disconnecting from its peers and reconnecting}
+            exp_annotations:
+              summary: a keeps disconnecting from its peers and reconnecting
+              description: Raise --suspicion, or give the server more processor time.
       - eval_time: 2m
         alertname: ChatroomPeerLags
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: A peer of a reads more slowly than messages arrive}
+            exp_annotations:
+              summary: A peer of a reads more slowly than messages arrive
+              description: Find the slowest server or link from closed connections and processor time.
       - eval_time: 5m
         alertname: ChatroomOutOfResources
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a has no descriptors or threads left for new connections}
+            exp_annotations:
+              summary: a has no descriptors or threads left for new connections
+              description: Raise LimitNOFILE and TasksMax in the systemd unit.
   - name: One of two shards nears its quota
     interval: 10s
     input_series:
@@ -144,7 +172,9 @@ tests:
         alertname: ChatroomNearlyFull
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, agent: store/1}
-            exp_annotations: {summary: a has used 80% of a quota}
+            exp_annotations:
+              summary: a has used 80% of a quota
+              description: Delete data, or raise the quota. Send a chat `trim SIZE`.
   - name: Dead letters appear, and later some are evicted
     interval: 1m
     input_series:
@@ -155,14 +185,18 @@ tests:
         alertname: ChatroomDeadLetters
         exp_alerts:
           - exp_labels: {severity: warning, agent: Account/0}
-            exp_annotations: {summary: "3 sends, timers or callbacks of Account/0 have failed"}
+            exp_annotations:
+              summary: "3 sends, timers or callbacks of Account/0 have failed"
+              description: Run them again or drop them, as docs/operating/repair.md shows.
       - eval_time: 2m
         alertname: ChatroomDeadLettersEvicted
       - eval_time: 8m
         alertname: ChatroomDeadLettersEvicted
         exp_alerts:
           - exp_labels: {severity: critical, agent: Account/0}
-            exp_annotations: {summary: Account/0 has no room for all its dead letters}
+            exp_annotations:
+              summary: Account/0 has no room for all its dead letters
+              description: Drop those that you don't need, or raise attrs.quota.
   - name: Entities are stuck on both replicas of a shard
     interval: 1m
     input_series:
@@ -173,4 +207,60 @@ tests:
         alertname: ChatroomEntitiesStuck
         exp_alerts:
           - exp_labels: {severity: warning, agent: Account/0}
-            exp_annotations: {summary: 2 entities of Account/0 can't finish a call}
+            exp_annotations:
+              summary: 2 entities of Account/0 can't finish a call
+              description: List them with `chatroom entity keys --stuck`, and see docs/operating/repair.md.
+  - name: Certificates near their end, and are renewed
+    interval: 1m
+    input_series:
+      - {series: 'chatroom_authority_not_after_seconds{instance="a"}', values: "86460x1 31536000x2"}
+      - {series: 'chatroom_supervisor_certificate_not_after_seconds{instance="a"}', values: "86460x1 31536000x2"}
+      - {series: 'chatroom_gateway_certificate_not_after_seconds{instance="a"}', values: "86460x1 31536000x2"}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: ChatroomAuthorityEnds
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: An authority that a trusts expires in 1d 0h 0m 0s
+              description: Change the authority, as docs/operating/tls.md shows, and remove the old one.
+      - {eval_time: 2m, alertname: ChatroomAuthorityEnds, exp_alerts: []}
+      - eval_time: 1m
+        alertname: ChatroomSupervisorCertificateEnds
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The admin certificate of a expires in 1d 0h 0m 0s
+              description: Its calls will stop then. Renew it with `chatroom cert client GRID admin --renew`.
+      - {eval_time: 2m, alertname: ChatroomSupervisorCertificateEnds, exp_alerts: []}
+      - eval_time: 1m
+        alertname: ChatroomGatewayCertificateEnds
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The HTTPS certificate of a expires in 1d 0h 0m 0s
+              description: Replace the files of --http-cert and --http-key.
+      - {eval_time: 2m, alertname: ChatroomGatewayCertificateEnds, exp_alerts: []}
+  - name: A supervisor is down, one gateway fails calls, and another only its probes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="chatroom-app", instance="c"}', values: "0x15"}
+      - {series: 'chatroom_http_requests_total{instance="a", route="call", status="200"}', values: "0+60x15"}
+      - {series: 'chatroom_http_requests_total{instance="a", route="call", status="503"}', values: "0+60x15"}
+      - {series: 'chatroom_http_requests_total{instance="b", route="call", status="403"}', values: "0+60x15"}
+      - {series: 'chatroom_http_requests_total{instance="b", route="health", status="503"}', values: "0+60x15"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ChatroomSupervisorDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: chatroom-app, instance: c}
+            exp_annotations:
+              summary: The supervisor c does not answer
+              description: Restart it. Its log says why it exited.
+      - eval_time: 15m
+        alertname: ChatroomRequestsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a fails 50% of its HTTP requests
+              description: The dashboard shows the handlers that fail, and the log says why.

@@ -15,7 +15,6 @@ use std::io::{BufRead, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -331,34 +330,6 @@ fn connections_without_a_valid_certificate_are_refused() {
             "chatroom_refused_tls_connections_total{why=\"impostor\"} 2\n",
         ] {
             assert!(metrics.contains(line), "no {line:?} in {metrics}");
-        }
-        // The metrics that the alerts and the dashboard query.
-        for file in ["alerts.yml", "dashboard.json"] {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("docs/deploy")
-                .join(file);
-            let text = fs::read_to_string(path).unwrap();
-            let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-            let names = text.split(|c| !is_name(c));
-            // A chat has no quorum, quota or replicas: see tests/operations/metrics.rs and
-            // tests/operations/readiness.rs.
-            let replicated = [
-                "chatroom_quorum",
-                "chatroom_lacking",
-                "chatroom_peer_removed",
-                "chatroom_used_bytes",
-                "chatroom_quota_bytes",
-                "chatroom_entity_stuck",
-                "chatroom_entity_dead_letters",
-                "chatroom_entity_dead_letters_evicted",
-            ];
-            let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
-            for name in names.filter(of_all) {
-                assert!(
-                    metrics.contains(&format!("\n{name}")),
-                    "no {name} for {file}"
-                );
-            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Which servers a client uses, and how.
 
 use crate::{Error, ErrorCode, Tls};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The maximum timeout, so that computing a deadline can't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -69,6 +69,12 @@ impl Config {
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
+    }
+
+    /// Returns when the client's certificate expires, if it has one.
+    #[must_use]
+    pub fn certificate_not_after(&self) -> Option<SystemTime> {
+        self.tls.as_ref()?.credentials().not_after()
     }
 }
 

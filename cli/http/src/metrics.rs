@@ -4,16 +4,18 @@
 //! names would add series without bound, so a type or a handler is named only if the code declares it.
 
 use crate::routes::decode;
+use crate::tls::Certificates;
 use chatroom_manifest::Manifest;
 use hyper::{Method, StatusCode};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::sync::OnceLock;
+use std::time::{Instant, UNIX_EPOCH};
 use std::{fmt, mem};
 
 /// The bounds of the histograms' buckets, in seconds.
@@ -31,6 +33,7 @@ pub(crate) struct Metrics {
     pub(crate) connections: Gauge,
     pub(crate) max_connections: Gauge,
     pub(crate) streams: Gauge,
+    pub(crate) certificates: OnceLock<Certificates>,
 }
 
 impl Default for Metrics {
@@ -43,6 +46,7 @@ impl Default for Metrics {
             connections: Gauge::default(),
             max_connections: Gauge::default(),
             streams: Gauge::default(),
+            certificates: OnceLock::new(),
         }
     }
 }
@@ -79,6 +83,13 @@ impl Collector for Metrics {
         ];
         for (name, help, metric) in metrics {
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
+        }
+        if let Some(end) = self.certificates.get().and_then(Certificates::not_after) {
+            let name = "gateway_certificate_not_after_seconds";
+            let help = "When the HTTPS certificate expires, in seconds since 1970.";
+            let gauge =
+                ConstGauge::new(end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         Ok(())
     }

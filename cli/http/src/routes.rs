@@ -93,6 +93,9 @@ impl Site {
                 ));
             }
         };
+        if let Some(tls) = &tls {
+            application.metrics.certificates.get_or_init(|| tls.clone());
+        }
         let file = options.application.as_deref();
         let directory = options.static_files.as_deref();
         let directory = directory.map(|root| Directory::new(root, file));

@@ -37,6 +37,7 @@ pub enum Https {
     },
 }
 
+#[derive(Clone, Debug)]
 pub(crate) struct Certificates {
     current: watch::Receiver<Credentials>,
     /// The grid whose certificates clients need, if they need any.
@@ -97,6 +98,11 @@ impl Certificates {
             .name("http-reload".into())
             .spawn(reload)?;
         Ok(Self { current, grid })
+    }
+
+    /// Returns when the gateway's present certificate expires.
+    pub(crate) fn not_after(&self) -> Option<SystemTime> {
+        self.current.borrow().not_after()
     }
 
     pub(crate) async fn accept<'a>(

@@ -17,6 +17,7 @@ use crate::upgrades::Upgrades;
 use crate::watch::Watch;
 use chatroom_http::{Application, Gateway, Reply};
 use chatroom_manifest::{Manifest, Type};
+use chatroom_serve::SupervisorCertificate;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::logging::{self, Verbosity};
 use chatroom_serve::metrics::serve_collectors;
@@ -147,6 +148,9 @@ pub fn run(
         let mut collectors = Vec::new();
         if options.http.address().is_some() {
             collectors.push(supervisor.application.collector());
+        }
+        if let Some(tls) = &supervisor.site.tls {
+            collectors.push(Box::new(SupervisorCertificate(tls.credentials().clone())));
         }
         serve_collectors(address, collectors)?;
     }

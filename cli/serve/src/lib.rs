@@ -131,6 +131,6 @@ pub use serve::Serve;
 #[cfg(unix)]
 pub use state::default_state_directory;
 #[cfg(unix)]
-pub use tls::{overdue_list, watch_credentials};
+pub use tls::{SupervisorCertificate, overdue_list, watch_credentials};
 #[cfg(unix)]
 pub use what_if::{FaultKind, Replayer, WhatIf};

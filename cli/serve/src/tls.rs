@@ -27,6 +27,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const STACK: usize = 512 * 1024;
 /// After a TLS refusal is logged, others of its kind are left out of the log for this long.
 const WINDOW: Duration = Duration::from_millis(10_000);
+/// How many seconds before its end a certificate is announced in the log.
+const EXPIRY_NOTICE: u64 = 7 * 86_400;
 const HINT: &str = "`chatroom cert` creates these files, and `tls-name` in the grid's file allows certificates with \
                     DNS names; see docs/operating/tls.md in Chatroom's source";
 
@@ -196,17 +198,17 @@ impl Collector for TlsMetrics {
                 credentials.not_after(),
             ),
             (
+                "authority_not_after_seconds",
+                "When the first certificate of a trusted authority expires, in seconds since 1970",
+                credentials.authority_not_after(),
+            ),
+            (
                 "revocation_list_next_update_seconds",
                 "When the next certificate revocation list is due, in seconds since 1970",
                 credentials.next_revocation_list(),
             ),
         ] {
-            let since_epoch = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-            if let Some(time) = since_epoch {
-                let gauge = ConstGauge::new(time.as_secs());
-                let family = encoder.encode_descriptor(name, help, None, gauge.metric_type())?;
-                gauge.encode(family)?;
-            }
+            encode_time(&mut encoder, name, help, time)?;
         }
         let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         if refused.is_empty() {
@@ -225,6 +227,36 @@ impl Collector for TlsMetrics {
     }
 }
 
+/// The metric of the certificate of `chatroom run`. This is not a stable interface.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct SupervisorCertificate(pub Credentials);
+
+impl Collector for SupervisorCertificate {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        encode_time(
+            &mut encoder,
+            "supervisor_certificate_not_after_seconds",
+            "When this supervisor's admin certificate expires, in seconds since 1970",
+            self.0.not_after(),
+        )
+    }
+}
+
+/// Encodes a gauge in seconds since 1970, if the time is known.
+fn encode_time(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    time: Option<SystemTime>,
+) -> fmt::Result {
+    let Some(since_epoch) = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) else {
+        return Ok(());
+    };
+    let gauge = ConstGauge::new(since_epoch.as_secs());
+    gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)
+}
+
 /// Returns a warning if the time of a revocation list's next update has passed.
 #[must_use]
 pub fn overdue_list(files: &Files, credentials: &Credentials) -> Option<String> {
@@ -238,8 +270,23 @@ pub fn overdue_list(files: &Files, credentials: &Credentials) -> Option<String> 
     })
 }
 
+/// Returns a warning if the certificate in a file expires soon, or has expired.
+fn expiry_warning(file: &Path, not_after: Option<SystemTime>) -> Option<String> {
+    let end = not_after?;
+    let verb = match end.duration_since(SystemTime::now()) {
+        Ok(left) if left.as_secs() >= EXPIRY_NOTICE => return None,
+        Ok(_) => "expires",
+        Err(_) => "expired",
+    };
+    Some(format!(
+        "{}: the certificate {verb} on {}: renew it",
+        file.display(),
+        date(end)
+    ))
+}
+
 /// Starts a thread that reloads the `credentials` of `own` whenever one of their files changes, and
-/// logs the result. It also warns when a new revocation list is due.
+/// logs the result. It also warns when a new certificate or revocation list is due.
 ///
 /// # Errors
 /// The thread cannot be started.
@@ -255,18 +302,23 @@ pub fn watch_credentials(
         // The error of the last reload. A failed reload is retried even without a visible change,
         // since `chown` may make a file readable without changing its time or size.
         let mut failed = None;
-        let mut warned = None;
+        let mut warned = Vec::new();
         loop {
             let is_new = if failed.is_some() {
                 thread::sleep(CHECK_INTERVAL);
                 watched.have_changed()
             } else {
                 watched.wait(|| {
-                    let warning = overdue_list(&files, &credentials);
-                    if let Some(warning) = warning.as_ref().filter(|_| warned != warning) {
+                    let warnings = [
+                        expiry_warning(&files.certificate, credentials.not_after()),
+                        expiry_warning(&files.roots, credentials.authority_not_after()),
+                        overdue_list(&files, &credentials),
+                    ];
+                    let warnings: Vec<_> = warnings.into_iter().flatten().collect();
+                    for warning in warnings.iter().filter(|warning| !warned.contains(*warning)) {
                         tracing::warn!("{warning}");
                     }
-                    warned = warning;
+                    warned = warnings;
                 });
                 true
             };

@@ -65,6 +65,7 @@ pub(crate) struct Current {
     chain: Vec<CertificateDer<'static>>,
     pub(crate) nodes: Arc<NodeNames>,
     not_after: Option<SystemTime>,
+    authority_not_after: Option<SystemTime>,
 }
 
 impl Credentials {
@@ -136,8 +137,7 @@ impl Credentials {
     #[must_use]
     pub fn trusted_until(&self, chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
         self.current().check(chain).ok()?;
-        let ends = chain.iter().map(|der| Some(identity::read(der)?.not_after));
-        ends.min().flatten()
+        first_expiry(chain)
     }
 
     /// Returns the identity in the server's own certificate.
@@ -162,6 +162,13 @@ impl Credentials {
     #[must_use]
     pub fn not_after(&self) -> Option<SystemTime> {
         self.current().not_after
+    }
+
+    /// Returns when the first of the trusted root certificates expires. These credentials go on
+    /// trusting it, but peers that use OpenSSL do not.
+    #[must_use]
+    pub fn authority_not_after(&self) -> Option<SystemTime> {
+        self.current().authority_not_after
     }
 
     /// Returns the earliest time at which an authority's revocation list is due for an update. An
@@ -218,10 +225,11 @@ impl Current {
         let chain: Vec<CertificateDer<'static>> = all(&files.certificate)?;
         let key = pem_file::read(&files.key).and_then(|bytes| pem_file::first(&bytes));
         let key: PrivateKeyDer<'static> = key.map_err(|what| unusable(&files.key, what))?;
-        let ends = chain.iter().map(|der| Some(identity::read(der)?.not_after));
-        let not_after = ends.min().flatten();
+        let not_after = first_expiry(&chain);
+        let authorities: Vec<CertificateDer<'static>> = all(&files.roots)?;
+        let authority_not_after = first_expiry(&authorities);
         let mut roots = RootCertStore::empty();
-        for root in all(&files.roots)? {
+        for root in authorities {
             roots
                 .add(root)
                 .map_err(|_| unusable(&files.roots, "contains an invalid certificate"))?;
@@ -283,8 +291,17 @@ impl Current {
             chain,
             nodes: Arc::default(),
             not_after,
+            authority_not_after,
         })
     }
+}
+
+/// Returns `None` if one of the certificates can't be parsed.
+fn first_expiry(certificates: &[CertificateDer<'_>]) -> Option<SystemTime> {
+    let ends = certificates
+        .iter()
+        .map(|der| Some(identity::read(der)?.not_after));
+    ends.min().flatten()
 }
 
 /// Reads all items of one kind from a file, which must have at least one.

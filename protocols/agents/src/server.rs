@@ -430,7 +430,9 @@ impl Protocol for Agents {
     }
 
     fn gauges(&self) -> Vec<ProtocolGauge> {
-        self.report().gauges()
+        let mut gauges = self.report().gauges();
+        gauges.extend(self.backups.gauges());
+        gauges
     }
 
     fn warnings(&self) -> Vec<chatroom_core::Warning> {

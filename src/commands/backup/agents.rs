@@ -112,6 +112,22 @@ fn ask(frames: &mut Frames, head: &str, rest: &[u8]) -> Result<Vec<u8>, Error> {
     frames.reply()
 }
 
+/// Tells the server, for its metrics, that the backup is on disk.
+fn report_success(frames: &mut Frames, config: &Config) {
+    let dates = [Some(SystemTime::now()), config.certificate_not_after()];
+    let seconds: Vec<_> = dates
+        .into_iter()
+        .filter_map(|date| date?.duration_since(SystemTime::UNIX_EPOCH).ok())
+        .map(|since| since.as_secs().to_string())
+        .collect();
+    // Earlier releases refuse this, and the backup is good in any case.
+    let _ = ask(
+        frames,
+        &format!("@grid backup saved {}", seconds.join(" ")),
+        b"",
+    );
+}
+
 fn report(summary: &str, notes: &[String]) -> Result<ExitCode, Failure> {
     for line in [summary]
         .into_iter()
@@ -171,7 +187,11 @@ impl Backup {
             let failed = |error| unwritable(&self.file, &error);
             let draft = Draft::of(&self.file).map_err(failed)?;
             download(frames, manifest, &draft.file, failed)?;
-            Ok(draft.commit().map_err(failed)?)
+            draft.commit().map_err(failed)?;
+            if !self.alone {
+                report_success(frames, config);
+            }
+            Ok(())
         });
         let hint = "nothing was written. `chatroom status` shows how the servers are; if a majority is lost for good, add --alone";
         let mut manifest = saved.map_err(|why| why.into_failure(hint))?;

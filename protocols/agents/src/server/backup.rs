@@ -29,10 +29,10 @@ use alloc::collections::VecDeque;
 use alloc::format;
 pub(super) use calls::{Call, read_outcome};
 use calls::{Declined, Outcome, Round, can_call, outcome_item};
-use chatroom_core::{ErrorCode, Times};
+use chatroom_core::{ErrorCode, ProtocolGauge, Times};
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use participant::Participant;
-use requests::{DONE, Failure, Progress, Request, out_of_order};
+use requests::{DONE, Failure, Progress, Request, Saved, out_of_order};
 use restore::{Restore, restored_agent};
 use save::Save;
 
@@ -63,6 +63,7 @@ impl Server<'_> {
 pub(super) struct Backups {
     job: Option<Job>,
     round: Round,
+    last_saved: Saved,
     pub(super) participant: Participant,
 }
 
@@ -88,8 +89,24 @@ impl Backups {
         Self {
             job: None,
             round: Round::new(times),
+            last_saved: Saved::default(),
             participant: Participant::default(),
         }
+    }
+
+    pub(super) fn gauges(&self) -> [ProtocolGauge; 2] {
+        [
+            ProtocolGauge::new(
+                "backup_last_success_seconds",
+                "When a backup was last saved through this server, in seconds since 1970; 0 if none was since its start",
+                self.last_saved.date,
+            ),
+            ProtocolGauge::new(
+                "backup_certificate_not_after_seconds",
+                "When the certificate that took the last backup expires, in seconds since 1970",
+                self.last_saved.not_after,
+            ),
+        ]
     }
 
     pub(super) fn queue_command(
@@ -102,7 +119,8 @@ impl Backups {
         if let Some(why) = cx.refusal(client, Role::Admin, input) {
             return Err((ErrorCode::Forbidden, why));
         }
-        let Some(request) = Request::parse(input).filter(|_| cx.is_framed(client)) else {
+        let request = Request::parse(input, server.groups.format);
+        let Some(request) = request.filter(|_| cx.is_framed(client)) else {
             let why = format!(
                 "{}: expected a frame as `chatroom backup` and `chatroom restore` send it",
                 echo(input)
@@ -224,6 +242,10 @@ impl Backups {
                 let restore = Restore::begin(cx, server.groups, round, manifest)?;
                 *work = Some(Work::Restore(restore));
                 Ok(None)
+            }
+            (None, Request::Saved(saved)) => {
+                self.last_saved = *saved;
+                Ok(Some(DONE.into()))
             }
             (_, Request::Shards { agent }) => {
                 let agent = restored_agent(server.groups, agent)?;

@@ -1,6 +1,7 @@
 //! The requests with which `chatroom backup` and `chatroom restore` drive a server, and what the
 //! replies have in common.
 
+use crate::format::Format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
@@ -19,6 +20,7 @@ pub(super) enum Request {
         is_alone: bool,
     },
     More,
+    Saved(Saved),
     Shards {
         agent: String,
     },
@@ -31,13 +33,38 @@ pub(super) enum Request {
     End,
 }
 
+/// A client's report that its backup is on its disk. Servers have no calendar, so it tells the
+/// dates, in seconds since 1970.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Saved {
+    pub(super) date: u64,
+    /// When the client's certificate expires, if it has one.
+    pub(super) not_after: Option<u64>,
+}
+
+impl Saved {
+    fn parse(dates: &[u8]) -> Option<Self> {
+        let mut dates = str::from_utf8(dates)
+            .ok()?
+            .splitn(2, ' ')
+            .map(str::parse::<u64>);
+        Some(Self {
+            date: dates.next()?.ok()?,
+            not_after: dates.next().transpose().ok()?,
+        })
+    }
+}
+
 impl Request {
-    pub(super) fn parse(frame: &[u8]) -> Option<Self> {
+    pub(super) fn parse(frame: &[u8], format: Format) -> Option<Self> {
         let mut words = frame.splitn(4, |byte| *byte == b' ').skip(1);
         Some(match (words.next()?, words.next(), words.next()) {
             (b"backup", None, _) => Self::Backup { is_alone: false },
             (b"backup", Some(b"alone"), None) => Self::Backup { is_alone: true },
             (b"backup", Some(b"more"), None) => Self::More,
+            (b"backup", Some(b"saved"), Some(dates)) if format >= Format::V4 => {
+                Self::Saved(Saved::parse(dates)?)
+            }
             (b"restore", Some(b"shards"), Some(name)) => Self::Shards {
                 agent: String::from_utf8_lossy(name).into(),
             },
