@@ -83,11 +83,11 @@ STEPS = [
 
     # These need only the program, and so run while the tests are compiled.
     Step("deploy", RELEASE, MAIN,
-         ".ci/units; promtool check rules docs/deploy/alerts.yml; promtool test rules docs/deploy/alerts.test.yml",
+         ".ci/units; promtool check rules docs/deploy/alerts.yml; promtool test rules docs/deploy/*.test.yml",
          packages="prometheus systemd"),
-    Step("manifests", RELEASE, MAIN,
-         f"{PYTHON} .ci/manifests docs/deploy/kubernetes/chatroom.yaml docs/deploy/sweep-job.yaml; .ci/overlays",
-         needs="python"),
+    Step("manifests", RELEASE, MAIN, f".ci/with-container-tools {PYTHON} .ci/manifests", needs="python"),
+    Step("containers", RELEASE, MAIN, f"{PROGRAM} .ci/with-container-tools {PYTHON} tests/deploy/containers.py",
+         needs="build python", packages="iproute2 openssl python3"),
     Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
     Step("go-live", RELEASE, MAIN, "tests/packages/go_live.py",
          needs="build", packages="systemd nginx prometheus iproute2 openssl curl"),

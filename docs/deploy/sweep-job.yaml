@@ -1,6 +1,6 @@
 # Sixteen pods sweep a billion seeds. Build their image, which includes the simulator, with:
 #     podman build -f docs/deploy/container/Containerfile --build-arg FEATURES=--features=tools -t chatroom-tools:0.1.2 .
-# and give it to the cluster as docs/operating/OPERATIONS.md says for the image of a server.
+# and give it to the cluster as docs/operating/containers.md says for the shop's image.
 # To run the job and merge its reports, on a machine with `chatroom`:
 #     kubectl create -f docs/deploy/sweep-job.yaml
 #     kubectl wait --for=condition=complete --timeout=-1s job/chatroom-sweep

@@ -46,7 +46,7 @@ EXIT STATUS
     1  it is not
     2  the command line is wrong")]
 pub(crate) struct Health {
-    /// The address on which the server serves its metrics.
+    /// The address on which the server serves its metrics, or that of a gateway without TLS.
     #[arg(env = "CHATROOM_METRICS", value_name = "ADDRESS:PORT")]
     metrics: SocketAddr,
     /// Check only that the server does not hang, regardless of its peers.
@@ -90,7 +90,10 @@ fn ask(address: SocketAddr, target: &str) -> io::Result<String> {
     let mut socket = chatroom_driver::connect(address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.set_write_timeout(Some(TIMEOUT))?;
-    write!(socket, "GET {target} HTTP/1.1\r\nHost: {address}\r\n\r\n")?;
+    write!(
+        socket,
+        "GET {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
+    )?;
     let mut answer = String::new();
     match socket.take(MAX_RESPONSE).read_to_string(&mut answer) {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Err(ErrorKind::TimedOut.into()),

@@ -1,6 +1,6 @@
 # kubectl apply -k docs/deploy/kubernetes-agents: like docs/deploy/kubernetes-kv, but the servers run the
-# agents in grid.toml, with replicas spread over the zones, if there are any. docs/operating/CHANGING.md says how to
-# change the agents, and docs/operating/SERVERS.md how to add and remove servers.
+# agents in grid.toml, with replicas spread over the zones, if there are any. docs/operating/changing.md says how to
+# change the agents, and docs/operating/servers.md how to add and remove servers.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes-kv]
@@ -20,7 +20,7 @@ patches:
           - name: CHATROOM_ZONE
             valueFrom:
               fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
-      # For a kv agent with the default quota: see docs/operating/SERVERS.md.
+      # For a kv agent with the default quota: see docs/operating/sizing.md.
       - op: replace
         path: /spec/template/spec/containers/0/resources
         value:

@@ -1,6 +1,8 @@
 # kubectl apply -k docs/deploy/kubernetes-entities: like docs/deploy/kubernetes-agents, but each server has a
-# sidecar that runs an application of entities. docs/entities/ENTITIES-OPERATIONS.md says how to create the ConfigMap
-# with its code, and the Secret with its certificate.
+# sidecar that runs an application of entities. docs/deploy/kubernetes-shop adds HTTP and backups. You provide:
+# - your entity types in grid.toml, and the image of the Containerfile;
+# - the ConfigMap chatroom-app, with your code as app.py. An update of it replaces only the workers;
+# - the Secret chatroom-admin, as in docs/operating/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes-agents]

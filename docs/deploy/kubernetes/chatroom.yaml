@@ -103,5 +103,8 @@ spec:
       from:
         - podSelector:
             matchLabels: {chatroom-client: "true"}
+        # A supervisor takes tasks from all servers, and fails over to them.
+        - podSelector:
+            matchLabels: {app: chatroom}
     # Prometheus, wherever it runs.
     - ports: [{port: metrics}]

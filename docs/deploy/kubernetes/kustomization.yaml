@@ -1,4 +1,4 @@
-# kubectl apply -k docs/deploy/kubernetes; docs/operating/OPERATIONS.md says how to create the certificates.
+# kubectl apply -k docs/deploy/kubernetes; docs/operating/containers.md says how to create the certificates.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [chatroom.yaml]
