@@ -45,3 +45,10 @@ impl fmt::Display for VolumeId {
 
 /// The maximum size of a record in bytes. A driver may treat a longer one like a full disk.
 pub const RECORD_MAX: usize = 256 << 20;
+
+/// A record of a log with which a machine gets discarded records off the disk, where they may
+/// otherwise stay for any time. It is stored and recovered like any other.
+///
+/// The machine stores one barrier, discards all records before it, and stores a second one. Once that
+/// is reported as stored, no file holds those records.
+pub const LOG_BARRIER: &[u8] = b"\xffchatroom log barrier";

@@ -13,6 +13,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_machine::LOG_BARRIER;
 use memchr::memchr;
 
 /// A record of the log.
@@ -38,6 +39,27 @@ struct Records {
     /// The log position of each live record, by record number. The newest record always stays live,
     /// because numbering continues from it after a restart.
     at: BTreeMap<u64, u64>,
+    barrier: Option<Barrier>,
+}
+
+/// The latest [`LOG_BARRIER`] of a volume.
+#[derive(Clone, Copy, Debug)]
+struct Barrier {
+    number: u64,
+    /// The position of the log's own barrier, unless an earlier record was copied beyond it.
+    position: Option<u64>,
+}
+
+/// Gets the start of the log off the disk, before a service hears that its barrier is stored.
+#[derive(Debug, Default)]
+struct Scrub {
+    /// The position of the first record that may stay.
+    until: u64,
+    /// The positions of the two barriers that follow the compaction. The start of the log is
+    /// discarded between them.
+    barriers: Vec<u64>,
+    /// For each volume that waits, how many durable records are not reported yet.
+    unreported: BTreeMap<usize, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +79,7 @@ pub(super) struct Journal {
     /// Pending truncations as `(after, through)`: once the log is durable before position `after`,
     /// it can be discarded through position `through`.
     discards: VecDeque<(u64, u64)>,
+    scrub: Option<Scrub>,
 }
 
 /// Splits `SERVICE VOLUME NUMBER`, a newline and the service's own record.
@@ -87,6 +110,7 @@ impl Journal {
                 service: service.into(),
                 volume,
                 at: BTreeMap::new(),
+                barrier: None,
             });
             self.volumes.len() - 1
         })
@@ -118,6 +142,36 @@ impl Journal {
         }
     }
 
+    /// Adds a barrier of the log itself, which no service needs, and returns its position.
+    fn push_barrier(&mut self) -> u64 {
+        self.entries.push_back(Entry {
+            volume: 0,
+            number: 0,
+            is_copy: true,
+            length: 0,
+            record: None,
+        });
+        self.end() - 1
+    }
+
+    /// Passes on the barrier that is the record `number` of a volume.
+    fn pass_on_barrier(&mut self, volume: usize, number: u64) {
+        let position = self.push_barrier();
+        let records = &mut self.volumes[volume];
+        let barrier = Barrier {
+            number,
+            position: Some(position),
+        };
+        if let Some(earlier) = records.barrier.replace(barrier)
+            && records.at.range(..earlier.number).next().is_none()
+        {
+            let scrub = self.scrub.get_or_insert_default();
+            scrub.until = scrub.until.max(earlier.position.unwrap_or(position));
+            scrub.barriers.clear();
+            scrub.unreported.entry(volume).or_default();
+        }
+    }
+
     /// Notes that the record at a position is not needed any more.
     fn forget(&mut self, at: u64) {
         let entry = at.checked_sub(self.first);
@@ -131,12 +185,16 @@ impl Journal {
 
     /// Handles a record that was recovered from the log. Returns whether its header is valid.
     pub(super) fn recover(&mut self, at: u64, record: &[u8]) -> bool {
-        let Some((service, volume, number, _)) = parse(record) else {
-            return false;
-        };
         if self.entries.is_empty() {
             self.first = at;
         }
+        if record == LOG_BARRIER {
+            self.durable = self.push_barrier() + 1;
+            return true;
+        }
+        let Some((service, volume, number, _)) = parse(record) else {
+            return false;
+        };
         let volume = self.volume(service, volume);
         self.push(volume, number, true, record.to_vec());
         self.durable = self.end();
@@ -170,8 +228,12 @@ impl Journal {
     }
 
     /// Adds the next record of a volume. `store` stores it in the log.
-    pub(super) fn store(&mut self, volume: usize, body: &[u8], store: impl FnOnce(&[u8])) {
+    pub(super) fn store(&mut self, volume: usize, body: &[u8], mut store: impl FnMut(&[u8])) {
         let number = self.next(volume);
+        if body == LOG_BARRIER {
+            store(LOG_BARRIER);
+            self.pass_on_barrier(volume, number);
+        }
         let Records {
             service,
             volume: id,
@@ -194,6 +256,15 @@ impl Journal {
             }
         }
         self.durable = next;
+        if let Some(scrub) = &mut self.scrub {
+            for (volume, count) in &mut scrub.unreported {
+                *count += counts.remove(volume).unwrap_or(0);
+            }
+            if matches!(*scrub.barriers, [_, last] if last < next) {
+                counts.append(&mut scrub.unreported);
+                self.scrub = None;
+            }
+        }
         let mut through = None;
         while let Some((_, up_to)) = self.discards.front().filter(|(after, _)| *after <= next) {
             through = Some(*up_to);
@@ -220,7 +291,8 @@ impl Journal {
     pub(super) fn compact(&mut self, mut store: impl FnMut(&[u8])) {
         let mut copied = 0;
         let before = self.first;
-        while self.length > 2 * self.needed + self.slack
+        let until = self.scrub.as_ref().map_or(0, |scrub| scrub.until);
+        while (self.length > 2 * self.needed + self.slack || self.first < until)
             && copied < self.slack
             && self.first < self.durable
             && let Some(entry) = self.entries.pop_front()
@@ -232,11 +304,25 @@ impl Journal {
                 self.needed -= entry.length;
                 store(&record);
                 self.push(entry.volume, entry.number, true, record);
+                if let Some(barrier) = &mut self.volumes[entry.volume].barrier
+                    && entry.number < barrier.number
+                {
+                    barrier.position = None;
+                }
             }
         }
         if self.first > before {
             let after = if copied > 0 { self.end() } else { self.durable };
             self.discards.push_back((after, self.first - 1));
+        }
+        let end = self.end();
+        if let Some(scrub) = &mut self.scrub
+            && self.first >= until
+            && scrub.barriers.iter().all(|at| *at < self.durable)
+        {
+            scrub.barriers.push(end);
+            store(LOG_BARRIER);
+            self.push_barrier();
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::format::{BLOCK_PAYLOAD, Checksum, RECORD_OVERHEAD, encode_record};
 use alloc::vec::Vec;
-use chatroom_machine::{Machine, Volume, VolumeId, VolumeKind};
+use chatroom_machine::{LOG_BARRIER, Machine, Volume, VolumeId, VolumeKind};
 
 /// The size in bytes at which a batch stops taking further records of a log.
 const BATCH_SIZE: usize = 4 << 20;
@@ -38,6 +38,8 @@ pub(crate) struct Part {
     pub(crate) bytes: Vec<u8>,
     pub(crate) chunk: Option<Chunk>,
     pub(crate) discard: Option<u64>,
+    /// Whether the first record is a [`LOG_BARRIER`]. No other one is.
+    pub(crate) has_barrier: bool,
 }
 
 /// Describes one chunk of a snapshot that is too large for a single batch.
@@ -198,6 +200,7 @@ impl Batcher {
                 bytes: core::mem::take(&mut state.buffer),
                 chunk: None,
                 discard: state.discard.take(),
+                has_barrier: false,
             };
             if state.unsaved {
                 match state.volume.kind {
@@ -261,9 +264,12 @@ impl Part {
             let Some(record) = machine.unsaved(self.volume, self.count) else {
                 return true;
             };
-            if self.count > 0 && self.bytes.len() + record.len() + RECORD_OVERHEAD > BATCH_SIZE {
+            let is_barrier = record == LOG_BARRIER;
+            let overflows = self.bytes.len() + record.len() + RECORD_OVERHEAD > BATCH_SIZE;
+            if self.count > 0 && (is_barrier || overflows) {
                 return false;
             }
+            self.has_barrier |= is_barrier;
             encode_record(self.first + self.count as u64, record, &mut self.bytes);
             self.count += 1;
         }
@@ -341,6 +347,7 @@ mod tests {
                 bytes: alloc::vec![0; bytes],
                 chunk: None,
                 discard: None,
+                has_barrier: false,
             });
             Batch {
                 parts: parts.into(),

@@ -9,7 +9,9 @@
 //! segment's first record, in 20 digits. Only the last segment is written to, and only at its end;
 //! once it has [`SEGMENT_SIZE`] bytes, the next batch begins a new one. Segments whose records were
 //! all discarded are removed, except the last; up to four are instead zeroed under the name
-//! `NAME-NUMBER.log.new`, and reused as later segments.
+//! `NAME-NUMBER.log.new`, and reused as later segments. A
+//! [barrier](chatroom_machine::LOG_BARRIER) begins a segment too, and removes at once all such
+//! files that are not zeroed yet.
 //!
 //! A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written to `NAME.snapshot.new`,
 //! synced and renamed over it. A large one is written and synced in chunks, with records of logs in

@@ -63,6 +63,15 @@ impl Spares {
         Some((spare.name, spare.length))
     }
 
+    /// Removes the files that still hold records.
+    pub(crate) fn remove_unerased<D: Disk>(&mut self, disk: &mut D) -> Result<(), D::Error> {
+        for spare in self.files.iter().filter(|spare| !spare.is_erased()) {
+            disk.remove(&spare.name)?;
+        }
+        self.files.retain(Spare::is_erased);
+        Ok(())
+    }
+
     /// Accounts for `appended` bytes written to a log. Returns whether it is time to zero another
     /// `chunk` bytes of a spare file.
     pub(crate) fn is_due(&mut self, appended: u64, chunk: u64) -> bool {

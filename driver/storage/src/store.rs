@@ -443,6 +443,9 @@ impl<D: Disk> Store<D> {
         if names || longer || discards {
             self.write_extents(is_new || discards)?;
         }
+        if batch.parts.iter().any(|part| part.has_barrier) {
+            return self.remove_discarded().map_err(Error::Disk);
+        }
         // Retire at most one segment per commit: deleting a large file takes longer than a sync,
         // and delays the next batch.
         match self.unneeded.pop_front() {
@@ -450,6 +453,17 @@ impl<D: Disk> Store<D> {
             None => self.erase_spare(batch),
         }
         .map_err(Error::Disk)
+    }
+
+    /// Durably removes every file that has only discarded records.
+    #[cold]
+    fn remove_discarded(&mut self) -> Result<(), D::Error> {
+        while let Some((name, length)) = self.unneeded.pop_front() {
+            self.retire(&name, length)?;
+        }
+        self.spares.remove_unerased(&mut self.disk)?;
+        self.removed = false;
+        self.disk.sync_names()
     }
 
     /// Removes a segment, or keeps its file as a spare, to be zeroed and reused for a later
@@ -537,11 +551,10 @@ impl<D: Disk> Store<D> {
         let log = &mut self.logs[part.volume.index()];
         debug_assert_eq!(log.next, part.first, "records are in order");
         log.next = part.last() + 1;
+        let continues = log.length < self.segment && !part.has_barrier;
         let segment = match log.segments.back() {
             // Keep using an empty segment, because a new one would get the same name.
-            Some(first) if log.open && (log.length < self.segment || *first == part.first) => {
-                *first
-            }
+            Some(first) if log.open && (continues || *first == part.first) => *first,
             Some(_) | None => part.first,
         };
         let mut bytes = Vec::with_capacity(part.bytes.len().div_ceil(BLOCK_PAYLOAD) * BLOCK_SIZE);
