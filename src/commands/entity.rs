@@ -1,6 +1,7 @@
 //! `chatroom entity`: calls, inspects and repairs entities from a shell.
 
 mod dead_letters;
+mod erase;
 mod export;
 mod find;
 mod pending;
@@ -11,6 +12,7 @@ use chatroom_cli::failure::Failure;
 use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
 use clap::{Args, Subcommand};
 use dead_letters::{Listing, Selection};
+use erase::Erase;
 use export::Export;
 use find::Search;
 use serde_json::{Map, Value};
@@ -178,6 +180,7 @@ enum Action {
     Redrive(Selection),
     /// Delete dead letters, and print their number. With TLS, this needs the role `admin`.
     Drop(Selection),
+    Erase(Erase),
 }
 
 /// Why an action ends early.
@@ -236,6 +239,7 @@ impl Action {
             | Self::Retry(target)
             | Self::Skip(target)
             | Self::Purge(target) => &target.client,
+            Self::Erase(erase) => &erase.target.client,
             Self::Find(search) => &search.client,
             Self::DeadLetters(listing) => &listing.client,
             Self::Redrive(selection) | Self::Drop(selection) => &selection.client,
@@ -314,6 +318,7 @@ impl Action {
             Self::Purge(target) => {
                 print(&[&client.purge(&target.entity_type, &target.key)?.to_string()])
             }
+            Self::Erase(erase) => erase.run(client),
             Self::DeadLetters(listing) => listing.run(client),
             Self::Redrive(selection) => selection.run(client, Entities::redrive),
             Self::Drop(selection) => selection.run(client, Entities::drop_dead_letters),
@@ -348,6 +353,9 @@ impl Action {
             (Code::Uncertain, Self::Result { .. }) => "the call has not ended yet: ask again",
             (Code::Uncertain, Self::Redrive(_) | Self::Drop(_)) => {
                 "`chatroom entity dead-letters` lists the ones that are left"
+            }
+            (Code::Uncertain, Self::Erase(_)) => {
+                "repeat the command; `chatroom status` shows whether a shard is stopped or lacks a quorum"
             }
             (Code::Uncertain, _) => "check with `chatroom entity show` before you repeat this",
             (

@@ -10,6 +10,7 @@
 //! ```
 
 mod activity;
+mod erase;
 mod error;
 mod find;
 mod numbering;
@@ -301,12 +302,7 @@ impl Entities {
     /// # Errors
     /// [`Code::Rejected`] if it has nothing of that name.
     pub fn cancel(&self, entity_type: &str, key: &str, name: &str) -> Result<(), Error> {
-        let reply = self.ask(Request::cancel(entity_type, key, name)?)?;
-        if reply::parse_batch(&reply)?.count == 0 {
-            let message = "the grid is starting, or not all of its servers support `cancel`";
-            return Err(Error::new(Code::Unavailable, message));
-        }
-        Ok(())
+        self.ask(Request::cancel(entity_type, key, name)?).map(drop)
     }
 
     /// Fails all calls in an entity's mailbox, and returns their number. Clients and callbacks get

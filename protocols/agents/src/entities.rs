@@ -21,6 +21,7 @@ mod dead_letters;
 #[cfg(not(feature = "_server-only"))]
 pub mod driver;
 mod effects;
+mod erase;
 mod events;
 mod findings;
 mod fingerprint;
@@ -71,12 +72,12 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::types::Store;
 use alloc::vec::Vec;
+use chatroom_entity_protocol::admin::AdminCommand;
 use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::job::Ending;
 use chatroom_entity_protocol::job_messages::JobRequest;
 use chatroom_entity_protocol::{
-    AgentCall, Cancellation, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup,
-    reply,
+    AgentCall, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup, reply,
 };
 use injected_bugs::Bug;
 use mailbox::Setback;
@@ -139,9 +140,15 @@ impl Entities {
         match &turn.sender.0 {
             Origin::Client { .. } => {
                 if turn.format >= Format::V4
-                    && let Some(request) = Cancellation::parse(message)
+                    && let Some(command) = AdminCommand::parse(message)
                 {
-                    return self.cancel_for_operator(turn, request.key, request.name);
+                    match command {
+                        AdminCommand::Abort { key, name } => {
+                            self.cancel_for_operator(turn, key, name)?
+                        }
+                        AdminCommand::Erase { key } => self.erase(turn, key),
+                    }
+                    return Ok(());
                 }
                 let command = Command::parse(message, turn.format.into())?;
                 self.handle_command(turn, command, message)?;

@@ -23,6 +23,7 @@
 //!
 //! [`EntityHost`] owns its state, and knows the rest of its server only as a [`Server`].
 
+mod admin;
 mod agenda;
 mod batches;
 mod calls;
@@ -59,6 +60,7 @@ use alloc::vec::Vec;
 use batches::entity_of;
 use calls::{Calls, EntityRequest, Unlogged};
 use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::admin::AdminRequest;
 use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::read::{Data, Read};
@@ -78,7 +80,8 @@ use listings::Listings;
 use queries::Queries;
 use recent::RecentRuns;
 use reports::Checker;
-use supervisors::{Supervisors, Work};
+use server::Shard;
+use supervisors::{Run, Supervisors, Work};
 
 /// The interval of the *sweep*, which looks for timeouts. Timeouts count sweeps instead of time, so
 /// that a server which was paused does not blame others.
@@ -100,6 +103,8 @@ pub(crate) struct EntityHost {
     dispatcher: Dispatcher,
     agenda: Agenda,
     recent: RecentRuns,
+    /// A request for a scrub, which the server answers before it reads the next message.
+    scrub: Option<(Waiter, u64)>,
     sweeps_at: Option<Instant>,
 }
 
@@ -164,6 +169,9 @@ impl EntityHost {
                 let handled = self.connections.open(client).and_then(|()| match request {
                     Ok(request) => self.handle_request(cx, server, &waiter, request),
                     Err(unknown) => {
+                        if let Some(request) = AdminRequest::parse(message) {
+                            return self.handle_admin_request(cx, server, &waiter, request?);
+                        }
                         let request = IndexRequest::parse(message).unwrap_or(Err(unknown))?;
                         self.handle_index_request(cx, server, &waiter, request)
                     }
@@ -362,6 +370,17 @@ impl EntityHost {
         self.submit_all(cx, server, calls);
     }
 
+    /// Returns whether an entity is still as a run has seen it.
+    fn is_current(&self, run: &Run, shard: Shard<'_>) -> bool {
+        match run.work {
+            Work::Queued { ticket, .. } => {
+                shard.state.buckets[&run.address.bucket].epoch == ticket.epoch
+                    && shard.entities.is_valid(ticket.number)
+            }
+            Work::Early => self.dispatcher.early.is_current(run, shard),
+        }
+    }
+
     /// Returns the result of a running handler's read. Only the call that has the ticket changes an
     /// entity's maps, so any replica at which the ticket is valid has them as the task's state did.
     fn read(
@@ -383,13 +402,8 @@ impl EntityHost {
             self.supervisors.run(client, id).and_then(|run| {
                 let shard = server.local_shard(run.address)?;
                 let epoch = shard.state.buckets[&run.address.bucket].epoch;
-                let is_current = match run.work {
-                    Work::Queued { ticket, .. } => {
-                        epoch == ticket.epoch && shard.entities.is_valid(ticket.number)
-                    }
-                    Work::Early => self.dispatcher.early.is_current(run, shard),
-                };
-                is_current.then(|| shard.entities.read(epoch, &run.key, read, size))
+                self.is_current(run, shard)
+                    .then(|| shard.entities.read(epoch, &run.key, read, size))
             })
         };
         let reason = "the task is over, or this server lacks the entity as the task has seen it";
@@ -415,11 +429,17 @@ impl EntityHost {
             }
             return;
         }
+        // The log would ignore the result of an erased entity's run, but store its data again.
+        let may_be_erased = self.supervisors.run(client, id).is_some_and(|run| {
+            server
+                .local_shard(run.address)
+                .is_some_and(|shard| shard.entities.has_erased() && !self.is_current(run, shard))
+        });
         let Some((run, supervisor)) = self.supervisors.take_run(client, id) else {
             return;
         };
         // If the bucket has left this server, the report can't be checked, and the call runs again.
-        let Some(shard) = server.local_shard(run.address) else {
+        let Some(shard) = server.local_shard(run.address).filter(|_| !may_be_erased) else {
             return self.dispatcher.release([run]);
         };
         let group = shard.group;

@@ -72,6 +72,10 @@ pub(crate) enum Item<'a> {
     Reaches { server: u32, hops: u32 },
     /// A packet between the two ends of a tunnel, on its way to or from their relay.
     Tunnel(Packet<'a>),
+    /// Asks for the scrub with this id, or whether it is done. Needs format 4.
+    Scrub(u64),
+    /// The sender has done that scrub.
+    Scrubbed(u64),
 }
 
 /// What one end of the tunnel `id` sends to the other. A *tunnel* carries the session of two
@@ -231,6 +235,14 @@ impl<'a> Item<'a> {
                 out.push(71);
                 packet.write(out);
             }
+            Self::Scrub(id) => {
+                out.push(80);
+                out.number(*id);
+            }
+            Self::Scrubbed(id) => {
+                out.push(81);
+                out.number(*id);
+            }
             Self::Follows(group) => {
                 out.push(4);
                 out.number(*group);
@@ -315,6 +327,8 @@ impl<'a> Item<'a> {
                 hops: from.small()?,
             },
             71 => Self::Tunnel(Packet::read(from)?),
+            80 => Self::Scrub(from.number()?),
+            81 => Self::Scrubbed(from.number()?),
             40 => Self::Listed(from.small()?),
             41 => Self::Offer {
                 group: from.number()?,

@@ -11,6 +11,7 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use chatroom_machine::LOG_BARRIER;
 use chatroom_replica::compaction::{Compaction, is_slow_to_replay};
 
 /// The maximum number of snapshot bytes in one record.
@@ -97,6 +98,8 @@ pub(crate) struct Journal {
     /// Deleted replicas, as (position of the deleting record, replica). Their records are kept
     /// until that position is durable, because a crash would bring the replicas back.
     deleted: VecDeque<(u64, Owner)>,
+    /// Checkpoints replace the records below this position, however short the log is.
+    expired: u64,
 }
 
 /// A group's last checkpoint and its later records, as read from the journal at startup.
@@ -211,6 +214,9 @@ pub(crate) struct Recovery {
 impl Recovery {
     /// Adds a recovered record to its owner's data. Returns `None` if the record is invalid.
     fn read(&mut self, position: u64, mut record: &[u8]) -> Option<(Owner, Progress)> {
+        if record == LOG_BARRIER {
+            return Some((0, Progress::None));
+        }
         let from = &mut record;
         let tag = from.byte()?;
         let id = from.number()?;
@@ -361,6 +367,34 @@ impl Journal {
         }
     }
 
+    /// Adds a [`LOG_BARRIER`], and returns its position.
+    pub(crate) fn store_barrier(&mut self, store: impl FnOnce(Vec<u8>) -> u64) -> u64 {
+        let position = store(LOG_BARRIER.into());
+        self.push(position, LOG_BARRIER.len());
+        position
+    }
+
+    /// Asks for checkpoints that replace all records below `position`, also of the groups that have
+    /// postponed theirs.
+    pub(crate) fn expire(&mut self, position: u64) {
+        self.expired = position;
+        self.postponed.clear();
+    }
+
+    /// Returns whether a restart would need any record below `position`.
+    pub(crate) fn needs_below(&self, position: u64) -> bool {
+        self.needed.values().any(|needed| needed.from < position)
+    }
+
+    pub(crate) fn has_open_checkpoint(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Returns the size in bytes of the records that are not discarded.
+    pub(crate) const fn size(&self) -> usize {
+        self.size
+    }
+
     /// Returns the position of the next record.
     pub(crate) fn end(&self) -> u64 {
         self.first + self.costs.len() as u64
@@ -413,9 +447,10 @@ impl Journal {
         (counts, from.map(|from| from - 1))
     }
 
-    /// Returns the groups that should write a checkpoint now, if too much of the log is obsolete or
-    /// a restart would replay too many messages: the group with the oldest records, and the next
-    /// oldest ones if they are small enough to share its sync. Returns none while that group is
+    /// Returns the groups that should write a checkpoint now, if records have expired, too much of
+    /// the log is obsolete, or a restart would replay too many messages:
+    /// the group with the oldest records, and the next oldest ones if they are small enough to
+    /// share its sync. Returns none while that group is
     /// being deleted, or has a checkpoint that is postponed or not yet durable.
     pub(crate) fn oldest(&self) -> Vec<Owner> {
         let compaction = Compaction {
@@ -425,6 +460,7 @@ impl Journal {
         let log = self.size.saturating_sub(self.needed_size);
         if !compaction.is_due(self.needed_size, log)
             && !is_slow_to_replay(self.needed_size, self.messages)
+            && (self.first >= self.expired || !self.needs_below(self.expired))
         {
             return Vec::new();
         }

@@ -11,7 +11,7 @@
 //! | [`Membership`], [`Versions`] | follow the set of servers and the table, and propose changes |
 //! | [`Clients`] | takes a request to its group, and the reply back |
 //! | [`EntityHost`] | serves entities' clients and supervisors |
-//! | [`Denials`], [`Backups`], [`Balancer`], [`Shutdown`] | one feature each |
+//! | [`Denials`], [`Backups`], [`Balancer`], [`Scrubber`], [`Shutdown`] | one feature each |
 //! | [`Report`] | status, readiness and metrics |
 //!
 //! [`Agents`] itself ties them together: [`commands`] and [`inbound`] pass input to a part,
@@ -45,6 +45,7 @@ mod progress;
 mod replicas;
 mod report;
 mod scheduler;
+mod scrub;
 mod sessions;
 mod setup;
 mod shutdown;
@@ -86,6 +87,7 @@ use membership::Membership;
 use peers::Peers;
 use preload::Preload;
 use report::Report;
+use scrub::Scrubber;
 use setup::Setup;
 use shutdown::Shutdown;
 use storage::Storage;
@@ -127,6 +129,7 @@ pub struct Agents {
     versions: Versions,
     membership: Membership,
     storage: Storage,
+    scrubber: Scrubber,
     peak: Peak,
     preload: Preload,
     /// Set once the server is asked to stop.
@@ -134,6 +137,13 @@ pub struct Agents {
 }
 
 impl Agents {
+    /// Lets the server rewrite its files only when an operator asks. A simulation that skips years
+    /// would otherwise spend its time on that.
+    #[doc(hidden)]
+    pub const fn scrub_only_on_request(&mut self) {
+        self.scrubber.is_manual = true;
+    }
+
     const fn clients(&mut self) -> Clients<'_> {
         self.split().0
     }
@@ -227,6 +237,7 @@ impl Protocol for Agents {
             versions: Versions::default(),
             membership: Membership::default(),
             storage: Storage::new(config.limits.high_water),
+            scrubber: Scrubber::default(),
             peak: Peak::default(),
             preload: Preload::default(),
             shutdown: None,
@@ -346,6 +357,7 @@ impl Protocol for Agents {
 
     fn start(&mut self, cx: &mut Cx<'_>) {
         self.started = cx.now();
+        self.scrubber.has_restarted = self.storage.journal.end() > 0;
         self.follow_file(cx);
         if self.refusal.reason().is_none() {
             self.recover(cx);
@@ -492,6 +504,7 @@ impl Protocol for Agents {
             .chain(self.balancer.due)
             .chain(self.peers.next_timeout())
             .chain(self.denials.asks_at)
+            .chain(self.scrubber.next_timeout())
             .chain(self.entities.next_timeout())
             .chain(self.storage.works_at)
             .chain(self.gateway.readers.by_deadline.first().map(|(at, _)| *at))

@@ -6,7 +6,7 @@ use crate::dates::Plan;
 use crate::fields::{Fields, Invocation};
 use crate::find::Index;
 use crate::lineage::Lineage;
-use crate::operation::{ClientCall, Numbers, Operation, OperationKind, Syntax};
+use crate::operation::{ClientCall, Operation, OperationKind, Syntax};
 use crate::outcome::Failure;
 use crate::report::{Report, ReportKind};
 use core::fmt;
@@ -245,34 +245,5 @@ impl fmt::Display for AgentCall<'_> {
         };
         write!(f, "{word}\t{}\t{}", self.key, self.invocation)?;
         self.lineage.write_if_any(f)
-    }
-}
-
-/// An operator's request to cancel an entity's timer, send or job. It is a `purge` of no calls with
-/// the name as a further field, so an earlier server does nothing, and replies with a count of 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Cancellation<'a> {
-    /// The entity.
-    pub key: &'a str,
-    /// The name of its work.
-    pub name: &'a str,
-}
-
-impl<'a> Cancellation<'a> {
-    /// What precedes the name.
-    pub const OPERATION: Operation<'static> = Operation::Purge(Numbers {
-        first: 0,
-        last: Some(0),
-    });
-
-    /// Returns `None` for any other [`Command`].
-    #[must_use]
-    pub fn parse(message: &'a [u8]) -> Option<Self> {
-        let mut fields = Fields::parse(message.strip_prefix(b"purge\t")?).ok()?;
-        let key = fields.name("key").ok()?;
-        let mut fields = Fields::new(fields.rest().strip_prefix("0\t0\t")?);
-        let name = fields.name("name").ok()?;
-        Some(Self { key, name })
     }
 }

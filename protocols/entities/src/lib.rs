@@ -29,6 +29,7 @@
 extern crate alloc;
 
 pub mod activity;
+pub mod admin;
 mod batch;
 mod cancel;
 mod command;
@@ -57,7 +58,7 @@ mod worker;
 
 pub use batch::{Batch, CallEffects, EarlyRun, THEN};
 pub use cancel::Cancel;
-pub use command::{AgentCall, Cancellation, Command, Ticket};
+pub use command::{AgentCall, Command, Ticket};
 pub use effect::{Effect, EffectKind};
 pub use fields::{Fields, Invocation, is_name};
 pub use inbound::{Inbound, RawRequest};

@@ -185,7 +185,7 @@ impl Grid {
         agents.any(|agent| agent.name == kind && agent.routes.contains_key(route))
     }
 
-    fn config<O: Default>(&self, args: &Spawn, protocol: O) -> Config<O> {
+    pub(crate) fn config<O: Default>(&self, args: &Spawn, protocol: O) -> Config<O> {
         let mut config = Config::new(args.host.0.into(), args.hosts.into());
         // No two processes start at the same moment.
         config.incarnation =
@@ -203,6 +203,7 @@ impl World for Grid {
     fn spawn(&self, args: &Spawn) -> Node<Agents> {
         Node::new(self.config(args, self.composition.clone()))
             .expect("the configuration has been checked")
+            .with_injected_bug(Agents::scrub_only_on_request)
     }
 }
 

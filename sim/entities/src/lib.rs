@@ -16,6 +16,8 @@ mod clients;
 mod directive;
 mod effect;
 mod endless;
+#[cfg(test)]
+mod erasure;
 mod faults;
 mod feed;
 mod generate;

@@ -3,11 +3,11 @@
 use super::find::{Find, one_field};
 use super::numbering::{Numbering, Slot};
 use super::{Code, Error, Position};
+use chatroom_entity_protocol::admin::{AdminCommand, AdminRequest};
 use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::limits::{self, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{
-    self as protocol, After, CallId, Cancellation, ClientCall, Invocation, Lineage, Numbers,
-    Operation,
+    self as protocol, After, CallId, ClientCall, Invocation, Lineage, Numbers, Operation,
 };
 use std::time::Duration;
 
@@ -93,6 +93,16 @@ pub struct Request {
 enum Body {
     Types,
     Indexes(String),
+    Cancel {
+        entity_type: String,
+        key: String,
+        name: String,
+    },
+    Erase {
+        entity_type: String,
+        key: String,
+    },
+    Scrub(u64),
     Keys {
         entity_type: String,
         filter: protocol::Filter,
@@ -133,9 +143,6 @@ enum OwnedOperation {
     Events {
         after: After,
         history: Option<String>,
-    },
-    Cancel {
-        name: String,
     },
     WithoutText(Operation<'static>),
 }
@@ -211,13 +218,24 @@ impl Request {
     }
 
     pub(super) fn cancel(entity_type: &str, key: &str, work: &str) -> Result<Self, Error> {
-        let name = name("name", work)?;
-        Self::entity(
-            Kind::Repair,
-            entity_type,
-            key,
-            OwnedOperation::Cancel { name },
-        )
+        let body = Body::Cancel {
+            entity_type: name("type", entity_type)?,
+            key: name("key", key)?,
+            name: name("name", work)?,
+        };
+        Ok(Self::new(Kind::Repair, body))
+    }
+
+    pub(super) fn erase(entity_type: &str, key: &str) -> Result<Self, Error> {
+        let body = Body::Erase {
+            entity_type: name("type", entity_type)?,
+            key: name("key", key)?,
+        };
+        Ok(Self::new(Kind::Idempotent, body))
+    }
+
+    pub(super) const fn scrub(id: u64) -> Self {
+        Self::new(Kind::Idempotent, Body::Scrub(id))
     }
 
     pub(super) fn recent(entity_type: &str, key: &str, trace: &str) -> Result<Self, Error> {
@@ -322,6 +340,19 @@ impl Request {
             Body::Indexes(entity_type) => {
                 return (IndexRequest::Indexes(entity_type).encode(tag), None);
             }
+            Body::Cancel {
+                entity_type,
+                key,
+                name,
+            } => {
+                let command = AdminCommand::Abort { key, name };
+                return (AdminRequest::Entity(entity_type, command).encode(tag), None);
+            }
+            Body::Erase { entity_type, key } => {
+                let command = AdminCommand::Erase { key };
+                return (AdminRequest::Entity(entity_type, command).encode(tag), None);
+            }
+            Body::Scrub(id) => return (AdminRequest::Scrub(*id).encode(tag), None),
             Body::Types => (protocol::Request::Types, None),
             Body::Keys {
                 entity_type,
@@ -350,9 +381,6 @@ impl Request {
                     key,
                     operation: borrowed,
                 };
-                if let OwnedOperation::Cancel { name } = operation {
-                    return (format!("{}\t{name}", request.encode(tag)), slot);
-                }
                 (request, slot)
             }
             Body::Find { entity_type, find } => {
@@ -449,7 +477,6 @@ impl OwnedOperation {
                 };
                 (Operation::Events(position), None)
             }
-            Self::Cancel { .. } => (Cancellation::OPERATION, None),
             Self::WithoutText(operation) => (*operation, None),
         }
     }

@@ -286,7 +286,7 @@ impl Entities {
             self.publish(turn, key, &events);
         }
         if is_deleted {
-            self.delete(turn, key);
+            self.delete(turn, key, "the entity deleted itself before it replied");
         }
     }
 
@@ -336,7 +336,7 @@ impl Entities {
         }
     }
 
-    fn answer(&mut self, turn: &mut Turn<'_>, caller: &Caller<'_>, result: Outcome<'_>) {
+    pub(super) fn answer(&mut self, turn: &mut Turn<'_>, caller: &Caller<'_>, result: Outcome<'_>) {
         match caller {
             Caller::Client { record, .. } => self.answer_client(turn, record, result),
             Caller::Entity(Some(address)) => turn.answer(address, result.encode()),
@@ -382,13 +382,14 @@ impl Entities {
         }
     }
 
-    fn delete(&mut self, turn: &mut Turn<'_>, key: &str) {
+    /// Deletes an entity. Its deferred calls fail with `reason`.
+    pub(super) fn delete(&mut self, turn: &mut Turn<'_>, key: &str, reason: &str) {
         self.set_state(key, "");
         self.clear_maps(turn, key);
         while let Some(timer) = self.records.first(&Kind::Timer.key(key)) {
             self.cancel_timer(&Vec::from(timer.key));
         }
-        let result = Outcome::Error(Code::Failed, "the entity deleted itself before it replied");
+        let result = Outcome::Error(Code::Failed, reason);
         while let Some(deferred) = self.records.first(&Kind::Deferred.key(key)) {
             self.answer_deferred(turn, &Vec::from(deferred.key), result);
         }

@@ -55,6 +55,16 @@ impl Entities {
             .unwrap_or_else(|| record_in(0, name.as_bytes()))
     }
 
+    /// Returns the keys of the records whose names have a prefix.
+    pub(super) fn idempotent_records(&self, prefix: &str) -> impl Iterator<Item = Vec<u8>> {
+        self.generations()
+            .flat_map(|generation| {
+                self.records
+                    .with_prefix(record_in(generation, prefix.as_bytes()))
+            })
+            .map(|pair| pair.key.to_vec())
+    }
+
     fn generations(&self) -> impl Iterator<Item = u32> {
         core::iter::successors(self.first_generation(0), |generation| {
             self.first_generation(generation.checked_add(1)?)

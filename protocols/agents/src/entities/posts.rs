@@ -13,7 +13,7 @@
 use super::dead_letters::Work;
 use super::mailbox::{Call, Caller, Details};
 use super::ports::{OnReply, Port, Receipt};
-use super::post_record::{Post, Stage, Target};
+use super::post_record::{History, Post, Stage, Target};
 use super::records::{Kind, number_of, owner_of};
 use super::timers::{HOUR, MINUTE, coarse_deadline, due_time};
 use super::{Bug, Entities};
@@ -25,7 +25,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::job_messages::{Action, JobRequest, News};
 use chatroom_entity_protocol::limits::LEASE;
-use chatroom_entity_protocol::{AgentCall, Code, Fields, Outcome};
+use chatroom_entity_protocol::{AgentCall, Code, Fields, Invocation, Lineage, Outcome};
 use chatroom_machine::Duration;
 
 pub(super) const NEVER_BEGAN: &str = "cancelled before it began";
@@ -273,6 +273,44 @@ impl Entities {
                 }
             }
         }
+    }
+
+    /// Ends all posts of `key` without their callbacks. A job is cancelled, and leaves an empty record
+    /// until its own type has dropped it.
+    pub(super) fn erase_posts(&mut self, turn: &mut Turn<'_>, key: &str) {
+        let posts: Vec<_> = self
+            .records
+            .with_prefix(Kind::Post.key(key))
+            .map(|pair| (pair.key.to_vec(), pair.value.to_vec()))
+            .collect();
+        for (record, encoded) in posts {
+            let post = Post::decode(&encoded);
+            let (Stage::Sent, Target::Job { id, .. }) = (post.history.stage, post.target) else {
+                self.remove_post(&record, &post);
+                continue;
+            };
+            if !post.history.is_cancelled {
+                post.send(turn, &record, post.request(id, Action::Cancel));
+            }
+            let emptied = Post {
+                name: "",
+                invocation: Invocation {
+                    arguments: "",
+                    ..post.invocation
+                },
+                callback: None,
+                lineage: Lineage::default(),
+                history: History {
+                    is_cancelled: true,
+                    setback: "",
+                    ..post.history
+                },
+                ..post
+            };
+            self.records.replace(&record, &emptied.encode());
+        }
+        self.records.remove_all(&Kind::Name.key(key));
+        self.records.remove_all(&Kind::Stopping.key(key));
     }
 
     /// Replaces the result of a callback that waits in the mailbox. A batch in which it has run

@@ -67,7 +67,8 @@ pub(super) enum Kind {
     Idempotent = b'i',
     /// A callback or a post that waits for its reply, by its route, the owner, and its number.
     Awaited = b'y',
-    /// The number up to which the callbacks of a removed route, the owner, have been failed.
+    /// The number up to which the callbacks of a removed route, the owner, have been failed. Or, by
+    /// its number, a callback of an erased entity.
     Abandoned = b'z',
     /// A dead letter, by its number.
     Dead = b'x',
@@ -110,6 +111,8 @@ pub(super) enum Counter {
     Evicted = b'e',
     /// The bytes of clients' calls and results that were stored while the shard was full.
     Reserve = b'r',
+    /// How many requests to erase a key the bucket has had.
+    Erasures = b'x',
 }
 
 impl Counter {

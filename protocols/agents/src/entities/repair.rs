@@ -7,7 +7,7 @@ use crate::agent::Turn;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::reply::Batch;
+use chatroom_entity_protocol::reply::{Batch, OK};
 use chatroom_entity_protocol::{Code, Failure, Numbers, Outcome};
 
 /// How many calls or dead letters one request takes, so that other work goes on between requests.
@@ -100,7 +100,7 @@ impl Entities {
         if self.oldest_call(key).map(|call| call.encode()) != oldest {
             self.start_oldest(key);
         }
-        turn.reply(Batch { count: 1, last: 0 }.encode());
+        turn.reply(OK);
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 use super::fingerprint::hash_json;
 use super::idempotency::retention;
 use super::mailbox::Caller;
-use super::records::{Counter, Kind, number_of};
+use super::records::{Counter, Kind, number_of, owner_of};
 use super::sizes::size_of_text;
 use super::timers::{HOUR, coarse_deadline};
 use super::{Bug, Entities};
@@ -29,6 +29,8 @@ const MAX_WAITERS: usize = 16;
 /// retention, but a short one must not let a late copy of a call take effect again.
 const MIN_RETENTION: Duration = HOUR;
 const MAX_RETENTION: Duration = HOUR.times(24);
+/// The bits that mark a fingerprint [with a key](with_key).
+const KEYED: u64 = 0xffff << 48;
 
 /// What a client's request waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,6 +101,18 @@ fn fingerprint(key: &str, invocation: Invocation<'_>, hash_arguments: fn(&str) -
         names.into_iter().fold(0, mix),
         hash_arguments(invocation.arguments),
     )
+}
+
+/// Returns the fingerprint of a numbered call from [`Format::V4`] on. Its record is kept under its
+/// client, so only this tells an erasure whose result it is. It has 16 bits of ones, 32 of the key's
+/// hash, and 16 of the plain fingerprint.
+fn with_key(fingerprint: u64, key: &str) -> u64 {
+    KEYED | (mix(0, hash(key.as_bytes())) << 16) | (fingerprint & 0xffff)
+}
+
+/// Returns whether a numbered call's fingerprint names `key`, or is too old to name any.
+fn may_be_of(fingerprint: u64, key: &str) -> bool {
+    fingerprint < KEYED || fingerprint == with_key(fingerprint, key)
 }
 
 impl Entities {
@@ -176,8 +190,12 @@ impl Entities {
         fingerprint: u64,
     ) -> Result<bool, Failure> {
         let known = self.records.read(record, Kept::read);
+        let stored = match call.id {
+            CallId::Numbered { .. } if turn.format >= Format::V4 => with_key(fingerprint, key),
+            CallId::Numbered { .. } | CallId::Idempotent(_) => fingerprint,
+        };
         let mut kept = match known.filter(|_| self.injected_bug != Some(Bug::ForgetsRetries)) {
-            Some(kept) if kept.fingerprint == fingerprint => kept,
+            Some(kept) if [stored, fingerprint].contains(&kept.fingerprint) => kept,
             Some(_) => {
                 let reason = "the idempotency key was used for another call: expected the same handler and arguments";
                 return Err(Failure::new(Code::Rejected, reason));
@@ -199,7 +217,7 @@ impl Entities {
                     self.overtake(key, number);
                 }
                 Kept {
-                    fingerprint,
+                    fingerprint: stored,
                     result: None,
                     waiters: Vec::new(),
                     uses_reserve: false,
@@ -285,6 +303,30 @@ impl Entities {
         self.records.remove(&Kind::Client.key(client));
         while let Some(first) = self.records.first(&Kind::Result.key(client)) {
             self.remove_result(&Vec::from(first.key));
+        }
+    }
+
+    /// Replaces the results of the numbered calls of `key`, so that a retry still takes no effect.
+    pub(super) fn erase_results(&mut self, key: &str) {
+        // Calls with an idempotency key were clients of their own before `Format::V3`.
+        let clients = [&[Kind::Client as u8], scoped(key, "", "").as_bytes()].concat();
+        while let Some((client, _)) = self.records.pop_first(&clients) {
+            self.forget_client(owner_of(&client));
+        }
+        let own: Vec<_> = self
+            .records
+            .with_prefix([Kind::Result as u8].into())
+            .filter(|pair| number_of(pair.key) > 0)
+            .filter_map(|mut pair| Some((pair.key, Kept::read(&mut pair.value)?)))
+            .filter(|(_, kept)| kept.result.is_some() && may_be_of(kept.fingerprint, key))
+            .map(|(record, kept)| (record.to_vec(), kept))
+            .collect();
+        for (record, mut kept) in own {
+            self.remove_result(&record);
+            kept.result =
+                Some(Outcome::Error(Code::Expired, "the call's result was erased").encode());
+            kept.uses_reserve = false;
+            self.records.put(&record, &kept.encode());
         }
     }
 

@@ -8,7 +8,7 @@ use super::dead_letters::Work;
 use super::mailbox::Caller;
 use super::ports::{Callback, OnReply, Port, Receipt, Receiver};
 use super::posts::POST_MARK;
-use super::records::{Kind, owner_of, text};
+use super::records::{Kind, number_of, owner_of, text};
 use super::timers::{HOUR, coarse_deadline};
 use crate::agent::{Turn, is_error};
 use crate::codec::Read;
@@ -100,6 +100,24 @@ impl Entities {
             }
         }
         OnReply::Call(receiver, callback)
+    }
+
+    /// Drops the callbacks of `key`. An agent's reply needs no record to call back, so a mark stays.
+    pub(super) fn erase_callbacks(&mut self, key: &str) {
+        let prefix = format!("{key}\t");
+        let own: Vec<_> = self
+            .records
+            .with_prefix([Kind::Awaited as u8].into())
+            .filter(|pair| pair.value.starts_with(prefix.as_bytes()))
+            .map(|pair| pair.key.to_vec())
+            .collect();
+        for record in own {
+            self.records.remove(&record);
+            self.records.put(
+                &Kind::Abandoned.numbered(owner_of(&record), number_of(&record)),
+                &[],
+            );
+        }
     }
 
     /// Returns the routes on which callbacks wait.
@@ -212,7 +230,12 @@ impl Entities {
         // or if the route has several receivers.
         let abandoned = self.records.read(&Kind::Abandoned.key(route), Read::number);
         let receivers = turn.routes.get(route).map_or(0, Vec::len);
-        (receiver == Receiver::Agent || receivers > 1) && Some(number) > abandoned
+        (receiver == Receiver::Agent || receivers > 1)
+            && Some(number) > abandoned
+            && self
+                .records
+                .get(&Kind::Abandoned.numbered(route, number))
+                .is_none()
     }
 
     fn call_back(

@@ -13,6 +13,7 @@ use crate::journal::CHUNK_SIZE;
 use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop};
 use alloc::vec::Vec;
 use chatroom_consensus::{MAX_ANSWER, Memberships, Record};
+use chatroom_machine::Instant;
 use chatroom_replica::compaction::Retention;
 
 #[derive(Debug, Default)]
@@ -112,6 +113,15 @@ impl Replica {
             .trim_below(consensus.log())
             .map(|below| below.min(self.next));
         if let Some((below, consensus)) = below.zip(self.consensus()) {
+            consensus.forget_below(below);
+        }
+    }
+
+    /// Drops the values that the last checkpoint covers, so that no new peer stores them again.
+    pub(crate) fn forget_checkpointed(&mut self, now: Instant) {
+        let needed_from = self.uploads.needed_from(now).unwrap_or(u64::MAX);
+        let below = self.checkpointed.min(needed_from);
+        if let Some(consensus) = self.consensus() {
             consensus.forget_below(below);
         }
     }

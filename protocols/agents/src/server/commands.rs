@@ -83,6 +83,10 @@ impl Agents {
             if let Some(unknown) = entities.handle_message(cx, &mut clients, client, input) {
                 denials.deny_type(cx, &mut clients, entities, unknown);
             }
+            if let Some((waiter, id)) = self.entities.take_scrub() {
+                let progress = self.scrubber.poll(cx, &self.setup, &mut self.peers, id);
+                self.entities.answer_scrub(cx, &waiter, &progress);
+            }
             return;
         }
         let Some(agent) = self.require_agent(cx, client) else {

@@ -72,6 +72,8 @@ impl Agents {
                     );
                 }
                 Item::Format(format) => self.adopt_format(cx, format),
+                Item::Scrub(id) => self.scrubber.handle_peer(cx, &mut self.peers, peer, id),
+                Item::Scrubbed(id) => self.scrubber.confirm(peer, id),
                 Item::Listed(servers) => session.listed = Some(servers),
                 Item::Runnable(groups) => self.entities.note_runnable(peer, groups),
                 Item::Reaches { server, hops } => {
@@ -268,6 +270,8 @@ impl Agents {
             let (mut clients, entities, denials) = self.split();
             denials.confirm(cx, &mut clients, entities, id.batch, &result);
         }
+        self.scrubber
+            .handle_result(&self.groups, id.batch, group, &result);
         self.entities.handle_page(cx, id.batch, &result);
     }
 }

@@ -310,6 +310,8 @@ impl Flawed {
                 | Item::BackupOutcome { .. }
                 | Item::Format(_)
                 | Item::Runnable(_)
+                | Item::Scrub(_)
+                | Item::Scrubbed(_)
                 | Item::Done { .. }) => item.write(&mut out),
             }
         }
@@ -495,7 +497,7 @@ impl Protocol for Flawed {
             Some(Flaw::SameIncarnation) => 1,
             _ => config.incarnation,
         };
-        let agents = Agents::new(&Config {
+        let mut agents = Agents::new(&Config {
             incarnation,
             seed: config.seed,
             ephemeral: config.ephemeral,
@@ -504,6 +506,7 @@ impl Protocol for Flawed {
             protocol: config.protocol.composition.clone(),
             ..Config::new(config.id, config.servers)
         });
+        agents.scrub_only_on_request();
         Self {
             agents,
             bug,

@@ -48,6 +48,13 @@ impl Agents {
                 let (mut clients, entities, denials) = self.split();
                 denials.review(cx, &mut clients, entities);
                 clients.start_reads(cx);
+                self.scrubber.advance(
+                    cx,
+                    &mut self.groups,
+                    &self.peers,
+                    &mut self.storage,
+                    &mut self.gateway,
+                );
                 self.dispatch(cx);
                 self.serve_entities(cx);
                 self.unthrottle(cx);

@@ -129,6 +129,7 @@ impl Agents {
         self.announce_file(cx, peer);
         if is_first {
             self.peers.offer_relaying(cx, peer);
+            self.scrubber.greet(cx, &mut self.peers, peer);
         }
         self.balancer.schedule(cx.now());
         // The peer repeats its announcements of leaders and elections after each hello.

@@ -6,14 +6,14 @@ use super::{Scope, State};
 use crate::entities::quota::MESSAGE_LIMIT;
 use crate::entities::{Entities, RETENTION};
 use crate::format::Format;
-use crate::message::AgentMessage;
+use crate::message::{AgentMessage, OutboxEntry};
 use crate::settings::Settings;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::Wakeup;
+use chatroom_entity_protocol::{Code, Outcome, Wakeup, reply};
 
 impl State {
     pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
@@ -24,6 +24,29 @@ impl State {
     pub(crate) fn take_changed(&mut self) -> BTreeSet<u16> {
         let changed = self.changed.replace(BTreeSet::new());
         changed.unwrap_or_else(|| self.buckets.keys().copied().collect())
+    }
+
+    /// Replaces a bucket's unacknowledged replies before an erasure. Those for a server that is down
+    /// stay until it returns, and don't say which key they are from. A client that has not got its
+    /// reply yet asks again.
+    pub(super) fn withdraw_replies(&mut self, bucket: u16) {
+        let Some(bucket) = self.buckets.get_mut(&bucket) else {
+            return;
+        };
+        let withdrawn = Outcome::Error(Code::Uncertain, "the reply was dropped in an erasure");
+        for (to, stream) in &mut bucket.outbox {
+            for outgoing in &mut stream.waiting {
+                self.backlog.remove(*to, outgoing);
+                if let OutboxEntry::Answer {
+                    text: Some(text), ..
+                } = outgoing
+                    && text != reply::OK.as_bytes()
+                {
+                    *text = withdrawn.encode().into();
+                }
+                self.backlog.add(*to, outgoing);
+            }
+        }
     }
 
     /// Lets entities act on what has changed since the settings `before`.

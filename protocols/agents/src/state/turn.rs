@@ -22,6 +22,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
+use chatroom_entity_protocol::admin::AdminCommand;
 use chatroom_machine::Duration;
 use chatroom_replica::StateMachine;
 use chatroom_replica::sessions::RequestId;
@@ -70,6 +71,16 @@ impl State {
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
+        if scope.agent.kind.is_entity()
+            && self.format >= Format::V4
+            && is_client(source.sender)
+            && matches!(
+                AdminCommand::parse(message),
+                Some(AdminCommand::Erase { .. })
+            )
+        {
+            self.withdraw_replies(id);
+        }
         let (used, buckets) = (self.used(), self.buckets.len());
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());

@@ -149,8 +149,8 @@ fn an_operator_cancels_a_schedule_at_any_stage() {
         }
         let ticket = host.agent.ticket_of("ann").unwrap_or(1);
         ask(host, "call|ann|next|{}|c|1|1");
-        assert_eq!(ask(host, "purge|ann|0|0|s"), "ok|1|0");
-        assert!(ask(host, "purge|ann|0|0|s").starts_with("rejected|"));
+        assert_eq!(ask(host, "abort|ann|s"), "ok");
+        assert!(ask(host, "abort|ann|s").starts_with("rejected|"));
         assert_eq!(ask(host, &format!("done|ann|1|{ticket}|return|ok|1")), "ok");
         assert_eq!(report(host, "done", "return|ok|2"), "ok|2 ok");
         ask(host, "forget|c");

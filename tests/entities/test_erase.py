@@ -1,0 +1,124 @@
+"""`chatroom entity erase` on real servers, whose files are searched afterwards."""
+
+import unittest
+
+from support import PROGRAM, TIMEOUT, App, Servers, until
+
+import chatroom
+
+CODE = """
+    import pathlib
+    import time
+
+    import chatroom
+
+
+    @chatroom.task
+    def greet(task, name: str) -> None:
+        while True:
+            task.emit(name)
+            time.sleep(0.2)
+
+
+    @chatroom.entity(index=["name"])
+    class Customer:
+        name: str = ""
+        notes: chatroom.Map[str] = chatroom.Map()
+
+        def sign_up(self, ctx, name: str) -> str:
+            self.name = self.notes[name] = name
+            ctx.after(86400).refuse(name)
+            ctx.start(greet)(name)
+            ctx.send(Customer, ctx.key).refuse(name)
+            ctx.send(Customer, ctx.key).stick(name)
+            return name
+
+        def linger(self, ctx, name: str) -> None:
+            self.name = name
+            pathlib.Path("began").touch()
+            while not pathlib.Path("go").exists():
+                time.sleep(0.02)
+
+        def refuse(self, ctx, name: str) -> None:
+            raise chatroom.Refused(name)
+
+        def stick(self, ctx, name: str) -> None:
+            raise chatroom.Retry(name)
+"""
+
+
+class Erase(unittest.TestCase):
+    other_agents = ""
+
+    def setUp(self):
+        self.grid = Servers(3, PROGRAM)
+        self.addCleanup(self.grid.close)
+        self.write_grid(shards=1)
+        for number in range(3):
+            self.start_server(number)
+        self.app = App(self, CODE, start=False)
+        self.app.options = ["--grid", self.grid.file, "--id", "0"]
+        self.app.addresses = self.grid.addresses
+        self.app.start()
+
+    def write_grid(self, shards):
+        types = {"Customer": shards, "task-greet": 1}
+        tables = (f'[agent.{name}]\ntype = "entity"\nvoters = 3\nshards = {count}\n' for name, count in types.items())
+        self.grid.write(tail="".join(tables) + self.other_agents)
+
+    def start_server(self, number):
+        self.grid.start(number, "--state", f"state-{number}", "--log", "error")
+
+    def output(self, *words):
+        done = self.app.chatroom(*words)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def holds(self, number, text):
+        while True:
+            try:
+                files = [file for file in (self.grid.folder / f"state-{number}").rglob("*") if not file.is_dir()]
+                return any(text in file.read_bytes() for file in files)
+            except FileNotFoundError:
+                continue
+
+    def test_a_stuck_key_leaves_all_files_after_a_split_and_a_crash(self):
+        with chatroom.Entities(self.grid.addresses, timeout=TIMEOUT) as client:
+            for key in "SECRET", "KEPT":
+                client.get("Customer", key).sign_up(name=key)
+            until(lambda: "SECRET" in self.output("entity", "keys", "Customer", "--stuck"), "the key is stuck")
+            until(lambda: self.output("entity", "events", "Customer", "SECRET"), "its task runs")
+            self.write_grid(shards=3)
+            self.output("grid", "apply", self.grid.file)
+            self.grid.kill(2)
+
+            self.assertIn("Server 2 is down", self.output("entity", "erase", "Customer", "SECRET"))
+            self.grid.kill(0, 1)
+            self.assertEqual([self.holds(number, b"SECRET") for number in range(3)], [False, False, True])
+            for number in range(3):
+                self.start_server(number)
+            until(lambda: not self.holds(2, b"SECRET"), "the server that was down has erased it")
+        self.assertEqual(self.output("entity", "find", "Customer", "--sort", "name").split(), ["KEPT"])
+
+
+class BesideAGroupAgent(Erase):
+    """The agents' journal is then nested in that of all services."""
+
+    other_agents = '[agent.room]\ntype = "fifo"\n'
+
+
+class RunningHandler(unittest.TestCase):
+    def test_its_result_reaches_no_file(self):
+        app = App(self, CODE)
+        app.chatroom("entity", "call", "--no-wait", "Customer", "1", "linger", '{"name": "SECRET"}').check_returncode()
+        until((app.folder / "began").exists, "the handler runs")
+        app.chatroom("entity", "erase", "Customer", "1").check_returncode()
+        (app.folder / "go").touch()
+        app.chatroom("entity", "call", "Customer", "1", "linger", '{"name": "KEPT"}').check_returncode()
+        app.stop()
+        stored = b"".join(file.read_bytes() for file in (app.folder / "state").rglob("*") if file.is_file())
+        self.assertEqual([b"KEPT" in stored, b"SECRET" in stored], [True, False])
+
+
+if __name__ == "__main__":
+    unittest.main()
