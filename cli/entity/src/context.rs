@@ -139,7 +139,7 @@ impl<'a, E: Entity> Context<'a, E> {
 
     /// Calls an entity of type `To` exactly once, after this call has committed.
     ///
-    /// The call fails if the application serves another Rust type under the name of `To`.
+    /// If the application serves another Rust type under the name of `To`, servers log a warning.
     pub fn send<To: Entity>(&mut self, key: &str, call: To::Call) -> Sent<'_, E> {
         let effect = Call::encode_checked::<To>(&call, self.guard()).and_then(|call| {
             self.check_receiver::<To>(&call)?;
