@@ -322,3 +322,9 @@ class Hook(unittest.TestCase):
         self.assertEqual(ask("call", Desk, body=b'{ "a": 1 }'), '{ "a": 1 } 1')
         self.assertEqual(ask("call", Desk, arguments={"a": 1}), '{"a":1} 1')
         self.assertRaisesRegex(chatroom.Retry, "^later$", ask, "events", Desk)
+
+    def test_the_body_counts_neither_for_the_limit_nor_for_equality(self):
+        arguments = {"text": '"' * 130_000}
+        expected = chatroom.Request("call", "Desk", arguments=arguments)
+        harness = chatroom.Harness(Desk, authorize=lambda request: str(request == expected))
+        self.assertEqual(harness.authorize("call", Desk, arguments=arguments), "True")

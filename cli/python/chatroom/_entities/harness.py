@@ -392,7 +392,9 @@ class Harness:
         elif arguments is not None:
             request["body"] = wire.dumps(request["arguments"], "arguments")
         request.update(action=action, type=type_name(entity), key=key, handler=handler)
-        task = self._servers.task(("", ""), protocol.AUTHORIZE, "", wire.dumps(request, "request"), "", "")
+        # It has the arguments twice, so it may exceed the limit of `wire.dumps`.
+        question = json.dumps(request)
+        task = self._servers.task(("", ""), protocol.AUTHORIZE, "", question, "", "")
         with self._agenda.turn():
             code, result = self._servers.query(task)
             self._agenda.raise_error()

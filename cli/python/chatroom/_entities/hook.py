@@ -75,7 +75,7 @@ class Request:
     """The value of each field that a `find` compares with exactly one."""
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The case of their names does not matter. Unlike arguments, headers are not stored."""
-    body: bytes = field(default=b"", repr=False)
+    body: bytes = field(default=b"", repr=False, compare=False)
     """A call's body byte for byte, which is what a webhook's signature covers."""
 
     def __post_init__(self) -> None:
