@@ -17,6 +17,22 @@ pub(crate) fn escape_untrusted(text: &str) -> String {
     shown
 }
 
+/// Like [`escape_untrusted`], for a line of JSON, which keeps its meaning.
+pub(crate) fn escape_json(line: &str) -> String {
+    let mut shown = String::with_capacity(line.len());
+    for character in line.chars() {
+        // Only a tab can be outside a string.
+        if character != '\t' && needs_escape(character) {
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                let _ = write!(shown, "\\u{unit:04x}");
+            }
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
 /// Returns whether a character controls a terminal, changes the text direction, or is one of the
 /// invisible ones listed here. Zero-width joiners and emoji variation selectors are allowed.
 fn needs_escape(character: char) -> bool {

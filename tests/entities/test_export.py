@@ -2,6 +2,7 @@
 
 import json
 import os
+import pty
 import select
 import socket
 import subprocess
@@ -12,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from unittest.mock import ANY
 
-from support import ENVIRONMENT, MASTERS, PROGRAM, ROOT, TIMEOUT, App
+from support import ENVIRONMENT, MASTERS, PROGRAM, ROOT, TIMEOUT, App, Servers, until
 
 import chatroom
 
@@ -42,6 +43,29 @@ class Purse:
         self.coins += 1
         if hops:
             self.pay(ctx, [str((int(ctx.key) * 7 + hops) % 40)], hops - 1)
+"""
+CLERK = """
+import chatroom
+
+@chatroom.entity
+class Clerk:
+    def ask(self, ctx) -> None:
+        ctx.ask("store", "nonsense")
+        for text in "put a b", "nonsense":
+            ctx.ask("store", text, then=self.answered)
+
+    def answered(self, ctx, result: chatroom.Result[str]) -> None:
+        raise chatroom.Retry("later")
+"""
+AGENTS = """
+[agent.Clerk]
+type = "entity"
+voters = 1
+routes = { store = "store" }
+
+[agent.store]
+type = "kv"
+voters = 1
 """
 
 
@@ -105,7 +129,7 @@ class Backups(Case):
         quays = [line for line in self.lines("--from", HARBOUR) if line["type"] == "Quay"]
         self.assertEqual(self.lines("--from", HARBOUR, "Quay"), quays)
         self.assertEqual(self.lines("--from", HARBOUR, "Quay", "far"), [line for line in quays if line["key"] == "far"])
-        self.assert_fails(export("--from", HARBOUR, "Key"), 'has no type "Key"')
+        self.assert_fails(export("--from", HARBOUR, "Key"), 'has no entity type "Key"')
 
     def test_other_backups_are_refused(self):
         self.assert_fails(export("--from", ROOT / "tests/released/502d186/backup/kv.backup"), "key-value store")
@@ -165,6 +189,14 @@ class Running(Case):
         self.assert_fails(export("--server", failing, env=environment), "starting over")
         self.assertEqual(list(scratch.iterdir()), [])
 
+    def test_a_terminal_gets_json_without_its_control_characters(self):
+        key = "a\u200f\xad\U000e0067"
+        self.client.get("Purse", key).receive(hops=0)
+        screen, terminal = pty.openpty()
+        with open(screen, "rb") as shown, open(terminal, "wb") as output:
+            self.assertEqual(export("--grid", self.app.grid, stdout=output).returncode, 0)
+            self.assertEqual(json.loads(shown.readline().decode("ascii"))["key"], key)
+
     def test_each_coin_is_there_once_while_shards_split(self):
         self.client.get("Purse", "0").pay(to=[str(key) for key in range(20)], hops=10**9)
         self.app.grid.write_text(self.app.grid.read_text().replace("shards = 1", "shards = 4"))
@@ -182,6 +214,37 @@ class Running(Case):
                 check()
         self.assertEqual(split.result().returncode, 0, split.result().stderr)
         check()
+
+
+class BesideAStore(Case):
+    def test_the_results_of_asks_are_exported_over_tls_but_the_store_is_not(self):
+        grid = Servers(1, PROGRAM)
+        self.addCleanup(grid.close)
+        grid.write('state = "state"', AGENTS, tls=True)
+        options = {}
+        for role in ("write", "admin"):
+            grid.cert("client", "test", role)
+            files = grid.folder / f"test-client-{role}"
+            options[role] = [
+                "--grid", grid.file, "--tls-ca", grid.folder / "test-ca.pem",
+                "--tls-cert", f"{files}.pem", "--tls-key", f"{files}.key"]
+        admin = options["admin"]
+        grid.start(0, "--log", "error")
+        app = App(self, CLERK, start=False)
+        app.options = [*admin, "--id", "0"]
+        app.start()
+        done = app.chatroom("entity", "call", *admin, "Clerk", "c", "ask")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        until(lambda: len(fields(self.lines(*admin), "call", "c")) == 2, "both callbacks wait")
+
+        lines = self.lines(*admin)
+        refusal = {"code": "refused", "reason": ANY}
+        stored, refused = fields(lines, "call", "c")
+        self.assertEqual((stored["origin"], stored["result"], refused["error"]), ("callback", "ok", refusal))
+        self.assertEqual(fields(lines, "dead_letter", "c"), [
+            {"number": ANY, "age_ms": ANY, "origin": "ask", "route": "store", "message": "nonsense", "error": refusal}])
+        self.assert_fails(export(*options["write"]), "admin")
+        self.assert_fails(export(*admin, "store"), 'has no entity type "store"')
 
 
 def relay_first_part(client, server):

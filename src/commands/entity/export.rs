@@ -9,7 +9,7 @@ mod object;
 
 use crate::commands::backup::EntityBackup;
 use crate::commands::client_options::ClientOptions;
-use crate::people::escape::escape_untrusted;
+use crate::people::escape::{escape_json, escape_untrusted};
 use chatroom_agents::backup::Manifest;
 use chatroom_agents::backup::saved::SavedEntities;
 use chatroom_cli::failure::Failure;
@@ -115,13 +115,13 @@ impl Export {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// A misspelt type must not look like one without data.
+    /// A misspelt name, or that of a store, must not look like a type without data.
     fn check_type(&self, manifest: &Manifest) -> Result<(), Failure> {
-        let names: Vec<_> = manifest.agents.iter().map(|agent| &agent.name).collect();
+        let names = SavedEntities::type_names(manifest).map_err(|why| self.unusable(&why))?;
         if let Some(name) = &self.entity_type
-            && !names.contains(&name)
+            && !names.contains(name)
         {
-            return Err(self.unusable(&format!("has no type {name:?}, but only {names:?}")));
+            return Err(self.unusable(&format!("has no entity type {name:?}, but only {names:?}")));
         }
         Ok(())
     }
@@ -217,7 +217,7 @@ impl Output {
     fn print(&mut self, object: Object) -> io::Result<()> {
         let mut line = object.finish();
         if self.is_terminal {
-            line = escape_untrusted(&line);
+            line = escape_json(&line);
         }
         line.push('\n');
         self.lines += 1;

@@ -5,7 +5,7 @@
 //! stay, since they refer to other buckets. They are listed at the end, with the events and dead
 //! letters that the [delivery](super::delivery) has added.
 
-use super::reader::ReadStreams;
+use super::reader::{ReadStreams, entity_types};
 use super::{SavedBucket, SavedEntities, Timer, Work};
 use crate::backup_format::Manifest;
 use crate::entities::dead_letters;
@@ -67,6 +67,15 @@ pub enum Entry<'a> {
 }
 
 impl SavedEntities {
+    /// Returns the names of the entity types among the agents of a backup.
+    ///
+    /// # Errors
+    /// It has none, or is from a later release.
+    pub fn type_names(manifest: &Manifest) -> Result<Vec<String>, String> {
+        let types = entity_types(manifest)?;
+        Ok(types.into_iter().map(|kind| kind.name).collect())
+    }
+
     pub(crate) fn export_with<E: From<String>>(
         manifest: &Manifest,
         parts: impl IntoIterator<Item = Vec<u8>>,
