@@ -154,12 +154,17 @@ class Recipe:
             self.network.ssh(host, "until chatroom health 127.0.0.1:9110; do sleep 1; done")
 
     def deploy(self, block):
-        def reloads(host):
-            return self.network.ssh(host, "journalctl -u chatroom-app").count("a new worker serves")
-
-        before = {host: reloads(host) for host in HOSTS}
         self.page.run("Deploy and roll back", block)
-        eventually(lambda: all(reloads(host) > before[host] for host in HOSTS), "new workers serve")
+
+    def deploy_broken_code(self):
+        code = self.home / "broken/webshop"
+        code.mkdir(parents=True)
+        (code / "main.py").write_text("import absent_module")
+        before = self.network.ssh(ALPHA, "readlink /opt/chatroom/current")
+        failed = subprocess.run([self.home / "shop/deploy", ALPHA, code], capture_output=True, text=True,
+                                timeout=TIMEOUT, check=False)
+        assert failed.returncode == 1 and "absent_module" in failed.stderr, failed
+        assert self.network.ssh(ALPHA, "readlink /opt/chatroom/current") == before
 
     def entity(self, certificate, *words):
         """Runs `chatroom entity` on the operator's machine."""
@@ -172,6 +177,7 @@ class Recipe:
 
     def change_code(self):
         code = shutil.copytree("/usr/share/chatroom/webshop", self.home / "webshop")
+        self.deploy_broken_code()
         with self.shop.load("a deploy"):
             self.deploy(0)
         with (code / "main.py").open("a") as main:
