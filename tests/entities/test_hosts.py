@@ -1,5 +1,6 @@
 """Supervisors beside servers that run separately: who adds types, who is ready, and failing over."""
 
+import re
 import unittest
 
 from support import HTTP_PORT, PROGRAM, TIMEOUT, App, Servers, until
@@ -52,6 +53,22 @@ class Hosts(unittest.TestCase):
         self.assertEqual(self.apply(app, "--delete", "--delete-type", "Lamp"), 0)
         self.assertEqual(app.post("/Lamp/a/add")[0], 404)
         self.assertEqual(app.post("/Door/a/add"), (200, 2))
+
+    def test_a_restore_into_a_new_grid_names_the_types_to_add(self):
+        self.serve(1, AUTO_CREATE)
+        app = self.attach(code("Lamp", "Fan") + "@chatroom.task\ndef mail(task: chatroom.Task) -> None: ...\n")
+        self.assertEqual(app.post("/Lamp/a/add"), (200, 1))
+        backup = f"{self.grid.file}.backup"
+        self.assertEqual(app.chatroom("backup", "--grid", self.grid.file, backup).returncode, 0)
+
+        self.serve(1, AUTO_CREATE)
+        self.grid.await_ready(TIMEOUT)
+        restore = ["restore", "--grid", self.grid.file, backup]
+        refusal = app.chatroom(*restore).stderr
+        self.assertIn("no agents or entity types yet", refusal)
+        self.assertEqual(self.apply(app, "--add-type", re.search("--add-type (.*)`", refusal)[1]), 0)
+        self.assertEqual(app.chatroom(*restore).returncode, 0)
+        self.assertEqual(self.attach(code("Lamp")).post("/Lamp/a/add"), (200, 2))
 
     def test_a_stale_file_undoes_no_change(self):
         self.serve(1, AUTO_CREATE, table("Lamp", shards=2))

@@ -57,7 +57,8 @@ pub struct SavedAgent {
     /// The agent's name.
     pub name: String,
     pub(crate) id: u64,
-    pub(crate) kind: String,
+    /// The name of its agent type.
+    pub kind: String,
     /// For entities from a grid with [`Format::V3`] or later, that format, since earlier releases
     /// can't read their records. A restore gives their events new numbers.
     pub(crate) needs: Option<Format>,

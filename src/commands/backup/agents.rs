@@ -260,6 +260,27 @@ pub(super) fn save_temporarily(client: &ClientOptions) -> Result<File, Failure> 
 
 const RESTORE_HINT: &str = "a restore needs empty agents like those in the backup; --agent NAME --force discards the data of one. If it was interrupted, run it again: they serve no client until it has completed";
 
+/// Explains why a restore has failed. A refusal lists the backup's entity types, since neither the
+/// grid's file nor the present code needs to have them all.
+fn restore_failure(why: Interruption, manifest: &Manifest) -> Failure {
+    let types = manifest
+        .agents
+        .iter()
+        .filter(|agent| agent.kind == "entity");
+    let names: Vec<_> = types.map(|agent| &*agent.name).collect();
+    if let Interruption::Server(error) = &why
+        && matches!(error.code, ErrorCode::Invalid | ErrorCode::Rejected)
+        && !names.is_empty()
+    {
+        let hint = format!(
+            "{RESTORE_HINT}. With `auto-create-types`, a new grid first needs `chatroom grid apply FILE --add-type {}`",
+            escape_untrusted(&names.join(","))
+        );
+        return Failure::denied(escape_untrusted(&error.to_string()), hint);
+    }
+    why.into_failure(RESTORE_HINT)
+}
+
 /// Begins an attempt to restore, and returns whether the data has yet to be uploaded. It has not if
 /// an earlier attempt of this command (`is_retry`) was completed, and only its reply was lost.
 fn begin_restore(frames: &mut Frames, manifest: &Manifest, is_retry: bool) -> Result<bool, Error> {
@@ -362,7 +383,7 @@ impl Restore {
                 )
             },
         );
-        restored.map_err(|why| why.into_failure(RESTORE_HINT))?;
+        restored.map_err(|why| restore_failure(why, &manifest))?;
         manifest.notes.extend(Vec::from_iter(manifest.advice()));
         report(
             &format!("restored {}", count(manifest.agents.len() as u64, "agent")),

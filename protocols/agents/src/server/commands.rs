@@ -5,6 +5,7 @@ use super::operator::{MAX_TABLE, Order, Planner, TYPED_STEPS};
 use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
 use crate::event::{AgentsEvent, Cx};
+use crate::format::Format;
 use crate::reasons::UNKNOWN_AGENT;
 use crate::reply::Reply;
 use crate::request::{Request, is_backup_command};
@@ -133,7 +134,12 @@ impl Agents {
         };
         let agent = self.groups.directory.find(name);
         if agent.is_none() {
-            let why = "the agent that was chosen last does not exist";
+            let is_empty = self.groups.directory.table.wanted().next().is_none();
+            let why = if is_empty && self.groups.format >= Format::V4 {
+                "the grid has no agents or entity types yet"
+            } else {
+                "the agent that was chosen last does not exist"
+            };
             let (mut clients, _, denials) = self.split();
             denials.deny_chosen(cx, &mut clients, client, Asker::Message, why.into());
         }
