@@ -1,5 +1,6 @@
 """`chatroom entity erase` on real servers, whose files are searched afterwards."""
 
+import socket
 import unittest
 
 from support import PROGRAM, TIMEOUT, App, Servers, until
@@ -38,6 +39,10 @@ CODE = """
             pathlib.Path("began").touch()
             while not pathlib.Path("go").exists():
                 time.sleep(0.02)
+
+        def repeat(self, ctx, name: str) -> None:
+            self.name = name
+            ctx.send(Customer, ctx.key).repeat(name)
 
         def refuse(self, ctx, name: str) -> None:
             raise chatroom.Refused(name)
@@ -118,6 +123,33 @@ class RunningHandler(unittest.TestCase):
         app.stop()
         stored = b"".join(file.read_bytes() for file in (app.folder / "state").rglob("*") if file.is_file())
         self.assertEqual([b"KEPT" in stored, b"SECRET" in stored], [True, False])
+
+
+class SendToItself(unittest.TestCase):
+    def test_it_does_not_bring_the_entity_back(self):
+        app = App(self, CODE, servers=3)
+        # An erasure finds the send on its way about every second time.
+        for key in "abcdef":
+            app.chatroom("entity", "call", "Customer", key, "repeat", '{"name": "SECRET"}').check_returncode()
+            app.chatroom("entity", "erase", "Customer", key).check_returncode()
+        keys = app.chatroom("entity", "keys", "Customer")
+        self.assertEqual((keys.returncode, keys.stdout), (0, ""))
+
+
+class RecentRuns(unittest.TestCase):
+    def test_no_server_lists_those_of_an_erased_key(self):
+        app = App(self, CODE, servers=3)
+
+        def recent(address):
+            host, port = address.split(":")
+            with socket.create_connection((host, int(port)), TIMEOUT) as link, link.makefile() as lines:
+                link.sendall(b"@grid entities\nrecent\t1\t\t\t\n")
+                return next(line for line in lines if line.startswith("1\t"))
+
+        app.chatroom("entity", "call", "Customer", "1", "refuse", '{"name": "SECRET"}')
+        until(lambda: "SECRET" in "".join(map(recent, app.addresses)), "the run is listed")
+        app.chatroom("entity", "erase", "Customer", "1").check_returncode()
+        self.assertNotIn("SECRET", "".join(map(recent, app.addresses)))
 
 
 if __name__ == "__main__":

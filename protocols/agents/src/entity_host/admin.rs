@@ -57,6 +57,11 @@ impl EntityHost {
         self.scrub.take()
     }
 
+    /// Forgets the recent runs of all keys, because a scrub does not say which one was erased.
+    pub(crate) fn forget_runs(&mut self) {
+        self.recent.clear();
+    }
+
     pub(crate) fn answer_scrub(
         &mut self,
         cx: &mut Cx<'_>,

@@ -232,6 +232,11 @@ impl RecentRuns {
         }
     }
 
+    pub(super) fn clear(&mut self) {
+        self.runs.clear();
+        self.bytes = 0;
+    }
+
     /// Returns the reply to the request `recent`.
     pub(super) fn list(&self, entity_type: &str, key: &str, trace_id: &str) -> String {
         let runs = self.runs.iter().rev();

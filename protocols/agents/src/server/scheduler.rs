@@ -24,6 +24,9 @@ impl Agents {
         self.follow_file(cx);
         self.maintain_tunnels(cx);
         self.negotiate_format(cx);
+        if core::mem::take(&mut self.scrubber.has_new_request) {
+            self.entities.forget_runs();
+        }
         for _ in 0..MAX_STEPS {
             self.dispatch(cx);
             if !self.gateway.unsent.is_empty() {

@@ -36,6 +36,8 @@ pub(super) struct Scrubber {
     pub(super) is_manual: bool,
     /// Whether the server has found a journal at its start, and has yet to ask for its scrub.
     pub(super) has_restarted: bool,
+    /// Whether a request has arrived for which the recent runs are not forgotten yet.
+    pub(super) has_new_request: bool,
     /// Oldest first.
     requests: VecDeque<Request>,
     /// The numbers of the last request, of the last one for which the replicas have caught up, and
@@ -77,6 +79,7 @@ impl Scrubber {
             self.requests.pop_front();
         }
         self.requested += 1;
+        self.has_new_request = true;
         self.requests.push_back(Request {
             id,
             number: self.requested,

@@ -3,17 +3,18 @@
 //! A *bucket* holds the entities whose keys hash to it.
 
 use super::{Scope, State};
+use crate::agent::BucketAddress;
 use crate::entities::quota::MESSAGE_LIMIT;
 use crate::entities::{Entities, RETENTION};
 use crate::format::Format;
-use crate::message::{AgentMessage, OutboxEntry};
+use crate::message::{AgentMessage, Endpoint, OutboxEntry};
 use crate::settings::Settings;
 use crate::types::Store;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use chatroom_entity_protocol::{Code, Outcome, Wakeup, reply};
+use chatroom_entity_protocol::{AgentCall, Code, Outcome, Wakeup, reply};
 
 impl State {
     pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
@@ -47,6 +48,19 @@ impl State {
                 self.backlog.add(*to, outgoing);
             }
         }
+    }
+
+    /// Returns the reply that has an erasure repeated, if the bucket has sent `key` a call that may yet
+    /// arrive. An entity that calls itself would otherwise come back.
+    pub(super) fn unfinished_erasure(&self, own: BucketAddress, key: &str) -> Option<Vec<u8>> {
+        let outbox = &self.buckets.get(&own.bucket)?.outbox;
+        let stream = outbox.get(&Endpoint::Agent(own))?;
+        let is_called = stream.waiting.iter().any(|outgoing| {
+            matches!(outgoing, OutboxEntry::Message { body, .. }
+                if AgentCall::parse(body).is_ok_and(|call| call.key == key))
+        });
+        let left = Outcome::Ok("a call is on its way to the entity");
+        is_called.then(|| left.encode().into())
     }
 
     /// Lets entities act on what has changed since the settings `before`.

@@ -71,16 +71,16 @@ impl State {
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        if scope.agent.kind.is_entity()
+        let unfinished_erasure = if scope.agent.kind.is_entity()
             && self.format >= Format::V4
             && is_client(source.sender)
-            && matches!(
-                AdminCommand::parse(message),
-                Some(AdminCommand::Erase { .. })
-            )
+            && let Some(AdminCommand::Erase { key }) = AdminCommand::parse(message)
         {
             self.withdraw_replies(id);
-        }
+            self.unfinished_erasure(bucket_address(scope, id), key)
+        } else {
+            None
+        };
         let (used, buckets) = (self.used(), self.buckets.len());
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());
@@ -153,6 +153,7 @@ impl State {
         } else {
             self.carry_out(scope, id, sender, effects)
         };
+        let answer = unfinished_erasure.or(answer);
         if let Some(batch) = &mut effects.batch {
             batch.record(
                 answer.is_some().into(),
