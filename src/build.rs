@@ -56,7 +56,7 @@ fn lab() -> io::Result<Vec<PathBuf>> {
     let mut folders = entries(tests)?;
     folders.retain(|path| path.is_dir());
     for folder in folders.iter().map(PathBuf::as_path).chain([tests]) {
-        let cases = files(folder, &["rs", "py", "pyc"])?;
+        let cases = files(folder, &["md", "rs", "py", "pyc"])?;
         if cases.iter().any(|path| has_extension(path, &["input"])) {
             found.extend(cases);
         }

@@ -5,7 +5,7 @@
 ///
 /// A protocol is generic over `R: Rules`, and calls `rules.breaks(Defect::…)` wherever an injected
 /// bug would change its behaviour. A production server uses `Sound`, for which the compiler removes
-/// these calls; a simulated one uses `Broken(Some(defect))`.
+/// these calls; a simulated one uses `Broken(Some(bug))`.
 ///
 /// ```
 /// chatroom_core::defects! {
@@ -23,9 +23,9 @@ macro_rules! defects {
     ($($(#[doc = $about:literal])* $variant:ident $name:literal,)*) => {
         /// Selects which bugs are injected into the protocol.
         pub trait Rules: Clone + ::core::fmt::Debug + Default + Eq + ::core::hash::Hash {
-            /// Returns whether the bug `defect` is injected.
-            fn breaks(&self, defect: Defect) -> bool {
-                let _ = defect;
+            /// Returns whether the bug `bug` is injected.
+            fn breaks(&self, bug: Defect) -> bool {
+                let _ = bug;
                 false
             }
         }
@@ -41,8 +41,8 @@ macro_rules! defects {
         pub struct Broken(pub Option<Defect>);
 
         impl Rules for Broken {
-            fn breaks(&self, defect: Defect) -> bool {
-                self.0 == Some(defect)
+            fn breaks(&self, bug: Defect) -> bool {
+                self.0 == Some(bug)
             }
         }
 

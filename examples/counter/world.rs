@@ -77,7 +77,7 @@ impl Commands for Counters {
 
 /// Checks that no server counts more than was added, and that all counts agree in the end.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct Checker {
     added: u64,
     /// Each running server's count, and the simulation step in which it last changed.
     sums: BTreeMap<Host, (u64, u64)>,
@@ -85,7 +85,7 @@ pub(super) struct Judge {
     deadline: Instant,
 }
 
-impl LineObserver<Server> for Judge {
+impl LineObserver<Server> for Checker {
     fn client_sent(
         &mut self,
         _: &Context<'_, Server>,
@@ -139,7 +139,7 @@ impl LineObserver<Server> for Judge {
 
 impl Subject for Counters {
     type World = Self;
-    type Judge = Option<ByLine<Judge>>;
+    type Judge = Option<ByLine<Checker>>;
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
         generate(seed, profile, |_, _, _| self.clone())
@@ -156,12 +156,12 @@ impl Subject for Counters {
         let last = (plan.events.iter())
             .filter(|event| matches!(event.change, Change::Start(_) | Change::Say(..)))
             .fold(plan.phases.heal, |last, event| last.max(event.at));
-        let judge = Judge {
+        let checker = Checker {
             added: 0,
             sums: BTreeMap::new(),
             deadline: last + SETTLING,
         };
-        Ok((self.clone(), Some(ByLine::new(judge))))
+        Ok((self.clone(), Some(ByLine::new(checker))))
     }
 
     fn options(&self) -> String {

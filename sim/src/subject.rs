@@ -49,8 +49,8 @@ pub trait Subject {
     }
 
     /// Returns the checker's coverage counters at the end of a run.
-    fn sometimes(judge: Self::Judge) -> Sometimes {
-        drop(judge);
+    fn sometimes(checker: Self::Judge) -> Sometimes {
+        drop(checker);
         Sometimes::new()
     }
 
@@ -160,9 +160,9 @@ fn run_observed<S: Subject>(
     has_hash: bool,
 ) -> Result<ObservedOutcome<S::Judge>, PlanError> {
     plan.check()?;
-    let (world, judge) = subject.prepare(plan)?;
+    let (world, checker) = subject.prepare(plan)?;
     let is_recorded = recorder.is_some();
-    let mut engine = Engine::new(&world, plan, (recorder, judge));
+    let mut engine = Engine::new(&world, plan, (recorder, checker));
     // Of the many runs that find and shrink a failure, only the one that is shown is recorded.
     if !is_recorded {
         engine = engine.without_backtrace();

@@ -43,7 +43,11 @@ fn heavy_work_is_a_flood_only_if_answers_multiply() {
     for (latency, buffer) in [(20, 512), (50, 65_536), (200, 4_096)] {
         plan.net.latency = Duration::from_micros(latency);
         plan.net.buffer = buffer;
-        let property = |toys| run(&toys, &plan, ()).violation.map(|it| it.property);
+        let property = |toys| {
+            run(&toys, &plan, ())
+                .violation
+                .map(|violation| violation.property)
+        };
         for steady in [toys(50, 0), toys(1_000, 500), answering(1)] {
             assert_eq!(property(steady), None, "{steady:?} with {buffer}");
         }

@@ -184,7 +184,7 @@ fn assert_killed(what: &str, properties: &[&str], world: impl Fn(u64) -> Counter
 }
 
 #[test]
-fn defects_of_the_machine_are_found() {
+fn bugs_of_the_machine_are_found() {
     for (flaw, properties) in [
         (Flaw::AcknowledgesEarly, ["durability"].as_slice()),
         (
@@ -202,7 +202,7 @@ fn defects_of_the_machine_are_found() {
 }
 
 #[test]
-fn defects_of_the_store_and_the_disk_are_found() {
+fn bugs_of_the_store_and_the_disk_are_found() {
     for (bug, properties) in [
         (StoreBug::SyncSkipped, ["durability", "starts"].as_slice()),
         (StoreBug::NamesNotSynced, &["durability", "starts"]),

@@ -90,7 +90,12 @@ impl Watch {
         // After a bad reply, a subscription's later ones would leave a gap.
         self.handle(&reply, &mut changes)
             .inspect_err(|_| self.link.connection = None)?;
-        while let Some(connection) = self.link.connection.as_mut().filter(|it| it.is_subscribed) {
+        while let Some(connection) = self
+            .link
+            .connection
+            .as_mut()
+            .filter(|open| open.is_subscribed)
+        {
             let Some(pushed) = connection.take_whole().transpose() else {
                 self.reply_due = Some(self.next_reply_due());
                 break;
@@ -146,7 +151,7 @@ impl Watch {
             .link
             .connection
             .as_ref()
-            .is_some_and(|it| it.has_subscriptions)
+            .is_some_and(|open| open.has_subscriptions)
         {
             self.wait = (2 * LONG_POLL).min(self.max_wait());
             self.request(&format!("wait {} subscribe", self.max_wait().as_millis()))

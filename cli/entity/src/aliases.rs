@@ -43,7 +43,7 @@ impl de::Error for Error {
 
 struct Entries<'a> {
     rest: indexmap::map::Iter<'a, String, Json>,
-    /// That of the last key.
+    /// The value of the last key.
     value: &'a Json,
 }
 

@@ -1,6 +1,6 @@
 //! The list of an application's types and tests.
 
-use crate::job::Function;
+use crate::background_task::Function;
 use crate::json::Json;
 use crate::task::{Registry, Type};
 use crate::testing::simulation::Simulation;
@@ -48,7 +48,8 @@ impl App {
     /// Panics if the name is taken or the declaration is wrong.
     #[track_caller]
     pub fn task<T: Task>(mut self) -> Self {
-        match Function::of::<T>().map(|it| self.registry.functions.insert(T::NAME, it)) {
+        match Function::of::<T>().map(|function| self.registry.functions.insert(T::NAME, function))
+        {
             Ok(None) => self,
             Ok(Some(_)) => panic!("two tasks are named {}", T::NAME),
             Err(error) => panic!("{}", error.reason()),
@@ -162,8 +163,10 @@ impl App {
         }
         let manifest = manifest::of(&self.registry);
         #[cfg(feature = "schemars")]
-        let manifest = manifest.map(|it| manifest::schemas::add(it, &self.schemas));
-        worker::exit(manifest.and_then(|it| worker::run(self.registry, &it, self.simulation)))
+        let manifest = manifest.map(|manifest| manifest::schemas::add(manifest, &self.schemas));
+        worker::exit(
+            manifest.and_then(|manifest| worker::run(self.registry, &manifest, self.simulation)),
+        )
     }
 
     #[track_caller]
@@ -202,7 +205,7 @@ pub(crate) fn check_declaration<E: Entity>() {
     }
     if let Some(query) = E::QUERIES
         .iter()
-        .find(|it| it.contains(char::is_whitespace))
+        .find(|name| name.contains(char::is_whitespace))
     {
         panic!("{name}::QUERIES has {query:?}: expected a name without spaces");
     }
@@ -248,7 +251,9 @@ fn check_indexes<E: Entity>() {
             "{name}::INDEXES has {field:?}: expected a field that is null, a boolean, a number or a string"
         );
         assert!(
-            E::INDEXES[..position].iter().all(|it| it.field != field),
+            E::INDEXES[..position]
+                .iter()
+                .all(|index| index.field != field),
             "{name}::INDEXES has {field:?} twice"
         );
     }

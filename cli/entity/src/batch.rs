@@ -45,7 +45,7 @@ pub(crate) fn answer(
         ending
     };
     let entity_type = registry.types.get(first.entity_type);
-    let ending = if further.is_empty() || entity_type.is_none_or(|it| it.io) {
+    let ending = if further.is_empty() || entity_type.is_none_or(|declared| declared.io) {
         run(&first, link.clone())
     } else {
         let deadline = (!is_test).then(|| Instant::now() + MAX_TIME);
@@ -229,12 +229,13 @@ impl Earlier {
         };
         let is_last_page = page.len() as u64 >= count;
         let last_read = page.last().map(|(key, _)| *key);
-        let mut merged = BTreeMap::from_iter(page.into_iter().map(|(key, it)| (key, Some(it))));
+        let mut merged =
+            BTreeMap::from_iter(page.into_iter().map(|(key, value)| (key, Some(value))));
         let unread = Vec::from_iter(
             changed
                 .keys()
                 .copied()
-                .filter(|it| !merged.contains_key(it)),
+                .filter(|key| !merged.contains_key(key)),
         );
         let mut replaced = changed.len() - unread.len();
         if !is_last_page {
@@ -252,7 +253,9 @@ impl Earlier {
             let last = merged.iter().position(|(key, _)| Some(*key) == last_read);
             merged.truncate(last.map_or(0, |last| last + 1));
         }
-        let present = merged.into_iter().filter_map(|(key, it)| Some((key, it?)));
+        let present = merged
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?)));
         let page = Vec::from_iter(present.take(limit as usize));
         (count == 0 || limit == 0 || !page.is_empty()).then(|| Items { count, page }.encode())
     }

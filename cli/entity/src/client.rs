@@ -111,7 +111,7 @@ impl<E: Entity> Ref<E> {
     /// the same idempotency key take effect once, for 24 hours after the last attempt.
     ///
     /// # Errors
-    /// Those of [`Ref::call`], and [`Code::Rejected`] if the key was used for a different call.
+    /// The errors of [`Ref::call`], and [`Code::Rejected`] if the key was used for a different call.
     pub fn call_idempotent<T: DeserializeOwned>(
         &self,
         idempotency_key: &str,
@@ -134,7 +134,7 @@ impl<E: Entity> Ref<E> {
     /// Waits for the reply to a call that any process has started for the same caller.
     ///
     /// # Errors
-    /// Those of [`Ref::call`], and [`Code::Expired`] if there is no such call, or the type's
+    /// The errors of [`Ref::call`], and [`Code::Expired`] if there is no such call, or the type's
     /// retention has passed.
     pub fn result<T: DeserializeOwned>(&self, id: &str) -> Result<T, Error> {
         parse_reply(&self.client.result(E::NAME, &self.key, id)?)

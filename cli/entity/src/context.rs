@@ -1,10 +1,10 @@
 //! What a handler can do besides changing its state.
 
+use crate::background_task::{self, Function};
 use crate::call::Call;
 use crate::deletion::Rerun;
 use crate::effect::{self, Due, Effects};
 use crate::guard::Guard;
-use crate::job::{self, Function};
 use crate::json::loss::{self, Kind};
 use crate::json::{Json, NULL};
 use crate::reader::Reader;
@@ -174,10 +174,10 @@ impl<'a, E: Entity> Context<'a, E> {
     }
 
     /// Starts a task after this call has committed. The entity goes on handling calls meanwhile.
-    pub fn start<T: job::Task>(&mut self, task: T) -> Started<'_, E, T> {
+    pub fn start<T: background_task::Task>(&mut self, task: T) -> Started<'_, E, T> {
         let effect = self.registry.function::<T>().and_then(|function| {
             self.functions.push(function);
-            effect::start(function.policy, &job::encode(&task)?)
+            effect::start(function.policy, &background_task::encode(&task)?)
         });
         let id = format!("{}.{}", self.id(), self.functions.len());
         Started::new(self.sent(effect), id)
@@ -386,7 +386,7 @@ impl<'a, E: Entity> Context<'a, E> {
             .chain(
                 self.effects
                     .into_iter()
-                    .map(|it| it.and_then(effect::complete)),
+                    .map(|effect| effect.and_then(effect::complete)),
             )
             .chain(maps.into_iter().map(Ok))
             .chain(state);

@@ -2,8 +2,8 @@
 //!
 //! Servers check the limits too. Checking them here lets unit tests and the log name the cause.
 
+use crate::background_task::Function;
 use crate::call::Call;
-use crate::job::Function;
 use crate::json::Json;
 use crate::{Error, Result};
 use chatroom_entity_protocol::dates::Schedule;
@@ -18,7 +18,7 @@ pub(crate) struct Effects {
     pub(crate) text: String,
     /// The delay of each timer before it was rounded. A test may advance its clock by just that.
     pub(crate) exact_delays: Vec<Duration>,
-    /// The function of each job, which a harness runs.
+    /// The function of each background task, which a harness runs.
     pub(crate) functions: Vec<Function>,
 }
 

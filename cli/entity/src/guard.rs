@@ -44,7 +44,7 @@ impl Guard<'_> {
         Ok(())
     }
 
-    /// Judges the parts of a value that are not read back. A program need not tell `Some(None)`
+    /// Checks the parts of a value that are not read back. A program need not tell `Some(None)`
     /// from `None`, and may normalize what it reads: of that, each `owner` is only warned once.
     pub(crate) fn check_losses(
         self,

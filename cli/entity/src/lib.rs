@@ -47,6 +47,7 @@
 
 mod aliases;
 mod app;
+mod background_task;
 mod batch;
 mod call;
 #[cfg(feature = "client")]
@@ -60,7 +61,6 @@ mod error;
 mod guard;
 mod hook;
 mod index;
-mod job;
 mod json;
 mod lazy_map;
 mod manifest;
@@ -77,12 +77,12 @@ mod upgrade;
 mod worker;
 
 pub use app::App;
+pub use background_task::{Task, TaskContext};
 pub use context::{Context, Service};
 pub use entity::{Entity, Reply, reply};
 pub use error::{Error, ErrorKind, Result};
 pub use hook::{Action, Request};
 pub use index::Index;
-pub use job::{Task, TaskContext};
 pub use lazy_map::LazyMap;
 pub use schedule::Schedule;
 pub use sent::{Sent, Started};

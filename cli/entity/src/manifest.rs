@@ -48,7 +48,7 @@ fn field_schema<E: Entity>(field: &str, default: &Value) -> Value {
     };
     let examples = [json!(true), json!(0.5), json!(1)];
     let example = if default.is_null() && !takes(&json!("1")) {
-        examples.iter().find(|it| takes(it))
+        examples.iter().find(|example| takes(example))
     } else {
         Some(default)
     };
@@ -89,7 +89,7 @@ pub(crate) fn of(registry: &Registry) -> Result<Value> {
 /// would ignore. It would admit everybody despite a hook, for example.
 pub(crate) fn needs_supervisor(manifest: &Value) -> Option<&'static str> {
     let types = manifest["types"].as_object()?;
-    let any = |member: &str| types.values().any(|it| it[member] != json!([]));
+    let any = |member: &str| types.values().any(|declared| declared[member] != json!([]));
     let needs = [
         ("a hook", manifest["authorizes"] == true),
         ("tasks", manifest["tasks"] != json!({})),

@@ -1,10 +1,10 @@
 //! Runs one attempt at a call, in the same way for servers, simulations and unit tests.
 
+use crate::background_task::{self, Function};
 use crate::call::Call;
 use crate::effect::{Effects, plain};
 use crate::error::from_outcome;
 use crate::hook::{self, Hook};
-use crate::job::{self, Function};
 use crate::json::NULL;
 use crate::reader::{Reader, Source};
 use crate::state::Original;
@@ -31,7 +31,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     /// Fails for a task that would wait for a worker forever, or that another type would run.
-    pub(crate) fn function<T: job::Task>(&self) -> Result<Function> {
+    pub(crate) fn function<T: background_task::Task>(&self) -> Result<Function> {
         match self.functions.get(T::NAME) {
             Some(function) if function.id == TypeId::of::<T>() => Ok(*function),
             _ if self.takes_any_function => Function::of::<T>(),
@@ -134,14 +134,14 @@ pub(crate) fn attempt(
         return (Ending::Again(reason.clone()), None);
     };
     let handler = task.invocation.handler;
-    let is_job = matches!(task.origin, Origin::Job(_));
+    let is_background_task = matches!(task.origin, Origin::Job(_));
     // A callback may pass on a code that no call can end with.
     let is_allowed = Code::OF_HANDLERS.contains(&code)
-        || is_job && (code == Code::Cancelled || is_test && code == Code::Timeout);
+        || is_background_task && (code == Code::Cancelled || is_test && code == Code::Timeout);
     let code = if is_allowed { code } else { Code::Failed };
-    // Jobs have attempts because those fail, so only a panic is a test's finding.
-    let is_expected = is_test && is_job && backtrace.is_none();
-    let has_failed = code == Code::Failed || is_job && code == Code::Invalid;
+    // Background tasks have attempts because those fail, so only a panic is a test's finding.
+    let is_expected = is_test && is_background_task && backtrace.is_none();
+    let has_failed = code == Code::Failed || is_background_task && code == Code::Invalid;
     let failure = (has_failed && !is_expected).then(|| {
         let subject = if let Origin::Job(attempt) = task.origin {
             format!(
@@ -163,13 +163,13 @@ pub(crate) fn attempt(
 fn dispatch(attempt: Attempt<'_>, link: &Link, mocks: Option<&mut Mocks>) -> Result<Effects> {
     let Attempt { task, registry, .. } = attempt;
     let lacks = |what, name| Error::retry(format!("this worker has no {what} {name}"));
-    if let Origin::Job(job) = task.origin {
+    if let Origin::Job(background_task) = task.origin {
         let name = task.invocation.handler;
         let function = registry
             .functions
             .get(name)
             .ok_or_else(|| lacks("task", name))?;
-        let mut context = TaskContext::new(task, job, link, mocks);
+        let mut context = TaskContext::new(task, background_task, link, mocks);
         let result = (function.run)(&mut context);
         context.check_simulated_timeout()?;
         Effects::of_value(&result?)

@@ -135,7 +135,7 @@ impl Application {
         limit: Duration,
     ) -> Result<String, Failure> {
         let manifest = self.manifest()?;
-        // A server would log such a call, and its result would use the jobs' quota.
+        // A server would log such a call, and its result would use the background tasks' quota.
         (manifest.check_has_entities(question.entity_type))
             .map_err(|message| Failure::new(Code::NotFound, message))?;
         if !manifest.authorizes {

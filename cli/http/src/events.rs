@@ -199,7 +199,7 @@ pub(crate) fn one_line(mut json: String) -> String {
 pub(crate) struct Subscriber {
     site: Rc<Site>,
     cursor: Cursor,
-    /// Those of its request, for the hook.
+    /// The headers of its request, for the hook.
     headers: Rc<HeaderMap>,
     admitted_until: Instant,
     /// Kept while a keep-alive is sent, so that the request stays open.

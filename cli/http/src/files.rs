@@ -86,7 +86,10 @@ impl Directory {
     /// Returns whether an index.html above a data file asks for it, itself or through the scripts
     /// and pages that it names. Other scripts may be tools that read credentials.
     fn is_asked_for(&self, data: &Path) -> bool {
-        let indexes = data.ancestors().skip(1).map(|it| it.join("index.html"));
+        let indexes = data
+            .ancestors()
+            .skip(1)
+            .map(|folder| folder.join("index.html"));
         let mut pending: VecDeque<_> = indexes.map(|page| (page.clone(), page)).collect();
         let mut seen = HashSet::new();
         for _ in 0..MAX_SEARCHED {
@@ -101,7 +104,7 @@ impl Directory {
             let targets = links::addresses(&text)
                 .flat_map(|address| [&page, &file].map(|base| links::resolve(base, address)));
             for target in targets.filter(|target| seen.insert(target.clone())) {
-                match target.extension().and_then(|it| it.to_str()) {
+                match target.extension().and_then(|extension| extension.to_str()) {
                     _ if target == data => return true,
                     Some("html") => pending.push_back((target.clone(), target)),
                     Some("js" | "mjs") => pending.push_back((page.clone(), target)),

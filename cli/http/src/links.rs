@@ -34,7 +34,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn unquoted(text: &str) -> impl Iterator<Item = &str> {
-    let words = text.split(|it: char| it.is_ascii_whitespace() || it == '>');
+    let words = text.split(|c: char| c.is_ascii_whitespace() || c == '>');
     words.filter_map(|word| ATTRIBUTES.iter().find_map(|name| word.strip_prefix(name)))
 }
 

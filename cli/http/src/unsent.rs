@@ -30,12 +30,12 @@ struct Reader {
     evicted: Arc<Notify>,
 }
 
-struct Loan {
+struct CountedBytes {
     bytes: Bytes,
     _reader: Arc<Reader>,
 }
 
-impl AsRef<[u8]> for Loan {
+impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -64,12 +64,12 @@ impl Unsent {
             evicted: Arc::clone(evicted),
         });
         buffer.readers.push(Arc::downgrade(&reader));
-        let loan = Loan {
+        let counted = CountedBytes {
             bytes: buffer.bytes.clone(),
             _reader: reader,
         };
         buffers.push_back(buffer);
-        Bytes::from_owner(loan)
+        Bytes::from_owner(counted)
     }
 }
 

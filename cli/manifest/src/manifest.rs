@@ -19,7 +19,7 @@ pub const VERSION_FIELD: &str = descriptions::VERSION_FIELD;
 pub struct Manifest {
     /// The entity types, by name.
     pub types: BTreeMap<String, Type>,
-    /// The functions that run as jobs, by name.
+    /// The functions that run as background tasks, by name.
     pub tasks: BTreeMap<String, Function>,
     /// Whether it has a hook that decides about the gateway's requests.
     pub authorizes: bool,
@@ -50,7 +50,7 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns the names of the types that keep the jobs of its functions.
+    /// Returns the names of the types that keep the background tasks of its functions.
     pub fn job_types(&self) -> impl Iterator<Item = String> {
         (self.tasks.keys()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
     }
@@ -69,11 +69,13 @@ impl Manifest {
     /// Returns whether the code has a type whose handlers do no I/O.
     #[must_use]
     pub fn is_free_of_io(&self, entity_type: &str) -> bool {
-        self.types.get(entity_type).is_some_and(|it| !it.io)
+        self.types
+            .get(entity_type)
+            .is_some_and(|declared| !declared.io)
     }
 
-    /// Fails with the reason if a type only keeps jobs, and so has no entity to call. Its name does
-    /// not tell, since that of an entity type may have the same prefix.
+    /// Fails with the reason if a type only keeps background tasks, and so has no entity to call.
+    /// Its name does not tell, since that of an entity type may have the same prefix.
     pub fn check_has_entities(&self, entity_type: &str) -> Result<(), String> {
         match entity_type.strip_prefix(JOB_TYPE_PREFIX) {
             Some(name)
@@ -88,7 +90,7 @@ impl Manifest {
     }
 }
 
-/// The options of a function that runs as jobs, as in [`Policy`].
+/// The options of a function that runs as background tasks, as in [`Policy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
     attempts: u64,
@@ -98,7 +100,7 @@ pub struct Function {
 }
 
 impl Function {
-    /// Returns how its jobs are run.
+    /// Returns how its background tasks are run.
     #[must_use]
     pub const fn policy(&self) -> Policy {
         Policy {

@@ -13,13 +13,13 @@ The decorator `entity` defines a type of entities: durable objects that `chatroo
 from . import _startup  # noqa: F401 (it must precede the imports that it protects)
 from ._blocking import Agent, Chat, Entities, Events, Store, Subscription, Watch
 from ._chat import Event
+from ._entities.background_tasks import Task, task
 from ._entities.context import LATER, Context
 from ._entities.definition import entity, internal, query
 from ._entities.events import EntityEvent
 from ._entities.finding import Found, Page
 from ._entities.harness import Attempt, DeadLetter, Harness, Sent
 from ._entities.hook import Request, authorize
-from ._entities.jobs import Task, task
 from ._entities.maps import Map
 from ._entities.proxy import Ref, Started
 from ._entities.results import FailedError, NotFoundError, Refused, Result, Retry

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 # All times are in seconds.
 # How long the first attempt of a call waits, or a quarter of the time limit if that is less. By
 # then the servers suspect a silent one too. It doubles whenever it has run out.
-_PATIENCE = 1.0
+_ATTEMPT_TIMEOUT = 1.0
 # The pause after all servers have failed, which doubles up to the second one.
 _PAUSES = (0.01, 0.16)
 # After this time a call first asks whether its server still leads.
@@ -83,7 +83,7 @@ class Call:
         self.timeout = timeout = min(timeout, _MAX_TIMEOUT)
         self.limit = timeout + held
         # How long an attempt may take, and when the current one ends.
-        self.patience = held + min(_PATIENCE, timeout / 4)
+        self.attempt_timeout = held + min(_ATTEMPT_TIMEOUT, timeout / 4)
         self.attempt_ends = monotonic()
         self.deadline = self.attempt_ends + self.limit - min(_MARGIN, timeout / 20)
         # Whether a request may have taken effect without an answer.
@@ -91,7 +91,7 @@ class Call:
 
     def attempt(self) -> float:
         """Begins a wait for one server, and returns its deadline."""
-        self.attempt_ends = min(self.deadline, monotonic() + self.patience)
+        self.attempt_ends = min(self.deadline, monotonic() + self.attempt_timeout)
         return self.attempt_ends
 
     def left(self) -> float:
@@ -246,7 +246,7 @@ class Link:
             if sum(not isinstance(failure, TRANSIENT) for failure in failures.values()) == count:
                 raise self._give_up(type(failures[0]), failures)
             if monotonic() >= call.attempt_ends:
-                call.patience = min(call.limit, 2 * call.patience)
+                call.attempt_timeout = min(call.limit, 2 * call.attempt_timeout)
             attempts += 1
             if attempts % count == 0:
                 yield from sleep(min(pause, call.left()))
@@ -284,14 +284,14 @@ class Link:
         return connection
 
     def _seek_leader(self, current: Connection, failed: int | None) -> Steps[Connection]:
-        count, patience = len(self._servers), 4 * current.greeting + _SEARCH
-        ends = monotonic() + min(self.call.patience, self.call.left() / 2)
+        count, dial_timeout = len(self._servers), 4 * current.greeting + _SEARCH
+        ends = monotonic() + min(self.call.attempt_timeout, self.call.left() / 2)
         for step in range(1, count):
             server = (self._server + step) % count
             if server == failed:
                 continue
             try:
-                other = yield from self._dialers[server].open(min(ends, monotonic() + patience))
+                other = yield from self._dialers[server].open(min(ends, monotonic() + dial_timeout))
             except Error:
                 continue
             if other.leads:

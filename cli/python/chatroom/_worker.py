@@ -14,7 +14,7 @@ import stat
 import sys
 import threading
 
-from ._entities import hook, jobs, protocol
+from ._entities import background_tasks, hook, protocol
 from ._entities.application import format_exception, format_failure, load
 from ._entities.host import Code
 from ._entities.manifest import manifest
@@ -40,7 +40,7 @@ class _Log:
         exit_if_forked(error)
         call = task.type, task.key, task.id, type(error)
         heading = f"error in {task.type}.{task.handler}, key {task.key!r}, call {task.id}:\n"
-        if task.origin == protocol.JOB:
+        if task.origin == protocol.BACKGROUND_TASK:
             heading = f"error in the task {task.handler}, key {task.owner!r}, id {task.id}, attempt {task.attempt}:\n"
         elif task.origin == protocol.AUTHORIZE:
             # Strangers must not be able to fill the log.
@@ -106,7 +106,7 @@ def main() -> None:
 
         simulated.prepare()
     try:
-        code = Code(load(sys.argv[0], sources.exists), jobs.defined(), hook.defined())
+        code = Code(load(sys.argv[0], sources.exists), background_tasks.defined(), hook.defined())
         greeting = _greeting(code, version)
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
         sys.exit(format_failure(error, sys.argv[0]))

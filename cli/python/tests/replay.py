@@ -19,7 +19,7 @@ from puppet import EPOCH, MILLISECOND, OUTSIDE, Puppet, compact, work
 
 import chatroom
 from chatroom._entities import protocol
-from chatroom._entities.memory import entity, events, queues, reception, servers
+from chatroom._entities.memory import entity, events, frontend, queues, servers
 
 FIRST_DATE = 10**12
 
@@ -29,9 +29,9 @@ def forget_unheard(self: entity.Entity, call: entity.Call) -> None:
         self.deferred[call.task.id] = call.listener
 
 
-def run_all(self: queues.Queue, job: queues.Job) -> None:
+def run_all(self: queues.Queue, background_task: queues.BackgroundTask) -> None:
     self._concurrency = 100
-    self._wait(job, int(job.start.delay))
+    self._wait(background_task, int(background_task.start.delay))
 
 
 # Each breaks one rule of the harness.
@@ -41,7 +41,7 @@ BUGS: dict[str, Any] = {
     "timers and deferred calls have no limit": mock.patch.object(entity.Entity, "excess", lambda *_: ""),
     "a mailbox takes one more call": mock.patch.object(protocol, "MAX_MAILBOX", protocol.MAX_MAILBOX + 1),
     "an unheard call is forgotten at once": mock.patch.object(entity.Entity, "defer", forget_unheard),
-    "a fingerprint depends on the spelling": mock.patch.object(reception, "_fingerprint", lambda *call: str(call)),
+    "a fingerprint depends on the spelling": mock.patch.object(frontend, "_fingerprint", lambda *call: str(call)),
     "a schedule makes up for every date": mock.patch.object(servers, "_GRACE", 10**12),
     "a retry's pause does not grow": mock.patch.object(protocol, "MAX_BACKOFF", protocol.MIN_BACKOFF),
     "tasks have no concurrency": mock.patch.object(queues.Queue, "add", run_all),
@@ -109,7 +109,7 @@ class Replay:
 
     def first_event(self, after: int) -> str:
         # The server had an answer at once, so this never waits.
-        with mock.patch.object(reception.Reception, "wait", fail_to_wait):
+        with mock.patch.object(frontend.Frontend, "wait", fail_to_wait):
             try:
                 event = next(iter(self.harness.events(Puppet, "ann", after)))
             except chatroom.Error as error:
@@ -139,7 +139,7 @@ class Replay:
             yield f"item|{key} {compact(value)}"
 
 
-def fail_to_wait(_: reception.Reception, is_done: Any, _seconds: float) -> Iterator[None]:
+def fail_to_wait(_: frontend.Frontend, is_done: Any, _seconds: float) -> Iterator[None]:
     if not is_done():
         raise chatroom.UncertainError("no event")
     return iter(())

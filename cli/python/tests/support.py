@@ -23,7 +23,7 @@ KV = 'protocol = "kv"'
 
 def first_attempt(seconds):
     """Returns a patch with which a client waits this long for a slow server, or a quarter of its timeout."""
-    return mock.patch("chatroom._link._PATIENCE", seconds)
+    return mock.patch("chatroom._link._ATTEMPT_TIMEOUT", seconds)
 
 
 def silent(test, accepts=True):

@@ -68,14 +68,14 @@ class Peer:
 class Dialogues(unittest.TestCase):
     def setUp(self):
         # However busy the machine is, the client must not take the test for a server that hangs.
-        patience = mock.patch("chatroom._link._PATIENCE", TIMEOUT)
-        patience.start()
+        attempt_timeout = mock.patch("chatroom._link._ATTEMPT_TIMEOUT", TIMEOUT)
+        attempt_timeout.start()
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.listener.settimeout(TIMEOUT)
         self.servers = [self.listener.getsockname()[1]]
         self.client = chatroom.Entities(self.servers, timeout=TIMEOUT)
         self.threads = ThreadPoolExecutor(4)
-        for cleanup in (patience.stop, self.listener.close, self.client.close, self.threads.shutdown):
+        for cleanup in (attempt_timeout.stop, self.listener.close, self.client.close, self.threads.shutdown):
             self.addCleanup(cleanup)
 
     def call(self, **options):

@@ -24,9 +24,9 @@ from typing import Any, Generic, Literal, NamedTuple, Optional, TypedDict, TypeV
 from unittest import mock
 
 import chatroom
+from chatroom._entities.background_tasks import Policy, TaskFunction
 from chatroom._entities.codec import INFERRED, Schemas, codec_for, loads_exactly
 from chatroom._entities.definition import type_of
-from chatroom._entities.jobs import Policy, TaskFunction
 from chatroom._entities.manifest import manifest
 from chatroom.testing._values import generate
 

@@ -178,7 +178,7 @@ class T:
 """
 
 
-def job(function, number=1):
+def attempt(function, number=1):
     return f"task\t{number}\ttask-{function}\t{function}\tid\t0\t0\ttask\t{function}\t{{}}" + "\t" * 7 + "1\t1\t1\t9\tk"
 
 
@@ -386,27 +386,27 @@ class T:
         self.start("def (", None, ["-Xchatroom_code=receive"])
         self.assertEqual([self.ask(code), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
 
-    def test_a_cancelled_job_stops(self):
+    def test_a_cancelled_background_task_stops(self):
         self.start(WORKING, version="2")
-        self.assertEqual([self.ask(job("sleep")), self.ask()], ['emit 1 "asleep"', 'emit 1 "from a thread"'])
-        self.assertEqual(self.ask(job("poll", 2)), 'emit 2 "polling"')
+        self.assertEqual([self.ask(attempt("sleep")), self.ask()], ['emit 1 "asleep"', 'emit 1 "from a thread"'])
+        self.assertEqual(self.ask(attempt("poll", 2)), 'emit 2 "polling"')
         for number in (2, 1):
             self.assertRegex(self.ask("cancel\t9", f"cancel\t{number}"), f"^done {number} return cancelled")
         # This one may not even begin.
-        answer = self.ask(job("sleep", 3), "cancel\t3")
+        answer = self.ask(attempt("sleep", 3), "cancel\t3")
         while answer.startswith("emit"):
             answer = self.ask()
         self.assertRegex(answer, "^done 3 return cancelled")
         self.assertRegex(self.log.read_text(), r"\A(stopped True\n)+\Z")
 
-    def test_hundreds_of_jobs_run_at_once(self):
+    def test_hundreds_of_background_tasks_run_at_once(self):
         self.start(WORKING, version="2")
-        answers = [self.ask(*(job("meet", number) for number in range(200)))] + [self.ask() for _ in range(199)]
+        answers = [self.ask(*(attempt("meet", number) for number in range(200)))] + [self.ask() for _ in range(199)]
         self.assertCountEqual(answers, [f"done {number} return ok null" for number in range(200)])
 
-    def test_the_thread_of_a_job_does_not_hold_up_the_exit(self):
+    def test_the_thread_of_a_background_task_does_not_hold_up_the_exit(self):
         self.start(WORKING, version="2")
-        self.assertEqual(self.ask(job("linger")), 'emit 1 "in a thread"')
+        self.assertEqual(self.ask(attempt("linger")), 'emit 1 "in a thread"')
         self.socket.shutdown(socket.SHUT_RDWR)
         self.assertEqual(self.process.wait(TIMEOUT), 0)
         self.assertEqual(self.log.read_text(), "the end\n")

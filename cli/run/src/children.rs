@@ -7,7 +7,7 @@
 //! in order.
 //!
 //! The reaper also kills a session at a deadline, so that a worker can't outlast the leases of its
-//! jobs while the supervisor is paused.
+//! background tasks while the supervisor is paused.
 
 use chatroom_serve::failure::Failure;
 use rustix::process::{

@@ -24,7 +24,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tracing::warn;
 
-/// The tags of the requests, by which their replies are told apart. Those of jobs are numbers.
+/// The tags of the requests, by which their replies are told apart. Those of background tasks are
+/// numbers.
 const WORK_TAG: &str = "work";
 const PING_TAG: &str = "ping";
 const DECLARE_TAG: &str = "declare";
@@ -47,7 +48,7 @@ pub(crate) type ConnectionId = u64;
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) address: String,
-    /// Whether its calls run here. Another one only offers jobs, and takes their requests.
+    /// Whether its calls run here. Another one only offers background tasks, and takes their requests.
     pub(crate) is_own: bool,
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct Target {
 pub(crate) enum Received {
     Task(TaskId, Task),
     Data(TaskId, String),
-    /// The result for a request of jobs.
+    /// The result for a request of background tasks.
     Reply(u64, String),
 }
 
@@ -140,7 +141,7 @@ impl Connection {
         let window = match (takes_tasks, is_own) {
             // The largest window lets slow calls leave room for others.
             (true, true) => MAX_WINDOW,
-            // The offers of jobs take no room.
+            // The offers of background tasks take no room.
             (true, false) => 1,
             (false, _) => 0,
         };

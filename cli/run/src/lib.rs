@@ -5,6 +5,7 @@
 //! workers, relays calls between them and the servers, and keeps a faulty call from harming others.
 #![cfg(unix)]
 
+mod background_tasks;
 mod buffer;
 mod children;
 mod connection;
@@ -12,7 +13,6 @@ mod folder;
 mod hook;
 mod inbox;
 mod init;
-mod jobs;
 mod options;
 mod pool;
 mod program;

@@ -17,7 +17,7 @@
 //! A call that exceeds its deadline may only be waiting for a service that is down, so it is handed
 //! back, and its server retries it without end. Its run is *abandoned*: only the end of its process
 //! stops a handler, so the worker drains and is then killed. The call's next runs stay out of the
-//! main workers. Such *laggards* share a worker, but one that has blocked its worker is a culprit.
+//! main workers. Such slow calls share a worker, but one that has blocked its worker is a culprit.
 //!
 //! A query, or a question to the gateway's hook, is isolated in the same way. But it blocks no key,
 //! and someone waits for it, so its first crash or missed deadline ends it. Once nobody waits for
@@ -59,10 +59,10 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum numbers of workers. Each role has its own, so that it never waits for another.
 const MAX_QUARANTINE_WORKERS: usize = 8;
 const MAX_CULPRIT_WORKERS: usize = 4;
-const MAX_LAGGARD_WORKERS: usize = 2;
+const MAX_SLOW_WORKERS: usize = 2;
 /// Further ones are handed back, so that they can't fill a server's window of tasks.
 const MAX_WAITING_CULPRITS: usize = 256;
-const MAX_LAGGARDS: usize = 2048;
+const MAX_SLOW_CALLS: usize = 2048;
 
 /// Carries out a pool's decisions.
 pub(crate) trait Io: Workers {
@@ -98,7 +98,7 @@ pub(crate) struct Pool {
     /// Groups of tasks that each wait for a quarantine worker.
     suspects: VecDeque<VecDeque<Task>>,
     culprits: VecDeque<Task>,
-    laggards: VecDeque<Task>,
+    slow_calls: VecDeque<Task>,
 }
 
 impl Pool {
@@ -133,7 +133,7 @@ impl Pool {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        let mut queues = [&self.culprits, &self.laggards].into_iter();
+        let mut queues = [&self.culprits, &self.slow_calls].into_iter();
         let is_empty =
             queues.all(VecDeque::is_empty) && self.fresh.is_empty() && self.suspects.is_empty();
         is_empty && self.workers.values().all(Worker::is_idle)
@@ -194,7 +194,7 @@ impl Pool {
     ) {
         let kept = keep(&mut self.claims, self.fresh.take().into());
         self.fresh.extend(kept);
-        let queues = [&mut self.culprits, &mut self.laggards].into_iter();
+        let queues = [&mut self.culprits, &mut self.slow_calls].into_iter();
         let unsent = self.workers.values_mut().map(|worker| &mut worker.unsent);
         for queue in queues.chain(&mut self.suspects).chain(unsent) {
             *queue = keep(&mut self.claims, mem::take(queue));
@@ -213,10 +213,10 @@ impl Pool {
             let why = "too many calls wait for a worker of their own";
             self.claims.hand_back(io, task, why);
         } else if task.overrun.is_some() {
-            let workers = self.with_role(Role::Laggard);
+            let workers = self.with_role(Role::Slow);
             let running: usize = workers.map(|id| self.workers[&id].load()).sum();
-            if running + self.laggards.len() < MAX_LAGGARDS {
-                return self.laggards.push_back(task);
+            if running + self.slow_calls.len() < MAX_SLOW_CALLS {
+                return self.slow_calls.push_back(task);
             }
             let why = "too many calls have exceeded their deadline (--call-timeout)";
             self.claims.hand_back(io, task, why);
@@ -344,7 +344,7 @@ impl Pool {
                     self.fresh.push_front(task)
                 }
                 Role::Quarantine | Role::Culprit => worker.unsent.push_front(task),
-                Role::Laggard => self.laggards.push_front(task),
+                Role::Slow => self.slow_calls.push_front(task),
             }
         }
     }
@@ -431,7 +431,7 @@ impl Pool {
         (self.mains).handle_failed_start(&self.workers, &worker, &why, self.now);
         let mut tasks = worker.unsent;
         match worker.role {
-            Role::Laggard => tasks.append(&mut self.laggards),
+            Role::Slow => tasks.append(&mut self.slow_calls),
             Role::Quarantine | Role::Culprit => warn!("{why}"),
             Role::Successor if self.mains.outage.is_some() => tasks.extend(self.fresh.take()),
             Role::Successor | Role::Copy | Role::Main | Role::Draining => {}
@@ -476,7 +476,7 @@ impl Pool {
             let is_needed = match worker.role {
                 Role::Successor | Role::Copy | Role::Main => true,
                 _ if worker.is_draining() => !worker.running.is_empty(),
-                Role::Laggard => !worker.is_idle() || !self.laggards.is_empty(),
+                Role::Slow => !worker.is_idle() || !self.slow_calls.is_empty(),
                 Role::Draining | Role::Quarantine | Role::Culprit => !worker.is_idle(),
             };
             if !is_needed {
@@ -565,9 +565,9 @@ impl Pool {
     fn feed(&mut self, io: &mut impl Io, id: WorkerId) {
         let worker = self.workers.get_mut(&id).expect("it is in the pool");
         match worker.role {
-            Role::Laggard => {
-                while worker.has_room_for_first(&self.laggards, self.concurrency)
-                    && let Some(task) = self.laggards.pop_front()
+            Role::Slow => {
+                while worker.has_room_for_first(&self.slow_calls, self.concurrency)
+                    && let Some(task) = self.slow_calls.pop_front()
                 {
                     worker.run(io, task, self.now + self.call_timeout);
                 }
@@ -618,11 +618,11 @@ impl Pool {
             let id = self.start(io, Role::Culprit);
             self.assign(id, Role::Culprit);
         }
-        if !self.laggards.is_empty()
-            && self.count(Role::Laggard) < MAX_LAGGARD_WORKERS
-            && (self.with_role(Role::Laggard)).all(|id| self.workers[&id].is_draining())
+        if !self.slow_calls.is_empty()
+            && self.count(Role::Slow) < MAX_SLOW_WORKERS
+            && (self.with_role(Role::Slow)).all(|id| self.workers[&id].is_draining())
         {
-            self.start(io, Role::Laggard);
+            self.start(io, Role::Slow);
         }
     }
 

@@ -109,7 +109,10 @@ fn suitability(interpreter: &Path, application: &Path) -> Option<Vec<u32>> {
     let mut command = Command::new(interpreter);
     command.args(["-c", RUN_SOURCE, include_str!("imports.py")]);
     command.arg(application);
-    let output = command.output().ok().filter(|it| it.status.success())?;
+    let output = command
+        .output()
+        .ok()
+        .filter(|output| output.status.success())?;
     // A `sitecustomize` may have printed something before.
     let text = String::from_utf8_lossy(&output.stdout);
     let numbers = text.lines().last()?.split(' ');

@@ -3,11 +3,11 @@
 //! One thread does all of it. Each round reads every ready socket once, and then writes to each
 //! socket once, so batches grow with the load.
 
+use crate::background_tasks::{self, BackgroundTasks};
 use crate::buffer::{self, Input};
 use crate::children::{Children, Session};
 use crate::connection::{Connection, ConnectionId, Received};
 use crate::hook::{GATEWAY, Questions};
-use crate::jobs::{self, Jobs};
 use crate::pool::{self, Claim, Pool};
 use crate::program::{Code, Mode, Program};
 use crate::task::Task;
@@ -42,27 +42,27 @@ struct Process {
     output: VecDeque<u8>,
 }
 
-/// What decides about workers: the pool for calls, and its counterpart for jobs.
+/// What decides about workers: the pool for calls, and its counterpart for background tasks.
 #[derive(Debug)]
 pub(crate) struct Schedulers {
     pub(crate) pool: Pool,
-    pub(crate) jobs: Jobs,
+    pub(crate) background_tasks: BackgroundTasks,
 }
 
 impl Schedulers {
     fn handle_message(&mut self, relay: &mut Relay, id: WorkerId, line: &str) {
-        if id < jobs::FIRST_WORKER {
+        if id < background_tasks::FIRST_WORKER {
             self.pool.handle_message(relay, id, line);
         } else {
-            self.jobs.handle_message(relay, id, line);
+            self.background_tasks.handle_message(relay, id, line);
         }
     }
 
     fn handle_failure(&mut self, relay: &mut Relay, id: WorkerId, what: &str) {
-        if id < jobs::FIRST_WORKER {
+        if id < background_tasks::FIRST_WORKER {
             self.pool.handle_failure(relay, id, what);
         } else {
-            self.jobs.handle_failure(relay, id, what);
+            self.background_tasks.handle_failure(relay, id, what);
         }
     }
 }
@@ -85,7 +85,7 @@ pub(crate) struct Relay {
     /// Connections that have failed, for the owner to replace.
     pub(crate) lost: Vec<(Connection, io::Error)>,
     pub(crate) questions: Questions,
-    /// The zero of the jobs' clock.
+    /// The zero of the background tasks' clock.
     started: Instant,
     last_round: Instant,
     /// The time of the pool's clock.
@@ -125,7 +125,7 @@ impl Relay {
             to.pool.cancel(claim);
         }
         to.pool.tick(self);
-        to.jobs.tick(self);
+        to.background_tasks.tick(self);
         for (id, error) in mem::take(&mut self.failed_starts) {
             to.handle_failure(self, id, &format!("cannot be executed: {error}"));
         }
@@ -145,7 +145,7 @@ impl Relay {
         for (id, worker) in &self.workers {
             if let Some(socket) = &worker.socket {
                 let mut flags = PollFlags::empty();
-                flags.set(PollFlags::IN, !to.jobs.is_congested(*id));
+                flags.set(PollFlags::IN, !to.background_tasks.is_congested(*id));
                 flags.set(PollFlags::OUT, !worker.output.is_empty());
                 owners.push(Owner::Worker(*id));
                 sockets.push(PollFd::new(socket, flags));
@@ -162,7 +162,7 @@ impl Relay {
 
         let previous = mem::replace(&mut self.last_round, Instant::now());
         self.now = to.pool.advance(self.last_round - previous);
-        to.jobs.set_time(self.last_round - self.started);
+        to.background_tasks.set_time(self.last_round - self.started);
         let mut is_woken = false;
         for owner in owners {
             match owner {
@@ -210,16 +210,19 @@ impl Relay {
         for message in received {
             match message {
                 Received::Task(_, task) if task.origin == OriginKind::Job => {
-                    to.jobs.handle_offer(&task.fields);
+                    to.background_tasks.handle_offer(&task.fields);
                 }
                 Received::Task(number, task) => self.pass_call(&mut to.pool, claim(number), task),
                 Received::Data(number, result) => to.pool.handle_data(self, claim(number), &result),
-                Received::Reply(tag, result) => to.jobs.handle_reply(self, tag, &result),
+                Received::Reply(tag, result) => {
+                    to.background_tasks.handle_reply(self, tag, &result)
+                }
             }
         }
     }
 
-    /// Fails a call to a type that only keeps jobs. A worker would let it wait for other code.
+    /// Fails a call to a type that only keeps background tasks. A worker would let it wait for
+    /// other code.
     fn pass_call(&mut self, pool: &mut Pool, claim: Claim, task: Task) {
         let entity_type = Fields::new(&task.fields).text();
         if let Some(manifest) = pool.manifest()
@@ -276,7 +279,9 @@ impl Relay {
             // Calls that it has finished need not run again.
             while self.read_worker(to, id) {}
             let what = format!("ended with {status}");
-            if id < jobs::FIRST_WORKER && matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
+            if id < background_tasks::FIRST_WORKER
+                && matches!(status.signal(), Some(SIGKILL | SIGTERM))
+            {
                 to.pool.handle_kill(self, id, &what);
             } else {
                 to.handle_failure(self, id, &what);
@@ -285,7 +290,7 @@ impl Relay {
         for (id, mut session, deadline) in mem::take(&mut self.exiting) {
             if session.status().is_none() {
                 self.exiting.push((id, session, deadline));
-            } else if id < jobs::FIRST_WORKER {
+            } else if id < background_tasks::FIRST_WORKER {
                 self.orphans.push(session);
             }
         }
@@ -384,7 +389,7 @@ impl pool::Io for Relay {
     }
 }
 
-impl jobs::Io for Relay {
+impl background_tasks::Io for Relay {
     fn ask(&mut self, route: usize, request: &str) {
         let mut connections = Vec::from_iter(self.connections.values_mut());
         connections.sort_by_key(|connection| !connection.target.is_own);

@@ -29,7 +29,7 @@ pub(crate) struct Site {
     pub(crate) new_types: NewTypes,
     /// The client addresses of the servers whose calls run here.
     pub(crate) servers: Vec<SocketAddr>,
-    /// Those of the other servers, until they are dialled.
+    /// The addresses of the other servers, until they are dialled.
     pub(crate) others: Vec<String>,
     /// For clients, which may fail over to any server of the grid.
     pub(crate) config: Config,

@@ -1,11 +1,11 @@
 //! The life of `chatroom run`: the order in which its parts start and stop, and the loop between.
 
+use crate::background_tasks::{self, BackgroundTasks};
 use crate::children::{self, Children};
 use crate::connection::{Connection, Support, Target};
 use crate::folder::Folder;
 use crate::inbox::Inbox;
 use crate::init;
-use crate::jobs::{self, Jobs};
 use crate::options::Options;
 use crate::pool::{Pool, TICK};
 use crate::program::Program;
@@ -31,9 +31,9 @@ use std::time::{Duration, Instant};
 use std::{io, mem, process};
 use tracing::{debug, info, warn};
 
-/// How long running calls and jobs get to finish at a stop. The others run again later.
+/// How long running calls and background tasks get to finish at a stop. The others run again later.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the servers then get to learn which jobs were stopped.
+/// How long the servers then get to learn which background tasks were stopped.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long local servers get to store their checkpoints.
 const SERVER_STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,14 +122,17 @@ pub fn run(
         options.concurrency.into(),
         format!("--server {}", shell_word(site.servers[0].to_string())),
     );
-    let jobs = Jobs::new(format!(
+    let background_tasks = BackgroundTasks::new(format!(
         "{:016x}",
         RandomState::new().hash_one(process::id())
     ));
     let post = inbox.poster();
     let mut supervisor = Supervisor {
         inbox,
-        schedulers: Schedulers { pool, jobs },
+        schedulers: Schedulers {
+            pool,
+            background_tasks,
+        },
         relay: Relay::new(program.clone(), children.clone()),
         servers: Servers::default(),
         manifest: Arc::default(),
@@ -202,8 +205,9 @@ impl Supervisor {
                 next_check = Instant::now() + TICK;
             }
             if !self.manifest.tasks.is_empty() || self.manifest.authorizes {
-                // One server offers all jobs of a function. Through the others, leases also outlast
-                // the loss of this host's server, and the hook can begin without that one.
+                // One server offers all background tasks of a function. Through the others, leases
+                // also outlast the loss of this host's server, and the hook can begin without that
+                // one.
                 let others = mem::take(&mut self.site.others);
                 self.dial_all(others, false)?;
             }
@@ -299,14 +303,17 @@ impl Supervisor {
 
     /// Tells the other parts, if the pool has new code.
     fn follow_deploy(&mut self) {
-        let Schedulers { pool, jobs } = &mut self.schedulers;
+        let Schedulers {
+            pool,
+            background_tasks,
+        } = &mut self.schedulers;
         let Some(manifest) = (pool.manifest()).filter(|new| !Arc::ptr_eq(new, &self.manifest))
         else {
             return;
         };
         self.manifest = Arc::clone(manifest);
         self.application.set_manifest(Arc::clone(manifest));
-        jobs.deploy(manifest, pool.has_saved_code());
+        background_tasks.deploy(manifest, pool.has_saved_code());
         self.upgrades = None;
         self.register_at = Some(Instant::now());
         self.support_due = Some(Instant::now() + SUPPORT_TIMEOUT);
@@ -412,17 +419,20 @@ impl Supervisor {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         info!("stopping");
         self.upgrades = None;
-        self.schedulers.jobs.close(&mut self.relay);
+        self.schedulers.background_tasks.close(&mut self.relay);
         self.inbox.spawn(move || {
             drop(gateway);
             Event::GatewayClosed
         })?;
         let mut has_pinged = false;
         while Instant::now() < deadline {
-            let Schedulers { pool, jobs } = &self.schedulers;
+            let Schedulers {
+                pool,
+                background_tasks,
+            } = &self.schedulers;
             let connections = self.relay.connections.values_mut();
             let mut connections = connections.filter(|each| each.target.is_own);
-            if self.takes_tasks || !pool.is_idle() || !jobs.is_idle() {
+            if self.takes_tasks || !pool.is_idle() || !background_tasks.is_idle() {
                 has_pinged = false;
             } else if !has_pinged {
                 connections.for_each(Connection::ping);
@@ -432,12 +442,12 @@ impl Supervisor {
             }
             self.round()?;
         }
-        if !self.schedulers.pool.is_idle() || self.schedulers.jobs.is_idle() {
+        if !self.schedulers.pool.is_idle() || self.schedulers.background_tasks.is_idle() {
             warn!("calls that have not finished within {DRAIN_TIMEOUT:?} will run again");
         }
-        self.schedulers.jobs.stop_all(&mut self.relay);
-        let deadline = Instant::now() + jobs::GRACE + REPORT_TIMEOUT;
-        while !self.schedulers.jobs.is_idle() && Instant::now() < deadline {
+        self.schedulers.background_tasks.stop_all(&mut self.relay);
+        let deadline = Instant::now() + background_tasks::GRACE + REPORT_TIMEOUT;
+        while !self.schedulers.background_tasks.is_idle() && Instant::now() < deadline {
             self.round()?;
         }
         Ok(())

@@ -24,10 +24,10 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(1);
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The exit status of `chatroom grid` for a file that can't be applied.
 const WRONG_FILE: i32 = 2;
-/// Its status if the file would change more than `--only-new-entity-types` allows.
+/// The command's exit status if the file would change more than `--only-new-entity-types` allows.
 const OTHER_CHANGES: i32 = 3;
 
-/// Returns the entity types of the code, and then those that keep its jobs.
+/// Returns the entity types of the code, and then those that keep its background tasks.
 pub(crate) fn all_types(manifest: &Manifest) -> Vec<String> {
     Vec::from_iter(manifest.types.keys().cloned().chain(manifest.job_types()))
 }

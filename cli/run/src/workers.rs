@@ -1,4 +1,4 @@
-//! The processes that run an application's code, as the pool and the jobs control them.
+//! The processes that run an application's code, as the pool and the background tasks control them.
 
 use chatroom_entity_protocol::ToWorker;
 use std::time::Duration;

@@ -161,7 +161,8 @@ impl GridFile {
         for (id, server) in (0..).zip(&servers) {
             if server.id < id {
                 let first = servers[id as usize - 1].line;
-                let (first, line) = (first.min(server.line), first.max(server.line));
+                let line = first.max(server.line);
+                let first = first.min(server.line);
                 return Err(source.at(
                     line,
                     format!(

@@ -61,7 +61,7 @@ struct Watchdog<'a> {
     /// The call that the latest sample found running.
     running: Option<Call>,
     /// How many samples in a row have found the call in `running`.
-    sightings: u32,
+    observations: u32,
     /// The hang that was logged and has not ended.
     reported: Option<Hang>,
 }
@@ -73,7 +73,7 @@ impl<'a> Watchdog<'a> {
             liveness,
             calls,
             running: None,
-            sightings: 0,
+            observations: 0,
             reported: None,
         }
     }
@@ -114,10 +114,13 @@ impl<'a> Watchdog<'a> {
     fn sample(&mut self) {
         let running = self.calls.and_then(Calls::running);
         if running != self.running {
-            (self.running, self.sightings) = (running, 0);
+            (self.running, self.observations) = (running, 0);
         }
-        self.sightings = self.sightings.saturating_add(1);
-        *self.liveness.hung_call() = self.running.clone().filter(|_| self.sightings >= SAMPLES);
+        self.observations = self.observations.saturating_add(1);
+        *self.liveness.hung_call() = self
+            .running
+            .clone()
+            .filter(|_| self.observations >= SAMPLES);
         let (server, hang) = (self.server, self.liveness.hang());
         if hang == self.reported {
             return;

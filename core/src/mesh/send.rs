@@ -83,7 +83,7 @@ impl Mesh {
                 }
             }
         }
-        self.drop_laggards(out, None, length as u64);
+        self.drop_slow_peers(out, None, length as u64);
         self.drop_excess_retained();
     }
 
@@ -96,7 +96,7 @@ impl Mesh {
         };
         let length = link.send(out, &[&self.prefix, body, b"\n"], &self.log);
         self.unicast += length;
-        self.drop_laggards(out, Some(peer), length as u64);
+        self.drop_slow_peers(out, Some(peer), length as u64);
     }
 
     /// Disconnects peers whose queue exceeds the lag limit.
@@ -105,7 +105,7 @@ impl Mesh {
     /// not counted, because it may come from a server with a higher limit. After a unicast, only
     /// the `receiver` is checked, since other peers may still be reading such an oversized message.
     #[inline]
-    fn drop_laggards(&mut self, out: &mut Outputs, receiver: Option<u32>, last: u64) {
+    fn drop_slow_peers(&mut self, out: &mut Outputs, receiver: Option<u32>, last: u64) {
         let lag = self.limits.lag as u64;
         if self.max_queued() > lag {
             self.trim();

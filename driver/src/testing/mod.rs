@@ -32,7 +32,7 @@ pub trait Runtime {
     /// Runs a machine to its end.
     ///
     /// # Errors
-    /// Those of the runtime.
+    /// The errors of the runtime.
     fn run<M, O>(
         machine: M,
         addresses: Addresses,

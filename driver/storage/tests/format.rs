@@ -123,7 +123,7 @@ proptest! {
 
     #[test]
     fn reordered_records_are_detected(records in vec(vec(any::<u8>(), 0..60), 2..12), one in 0..12_usize, other in 0..12_usize) {
-        let (one, other) = (one.min(other), one.max(other));
+        let (one, other) = if one <= other { (one, other) } else { (other, one) };
         prop_assume!(other < records.len() && records[one] != records[other]);
         let mut order: Vec<_> = (0..records.len()).collect();
         order.swap(one, other);

@@ -288,7 +288,7 @@ impl Machine for Echo {
 
     fn handle_rights(&mut self, _: Instant, conn: Conn, _: Rights) -> Result<(), Refused> {
         let accepts = self.at(conn).is_ok() || self.breaks(Rule::InvalidCallAccepted);
-        accepts.then_some(()).ok_or(Refused)
+        if accepts { Ok(()) } else { Err(Refused) }
     }
 
     fn handle_sent(&mut self, now: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {

@@ -12,6 +12,7 @@
 //! that carry them. Servers validate a request before they log it. Logs are replayed, so a change to
 //! what a message does here needs a new [`Format`](crate::format::Format).
 
+mod background_tasks;
 mod batches;
 mod chores;
 mod collation;
@@ -31,18 +32,17 @@ mod idempotency;
 mod indexes;
 mod injected_bugs;
 mod inspect;
-mod jobs;
 mod json;
 mod mailbox;
 mod maps;
 mod pending;
+mod pending_requests;
 mod ports;
-mod post_record;
-mod posts;
 pub(crate) mod quota;
 mod reads;
 mod records;
 mod repair;
+mod request_record;
 mod retries;
 #[cfg(not(feature = "_server-only"))]
 pub mod saved;
@@ -80,7 +80,7 @@ use chatroom_entity_protocol::{
     AgentCall, Code, Command, Failure, Operation, Outcome, Report, Syntax, Wakeup, reply,
 };
 use injected_bugs::Bug;
-use mailbox::Setback;
+use mailbox::AttemptFailure;
 use records::Records;
 use repair::Bulk;
 use retries::Awaits;
@@ -158,7 +158,7 @@ impl Entities {
             }
             Origin::Agent(..) => match JobRequest::parse(message) {
                 Some(request) if turn.format >= Format::V3 => {
-                    self.receive_job_request(turn, request?);
+                    self.receive_background_task_request(turn, request?);
                 }
                 Some(_) | None => self.receive_call(turn, AgentCall::parse(message)?),
             },
@@ -186,8 +186,12 @@ impl Entities {
                 if !self.holds_ticket(turn, key, ticket) => {}
             Command::Report { key, report, .. } => match report {
                 Report::Done { effects } => self.commit(turn, key, effects),
-                Report::Again { reason } => self.back_off(turn, key, Setback::Postponed, reason),
-                Report::Crashed { reason } => self.back_off(turn, key, Setback::Crashed, reason),
+                Report::Again { reason } => {
+                    self.back_off(turn, key, AttemptFailure::Postponed, reason)
+                }
+                Report::Crashed { reason } => {
+                    self.back_off(turn, key, AttemptFailure::Crashed, reason)
+                }
             },
             Command::NoRoom { key, reason, .. } => self.hold_off(turn, key, reason),
             Command::Early { key, run } => self.commit_early(turn, key, run),

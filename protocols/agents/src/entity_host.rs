@@ -16,7 +16,7 @@
 //!
 //! If a type does no I/O, a task may have [`batches`] of calls, and one for an idle entity runs [`early`].
 //!
-//! Jobs and timers for dates take another way, through the [`agenda`].
+//! Background tasks and timers for dates take another way, through the [`agenda`].
 //!
 //! Nothing here must survive a crash. Clients repeat their requests, and a ticket stays valid until
 //! one report is applied, so a lost task only runs again.
@@ -324,9 +324,8 @@ impl EntityHost {
     ) -> bool {
         self.submit_released(cx, server);
         self.is_free_of_io(server, request)
-            && (self.dispatcher.early)
-                .start(cx, server, &mut self.supervisors, waiter, request)
-                .is_some()
+            && (self.dispatcher.early).start(cx, server, &mut self.supervisors, waiter, request)
+                == early::Start::RunsEarly
     }
 
     /// Logs a request, after any earlier call of its entity.
@@ -506,7 +505,7 @@ impl EntityHost {
         self.listings
             .handle_page(cx, &mut self.connections, batch, result);
         self.queries
-            .handle_sighting(cx, &mut self.connections, batch, result);
+            .handle_observation(cx, &mut self.connections, batch, result);
     }
 
     /// Tells a client that an [`UnknownType`] does not exist.
@@ -548,7 +547,8 @@ impl EntityHost {
         self.executors.note(peer, Vec::new());
     }
 
-    /// Returns whether a supervisor runs handlers here. Those of other hosts take only jobs.
+    /// Returns whether a supervisor runs handlers here. Those of other hosts take only background
+    /// tasks.
     pub(crate) fn has_own_supervisor(&self) -> bool {
         let mut types = self.supervisors.types().iter();
         types.any(|name| !name.starts_with(JOB_TYPE_PREFIX))

@@ -86,12 +86,12 @@ pub(crate) enum QueryResult {
         buckets: Vec<u16>,
         work: usize,
     },
-    Entity(Sighting),
+    Entity(Observation),
 }
 
 /// An entity as a query has seen it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sighting {
+pub(crate) struct Observation {
     pub(crate) state: String,
     /// Whether the log has had the call, perhaps when its handler still wrote, and so must answer its
     /// retry.
@@ -248,7 +248,7 @@ impl QueryResult {
             Self::Changes(page) => page.len(),
             Self::Pairs { page, buckets } => page.size() + buckets.len() * OVERHEAD,
             Self::Found { findings, .. } => findings.size(),
-            Self::Entity(sighting) => sighting.state.len(),
+            Self::Entity(observation) => observation.state.len(),
         }
     }
 
@@ -316,11 +316,11 @@ impl Response {
                 out.numbers(buckets);
                 out.number(*work as u64);
             }
-            QueryResult::Entity(sighting) => {
+            QueryResult::Entity(observation) => {
                 out.push(6);
-                out.bytes(sighting.state.as_bytes());
-                out.push(sighting.is_logged.into());
-                for number in [sighting.epoch, sighting.handled, sighting.now] {
+                out.bytes(observation.state.as_bytes());
+                out.push(observation.is_logged.into());
+                for number in [observation.epoch, observation.handled, observation.now] {
                     out.number(number);
                 }
             }
@@ -359,7 +359,7 @@ impl Response {
                 buckets: from.numbers()?,
                 work: from.small()?,
             },
-            6 => QueryResult::Entity(Sighting {
+            6 => QueryResult::Entity(Observation {
                 state: from.text()?.into(),
                 is_logged: from.flag()?,
                 epoch: from.number()?,

@@ -389,8 +389,8 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Returns whether a test has injected this bug.
-    fn has_injected_bug(&self, defect: Defect) -> bool {
-        self.options.rules.breaks(defect)
+    fn has_injected_bug(&self, bug: Defect) -> bool {
+        self.options.rules.breaks(bug)
     }
 
     fn is_coordinator(&self) -> bool {

@@ -160,7 +160,8 @@ impl<R: Rules> Commit<R> {
         else {
             return self.install_or_end(cx);
         };
-        let (latest, txn) = (latest.clone(), latest.round.txn);
+        let latest = latest.clone();
+        let txn = latest.round.txn;
         let mut reports = work.reports.iter();
         // T1: a participant without a record has not voted, or has voted NO.
         let all_voted = reports

@@ -18,7 +18,7 @@ words! {
         "schedule" => Schedule,
         /// A send with a name, a delay or a timeout.
         "send" => Send,
-        /// A job.
+        /// A background task.
         "task" => Job,
     }
 }
@@ -32,13 +32,13 @@ pub struct Pending<'a> {
     pub kind: &'a str,
     /// The name by which its entity can cancel it, or else its id.
     pub name: &'a str,
-    /// The handler of a timer, `TYPE.HANDLER` of a send, or the function of a job.
+    /// The handler of a timer, `TYPE.HANDLER` of a send, or the function of a background task.
     pub target: &'a str,
     /// The milliseconds of log time until it is due or, if negative, since it has begun.
     pub due_in: Option<i64>,
     /// The date at which it is due.
     pub date: Option<u64>,
-    /// More for people, such as a schedule's rule or why a job's last attempt has failed.
+    /// More for people, such as a schedule's rule or why a background task's last attempt has failed.
     pub detail: &'a str,
 }
 
@@ -94,7 +94,7 @@ pub struct Recent<'a> {
     pub key: &'a str,
     /// The name of an [`OriginKind`](crate::OriginKind).
     pub origin: &'a str,
-    /// The handler, or a job's function.
+    /// The handler, or a background task's function.
     pub handler: &'a str,
     /// `ok`, `defer`, `again`, `crashed`, or an error's code.
     pub code: &'a str,

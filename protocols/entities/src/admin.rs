@@ -16,7 +16,7 @@ const SCRUB: &str = "scrub";
 /// What the log of a shard does for an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminCommand<'a> {
-    /// Cancels a timer, send or job.
+    /// Cancels a timer, send or background task.
     Abort {
         /// The entity.
         key: &'a str,

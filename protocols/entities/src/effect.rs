@@ -58,7 +58,8 @@ messages! {
             /// The handler.
             invocation: Invocation<'a>,
         },
-        /// Cancels the timer, send or job with this name, even if its call already waits in the mailbox.
+        /// Cancels the timer, send or background task with this name, even if its call already
+        /// waits in the mailbox.
         "cancel" => Cancel(&'a str),
         /// Publishes an event.
         "event" => Event(&'a str),
@@ -97,8 +98,8 @@ messages! {
             /// The sender's handler that gets the result.
             callback: Option<Invocation<'a>>,
         },
-        /// Starts a [job](crate::job). Its id is the call's, a dot, and its number among the call's
-        /// starts, from 1.
+        /// Starts a [background task](crate::job). Its id is the call's, a dot, and its number
+        /// among the call's starts, from 1.
         "start" => Start {
             /// The name by which it can be cancelled, or empty.
             name: &'a str,
@@ -129,7 +130,7 @@ messages! {
         },
         /// Removes all items of the map with this field.
         "clear" => Clear(&'a str),
-        /// Gives the `traceparent` that the call's sends, timers and jobs get.
+        /// Gives the `traceparent` that the call's sends, timers and background tasks get.
         "trace" => Trace(&'a str),
     }
 }

@@ -1,12 +1,13 @@
-//! *Jobs*: outside work that runs beside the entity that has started it, its *owner*.
+//! *Background tasks*: outside work that runs beside the entity that has started it, its *owner*.
 //!
-//! Applications call a job a task, but here that word names what a worker is sent. The jobs of one
-//! function are kept under one key, the function's name, of a type of their own. So one log decides
-//! how many of them run.
+//! Applications just say task. In this crate's names it is a `Job`, and a `Task` is what a worker
+//! is sent. The background tasks of one function are kept under one key, the function's name, of a
+//! type of their own. So one log decides how many of them run.
 //!
-//! A job that may run is offered to a supervisor, which [holds](Hold) a lease on it before and while
-//! it runs an attempt. Leases are in log time, which never runs fast, so a supervisor that stops an
-//! attempt when it can't renew the lease has stopped before the next attempt begins.
+//! A background task that may run is offered to a supervisor, which [holds](Hold) a lease on it
+//! before and while it runs an attempt. Leases are in log time, which never runs fast, so a
+//! supervisor that stops an attempt when it can't renew the lease has stopped before the next
+//! attempt begins.
 
 use crate::command::Ticket;
 use crate::fields::Fields;
@@ -18,10 +19,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Begins the name of the type that has the jobs of a function. The function's name follows.
+/// Begins the name of the type that has the background tasks of a function. The function's name
+/// follows.
 pub const JOB_TYPE_PREFIX: &str = "task-";
 
-/// How a job is run. Times are in milliseconds.
+/// How a background task is run. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// How many attempts it gets.
@@ -30,7 +32,8 @@ pub struct Policy {
     pub timeout: u64,
     /// The pause after the first. It doubles with each further one.
     pub backoff: u64,
-    /// How many jobs of its function run at a time. The latest start or [`Hold`] decides for all.
+    /// How many background tasks of its function run at a time. The latest start or [`Hold`]
+    /// decides for all.
     pub concurrency: u64,
 }
 
@@ -58,16 +61,16 @@ impl fmt::Display for Policy {
     }
 }
 
-/// What the [task](crate::Task) for a job has beside the fields of a call.
+/// What the [task](crate::Task) for a background task has beside the fields of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt<'a> {
     /// What a supervisor must hold to run it.
     pub ticket: Ticket,
-    /// Its number among the job's attempts, from 1.
+    /// Its number among the background task's attempts, from 1.
     pub number: u64,
     /// How long it may take, in milliseconds.
     pub timeout: u64,
-    /// The key of the entity that has started the job.
+    /// The key of the entity that has started the background task.
     pub owner: &'a str,
 }
 
@@ -131,7 +134,8 @@ pub struct Hold<'a> {
     pub epoch: u64,
     /// The attempts.
     pub tickets: Tickets<'a>,
-    /// That of the supervisor's code. It replaces the one with which the jobs were started.
+    /// The policy in the supervisor's code. It replaces the one with which the background tasks
+    /// were started.
     pub policy: Option<Policy>,
 }
 
@@ -160,7 +164,7 @@ impl fmt::Display for Hold<'_> {
 pub struct Held<'a> {
     /// The attempts that may run.
     pub running: Tickets<'a>,
-    /// Those that it must stop. It keeps their leases until it has.
+    /// The attempts that it must stop. It keeps their leases until it has.
     pub cancelled: Tickets<'a>,
 }
 
@@ -233,7 +237,7 @@ impl<'a> Progress<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending<'a> {
     /// With a value, or as `refused`, `failed`, `timeout` or `cancelled`. Or as `invalid`: it has
-    /// done its work, but its value is too large or mistyped, so the job fails at once.
+    /// done its work, but its value is too large or mistyped, so the background task fails at once.
     Result(Outcome<'a>),
     /// It has not begun, or has asked for a retry, and so does not count.
     Again(&'a str),

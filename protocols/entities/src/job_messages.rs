@@ -1,4 +1,4 @@
-//! The messages between the owner of a [job](crate::job) and the type that keeps it.
+//! The messages between the owner of a [background task](crate::job) and the type that keeps it.
 
 use crate::fields::Fields;
 use crate::job::Policy;
@@ -9,7 +9,7 @@ use crate::words::messages;
 use core::fmt;
 
 messages! {
-    /// What an owner wants of a job.
+    /// What an owner wants of a background task.
     pub enum Action<'a>: ActionKind {
         /// Runs it. Each [`News`] of it is a reply to this message.
         "start" => Start {
@@ -29,12 +29,12 @@ messages! {
     }
 }
 
-/// A message from the owner of a job.
+/// A message from the owner of a background task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobRequest<'a> {
-    /// The job's function, which is the key that keeps it.
+    /// The background task's function, which is the key that keeps it.
     pub function: &'a str,
-    /// The job's id.
+    /// The background task's id.
     pub id: &'a str,
     /// What to do.
     pub action: Action<'a>,
@@ -90,7 +90,7 @@ impl fmt::Display for JobRequest<'_> {
 }
 
 messages! {
-    /// A message to the owner of a job.
+    /// A message to the owner of a background task.
     pub enum News<'a>: NewsKind {
         /// It has ended, and no attempt runs.
         "ended" => Ended(Outcome<'a>),
@@ -98,7 +98,7 @@ messages! {
         "events" => Events(&'a str),
         /// An attempt has had no result, and another follows. The text is for people.
         "setback" => Setback(&'a str),
-        /// The job is not kept. Unless its result came earlier, its type has lost it.
+        /// The background task is not kept. Unless its result came earlier, its type has lost it.
         "lost" => Lost,
     }
 }

@@ -15,7 +15,7 @@
 //! | supervisor | server | [`Report`], read as an [`Inbound`] |
 //! | server | log | [`Command`] |
 //! | entity or agent | entity | [`AgentCall`] |
-//! | the owner of a job | its type, and back | [`job_messages`] |
+//! | the owner of a background task | its type, and back | [`job_messages`] |
 //! | an agent's timer | its bucket of entities | [`Wakeup`] |
 //!
 //! Parsed messages borrow their text, so no state or argument is copied. Encoders check nothing:

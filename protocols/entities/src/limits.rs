@@ -49,7 +49,7 @@ pub const MAX_MAPS: usize = 256;
 pub const MAX_INDEXES: usize = 16;
 /// How many conditions one `find` may have.
 pub const MAX_CONDITIONS: usize = 64;
-/// For how much log time a `hold` gives a supervisor an attempt of a job.
+/// For how much log time a `hold` gives a supervisor an attempt of a background task.
 pub const LEASE: Duration = Duration::from_secs(15);
-/// The longest pause between two attempts of a job, unless its first pause is longer.
+/// The longest pause between two attempts of a background task, unless its first pause is longer.
 pub const MAX_JOB_BACKOFF: Duration = Duration::from_secs(600);

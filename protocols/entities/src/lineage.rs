@@ -1,4 +1,4 @@
-//! What a call passes on to its sends, timers, jobs and callbacks.
+//! What a call passes on to its sends, timers, background tasks and callbacks.
 
 use crate::fields::Fields;
 use crate::limits::MAX_NAME;

@@ -14,9 +14,9 @@ use core::num::NonZeroU64;
 /// What all voters of a log can parse. The names are those of the agents' formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Syntax {
-    /// That of version 0.1.0.
+    /// The syntax of version 0.1.0.
     V2,
-    /// That of version 0.1.1.
+    /// The syntax of version 0.1.1.
     V3,
 }
 
@@ -55,16 +55,17 @@ messages! {
             /// The call's caller, or empty.
             caller: &'a str,
         },
-        /// Lists [timers, sends and jobs](crate::activity::Pending).
+        /// Lists [timers, sends and background tasks](crate::activity::Pending).
         "pending" => Pending {
             /// The cursor after which the list begins, or empty.
             after: &'a str,
         },
-        /// Takes or renews leases on jobs. The reply says which are [held](crate::job::Held).
+        /// Takes or renews leases on background tasks. The reply says which are
+        /// [held](crate::job::Held).
         "hold" => Hold(Hold<'a>),
-        /// Publishes events of a job. The reply is that of a `hold` of its lease.
+        /// Publishes events of a background task. The reply is that of a `hold` of its lease.
         "emit" => Emit(Lease<'a>, Progress<'a>),
-        /// Ends an attempt of a job.
+        /// Ends an attempt of a background task.
         "end" => End(Lease<'a>, Ending<'a>),
     }
 }

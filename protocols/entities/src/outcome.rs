@@ -35,9 +35,10 @@ words! {
         "expired" => Expired,
         /// The call is in its mailbox, and has no result yet.
         "pending" => Pending,
-        /// The entity has cancelled its send or job. Only a callback gets this.
+        /// The entity has cancelled its send or background task. Only a callback gets this.
         "cancelled" => Cancelled,
-        /// A send or the last attempt of a job has taken too long. Only a callback gets this.
+        /// A send or the last attempt of a background task has taken too long. Only a callback gets
+        /// this.
         "timeout" => Timeout,
     }
 }

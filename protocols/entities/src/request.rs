@@ -21,13 +21,13 @@ pub const ACCEPTED: &str = "entities";
 words! {
     /// Which keys to list, and with what detail.
     pub enum Filter {
-        /// Those with a state, each with that state.
+        /// The keys with a state, each with that state.
         "all" => All,
-        /// Those with a call in their mailbox, each with its status.
+        /// The keys with a call in their mailbox, each with its status.
         "busy" => Busy,
-        /// Those that are retrying or parked, each with that status.
+        /// The keys that are retrying or parked, each with that status.
         "stuck" => Stuck,
-        /// Those with dead letters, each with their number.
+        /// The keys with dead letters, each with their number.
         "dead" => Dead,
     }
 }
@@ -46,25 +46,25 @@ pub enum Access {
 /// The first word of a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// That of [`Request::Entity`].
+    /// The verb of [`Request::Entity`].
     Entity(OperationKind),
-    /// That of [`Request::Types`].
+    /// The verb of [`Request::Types`].
     Types,
-    /// That of [`Request::Keys`].
+    /// The verb of [`Request::Keys`].
     Keys,
-    /// That of [`Request::Ping`].
+    /// The verb of [`Request::Ping`].
     Ping,
-    /// That of [`Request::Bye`].
+    /// The verb of [`Request::Bye`].
     Bye,
-    /// That of [`Request::Work`].
+    /// The verb of [`Request::Work`].
     Work,
-    /// That of [`Request::Find`].
+    /// The verb of [`Request::Find`].
     Find,
-    /// That of [`Request::Recent`].
+    /// The verb of [`Request::Recent`].
     Recent,
-    /// That of [`Request::Declare`].
+    /// The verb of [`Request::Declare`].
     Declare,
-    /// That of [`Request::Next`].
+    /// The verb of [`Request::Next`].
     Next,
 }
 

@@ -36,7 +36,8 @@ messages! {
         "callback" => Callback(Outcome<'a>),
         /// A client, whose call only reads and is not logged.
         "query" => Query,
-        /// An entity that has started a job. The handler is the job's function.
+        /// An entity that has started a background task. The handler is the background task's
+        /// function.
         "task" => Job(Attempt<'a>),
         /// The HTTP gateway, which asks the application's hook about the request in the arguments.
         "authorize" => Authorize,

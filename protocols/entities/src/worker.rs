@@ -76,7 +76,7 @@ pub enum ToWorker<'a> {
     Ping,
     /// Answers [`FromWorker::Read`].
     Data(Data<'a>),
-    /// Stop this attempt of a job, and answer its task once it has stopped.
+    /// Stop this attempt of a background task, and answer its task once it has stopped.
     Cancel(TaskId),
 }
 
@@ -139,7 +139,7 @@ pub enum FromWorker<'a> {
         /// An encoded [`Read`](crate::read::Read).
         read: &'a str,
     },
-    /// A running job has an event for its owner's stream.
+    /// A running background task has an event for its owner's stream.
     Emit {
         /// Its task.
         task: TaskId,

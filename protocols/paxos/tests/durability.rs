@@ -16,19 +16,19 @@ struct LinkedServer {
 }
 
 impl LinkedServer {
-    fn new(defect: Option<Defect>) -> Self {
-        Self::recovered(defect, Disk::default())
+    fn new(bug: Option<Defect>) -> Self {
+        Self::recovered(bug, Disk::default())
     }
 
     /// Creates a server that recovers from this disk.
-    fn recovered(defect: Option<Defect>, disk: Disk) -> Self {
-        Self::started(defect, disk, false)
+    fn recovered(bug: Option<Defect>, disk: Disk) -> Self {
+        Self::started(bug, disk, false)
     }
 
-    fn started(defect: Option<Defect>, disk: Disk, ephemeral: bool) -> Self {
+    fn started(bug: Option<Defect>, disk: Disk, ephemeral: bool) -> Self {
         let mut config = Config::<Options<Broken>>::new(0, 3);
         config.ephemeral = ephemeral;
-        config.protocol.rules = Broken(defect);
+        config.protocol.rules = Broken(bug);
         config.protocol.snapshot = 200;
         config.protocol.initial_quorum = InitialQuorum::Majority;
         let mut server = Node::new(config).expect("the defaults");
@@ -136,8 +136,8 @@ fn server_ends_at_the_step_that_the_client_chose() {
 
 /// Returns whether the answer to `lines` is sent only after a sync. It must be sent exactly once,
 /// before or after.
-fn waits(defect: Option<Defect>, lines: &str, answer: &str) -> bool {
-    let mut server = LinkedServer::new(defect);
+fn waits(bug: Option<Defect>, lines: &str, answer: &str) -> bool {
+    let mut server = LinkedServer::new(bug);
     let early = server.receive(lines).contains(answer);
     let late = server.sync().contains(answer);
     assert!(early != late, "{answer:?} is sent once");
@@ -146,7 +146,7 @@ fn waits(defect: Option<Defect>, lines: &str, answer: &str) -> bool {
 
 #[test]
 fn promises_and_acceptances_wait_for_the_disk() {
-    for (lines, answer, defect) in [
+    for (lines, answer, bug) in [
         ("paxos 1 p1a 5.1 0\n", "p1b 5.1\n", Defect::PromiseUnstored),
         (
             "paxos 1 p2a 5.1 0 3 1 1 1 0 7 a\n",
@@ -157,16 +157,13 @@ fn promises_and_acceptances_wait_for_the_disk() {
         ("paxos 1 yes 1\n", "p1a 1.0 0\n", Defect::BallotReused),
     ] {
         assert!(waits(None, lines, answer), "{answer:?}");
-        assert!(
-            !waits(Some(defect), lines, answer),
-            "{defect} is not noticed"
-        );
+        assert!(!waits(Some(bug), lines, answer), "{bug} is not noticed");
     }
 }
 
 #[test]
 fn lower_ballots_are_rejected() {
-    for (lines, answer, defect) in [
+    for (lines, answer, bug) in [
         ("paxos 1 p1a 4.1 0\n", "p1b 4.1\n", Defect::StalePromised),
         (
             "paxos 1 p2a 4.1 0 3 1 1 1 0 7 a\n",
@@ -174,7 +171,7 @@ fn lower_ballots_are_rejected() {
             Defect::StaleAccepted,
         ),
     ] {
-        for broken in [None, Some(defect)] {
+        for broken in [None, Some(bug)] {
             let mut server = LinkedServer::new(broken);
             server.receive("paxos 1 p1a 5.2 0\n");
             server.sync();
@@ -206,11 +203,11 @@ fn acceptor_that_is_far_behind_learns_first() {
 #[test]
 fn promises_survive_a_restart() {
     for records in [&["p 5.2"][..], &["p 1.2", "a 3 5.2 3 1 1 2 1 8 b"]] {
-        for (defect, word) in [
+        for (bug, word) in [
             (None, "nack 5.2\n"),
             (Some(Defect::PromiseForgotten), "p1b 4.1\n"),
         ] {
-            let mut server = LinkedServer::recovered(defect, Disk::of(records));
+            let mut server = LinkedServer::recovered(bug, Disk::of(records));
             let output = server.receive("paxos 1 p1a 4.1 0\n") + &server.sync();
             assert!(output.contains(word), "{output}");
         }
@@ -232,8 +229,8 @@ fn decisions_far_beyond_a_gap_are_recovered() {
 #[test]
 fn promise_reports_accepted_and_decided_values() {
     let records = ["a 0 1.2 3 1 1 1 0 7 a", "d 1", "a 1 1.2 3 1 1 2 1 8 b"];
-    for (defect, told) in [(None, true), (Some(Defect::AcceptedHidden), false)] {
-        let mut server = LinkedServer::recovered(defect, Disk::of(&records));
+    for (bug, told) in [(None, true), (Some(Defect::AcceptedHidden), false)] {
+        let mut server = LinkedServer::recovered(bug, Disk::of(&records));
         let output = server.receive("paxos 1 p1a 5.1 0\n") + &server.sync();
         assert!(output.contains("chosen 0 3 1 1 1 0 7 a\n"), "{output}");
         assert_eq!(
@@ -247,8 +244,8 @@ fn promise_reports_accepted_and_decided_values() {
 
 #[test]
 fn new_leader_adopts_the_highest_ballot() {
-    let adopts = |defect| {
-        let mut server = LinkedServer::new(defect);
+    let adopts = |bug| {
+        let mut server = LinkedServer::new(bug);
         server.receive("paxos 1 yes 1\n");
         server.sync();
         server.receive(
@@ -264,8 +261,8 @@ fn new_leader_adopts_the_highest_ballot() {
 
 #[test]
 fn repeated_acceptances_count_once() {
-    for (defect, decides) in [(None, false), (Some(Defect::CountedTwice), true)] {
-        let mut server = LinkedServer::new(defect);
+    for (bug, decides) in [(None, false), (Some(Defect::CountedTwice), true)] {
+        let mut server = LinkedServer::new(bug);
         server.receive("paxos 1 yes 1\n");
         server.sync();
         server.receive("paxos 1 pvalue 1.0 0 0.1 3 1 1 1 0 9 a\npaxos 1 p1b 1.0\n");
@@ -336,11 +333,11 @@ fn snapshots(server: &mut LinkedServer) {
 
 #[test]
 fn promises_survive_a_snapshot() {
-    for (defect, word) in [
+    for (bug, word) in [
         (None, "nack 5.2\n"),
         (Some(Defect::PromiseTruncated), "p1b 4.1\n"),
     ] {
-        let mut server = LinkedServer::new(defect);
+        let mut server = LinkedServer::new(bug);
         server.receive("paxos 1 p1a 5.2 0\n");
         server.sync();
         snapshots(&mut server);
@@ -352,8 +349,8 @@ fn promises_survive_a_snapshot() {
 
 #[test]
 fn accepted_values_survive_a_snapshot() {
-    for (defect, survives) in [(None, true), (Some(Defect::UndecidedTruncated), false)] {
-        let mut server = LinkedServer::new(defect);
+    for (bug, survives) in [(None, true), (Some(Defect::UndecidedTruncated), false)] {
+        let mut server = LinkedServer::new(bug);
         server.receive("paxos 1 p2a 5.1 40 3 1 1 99 0 7 a\n");
         server.sync();
         snapshots(&mut server);
@@ -366,8 +363,8 @@ fn accepted_values_survive_a_snapshot() {
 
 #[test]
 fn no_promise_to_a_server_that_needs_a_snapshot() {
-    for (defect, promises) in [(None, false), (Some(Defect::SnapshotHidden), true)] {
-        let mut server = LinkedServer::new(defect);
+    for (bug, promises) in [(None, false), (Some(Defect::SnapshotHidden), true)] {
+        let mut server = LinkedServer::new(bug);
         snapshots(&mut server);
         let output = server.receive("paxos 1 p1a 9.1 0\n") + &server.sync();
         assert_eq!(output.contains("p1b 9.1\n"), promises, "{output}");
@@ -416,12 +413,12 @@ fn snapshot_for_one_peer_leaves_slots_for_others() {
 
 #[test]
 fn reads_wait_for_confirmation_by_a_majority() {
-    for (defect, waits) in [
+    for (bug, waits) in [
         (None, true),
         (Some(Defect::ReadUnconfirmed), false),
         (Some(Defect::LeaseTrusted), false),
     ] {
-        let mut server = LinkedServer::new(defect);
+        let mut server = LinkedServer::new(bug);
         server.receive("paxos 1 yes 1\n");
         server.sync();
         server.receive("paxos 1 p1b 1.0\n");

@@ -20,9 +20,9 @@ struct Server {
 }
 
 impl Server {
-    fn new(defect: Option<Defect>, members: &[u32], records: &[&str]) -> Self {
+    fn new(bug: Option<Defect>, members: &[u32], records: &[&str]) -> Self {
         let mut config = Config::<Options<Broken>>::new(0, 3);
-        config.protocol.rules = Broken(defect);
+        config.protocol.rules = Broken(bug);
         config.protocol.members = members.to_vec();
         config.protocol.initial_quorum = InitialQuorum::Majority;
         let (mut node, disk, now) = (
@@ -124,19 +124,19 @@ fn loss_of_most_votes_is_reported_once() {
 fn server_with_a_lost_disk_has_no_vote() {
     let records = registered();
     let records: Vec<_> = records.iter().map(String::as_str).collect();
-    for (disk, defect, leads) in [
+    for (disk, bug, leads) in [
         (7, None, true),
         (8, None, false),
         (8, Some(Defect::LostDiskVotes), true),
     ] {
-        let mut server = Server::new(defect, &[], &records);
+        let mut server = Server::new(bug, &[], &records);
         server.receive(&format!(
             "paxos 1 disk {disk}\npaxos 1 status - 1 0 {WINDOW}\n"
         ));
         server.receive("paxos 1 yes 1\n");
         server.receive("paxos 1 p1b 1.0\n");
         let report = server.node.protocol().report();
-        assert_eq!(report.role == "leader", leads, "disk {disk}, {defect:?}");
+        assert_eq!(report.role == "leader", leads, "disk {disk}, {bug:?}");
         assert_eq!(report.quorum, leads);
     }
 }
@@ -175,12 +175,12 @@ fn a_server_is_ready_once_it_votes_and_has_caught_up() {
 }
 
 /// Creates server 0 as the leader and only member, then adds server 1.
-fn add_member(defect: Option<Defect>) -> (Server, String) {
-    let mut server = Server::new(defect, &[0], &[]);
+fn add_member(bug: Option<Defect>) -> (Server, String) {
+    let mut server = Server::new(bug, &[0], &[]);
     server.receive("paxos 1 disk 7\npaxos 1 status - 0 0 0\n");
     assert_eq!(server.node.protocol().report().role, "leader");
     // The first change registered the server's disk.
-    let after = match defect {
+    let after = match bug {
         Some(Defect::ChangedAtOnce) => 1,
         _ => WINDOW,
     };
@@ -190,8 +190,8 @@ fn add_member(defect: Option<Defect>) -> (Server, String) {
 
 #[test]
 fn new_members_promise_before_proposals() {
-    for (defect, asked) in [(None, true), (Some(Defect::NewMembersUnasked), false)] {
-        let (mut server, output) = add_member(defect);
+    for (bug, asked) in [(None, true), (Some(Defect::NewMembersUnasked), false)] {
+        let (mut server, output) = add_member(bug);
         // The change is in the first slot after the window in which the first disk was registered.
         let since = 2 * WINDOW;
         let report = server.node.protocol().report();
@@ -223,8 +223,8 @@ fn new_members_promise_before_proposals() {
 
 #[test]
 fn change_takes_effect_after_the_window() {
-    for (defect, later) in [(None, true), (Some(Defect::ChangedAtOnce), false)] {
-        let (server, output) = add_member(defect);
+    for (bug, later) in [(None, true), (Some(Defect::ChangedAtOnce), false)] {
+        let (server, output) = add_member(bug);
         let report = server.node.protocol().report();
         // Server 1 has accepted nothing, so no slot on which it votes is decided.
         let slot = if later { 2 * WINDOW } else { 2 };

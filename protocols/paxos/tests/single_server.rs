@@ -18,16 +18,16 @@ struct SingleServer {
 
 impl SingleServer {
     fn new(framing: Framing, disk: Disk) -> Self {
-        Self::with_defect(None, framing, disk)
+        Self::with_bug(None, framing, disk)
     }
 
-    fn with_defect(defect: Option<Defect>, framing: Framing, disk: Disk) -> Self {
+    fn with_bug(bug: Option<Defect>, framing: Framing, disk: Disk) -> Self {
         let mut config = chatroom_core::Config::<Options<Broken>>::new(0, 1);
         config.protocol = Options {
             framing,
             snapshot: 200,
             initial_quorum: InitialQuorum::Majority,
-            rules: Broken(defect),
+            rules: Broken(bug),
             ..Options::default()
         };
         let mut server = Node::new(config).expect("the defaults");
@@ -188,8 +188,8 @@ fn server_halts_at_the_crash_point() {
 /// Sends many messages, and restarts from the disk after every sync. Returns how often the
 /// restarted server has fewer messages than were acknowledged, and the maximum number of records on
 /// the disk.
-fn restarts(defect: Option<Defect>) -> (usize, usize) {
-    let mut single = SingleServer::with_defect(defect, Framing::Lines, Disk::default());
+fn restarts(bug: Option<Defect>) -> (usize, usize) {
+    let mut single = SingleServer::with_bug(bug, Framing::Lines, Disk::default());
     single.sync();
     let (mut lost, mut longest) = (0, 0);
     for id in 0..200 {

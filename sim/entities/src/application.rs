@@ -46,16 +46,20 @@ pub(crate) trait Application {
         false
     }
 
-    /// Runs the function of a job. Returns its events, and the code and text for `end`.
-    fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)>;
+    /// Runs the function of a background task. Returns its events, and the code and text for `end`.
+    fn run_background_task(
+        &mut self,
+        attempt: &Attempt,
+        history: &History,
+    ) -> Checked<(Vec<String>, Reply)>;
 
-    /// Learns that the function of a job has answered at that date.
+    /// Learns that the function of a background task has answered at that date.
     fn attempted(&mut self, _attempt: &Attempt, _date: u64) -> Checked {
         Ok(())
     }
 
-    /// Returns whether the job that has just answered `again` with this reason will always do so,
-    /// since the code lacks its function or can't read its arguments.
+    /// Returns whether the background task that has just answered `again` with this reason will
+    /// always do so, since the code lacks its function or can't read its arguments.
     fn is_unservable(&mut self, _reason: &str) -> Checked<bool> {
         Ok(false)
     }
@@ -150,7 +154,10 @@ pub(crate) trait Application {
         state: &str,
         next: Option<&str>,
     ) -> Checked {
-        let first = history.entities.get(entity).and_then(|it| it.current);
+        let first = history
+            .entities
+            .get(entity)
+            .and_then(|entity| entity.current);
         let mut last = first;
         let mut is_cut = false;
         for index in history.runs_behind(entity, state, next) {
@@ -167,7 +174,9 @@ pub(crate) trait Application {
         }
         self.settle(history, entity, state)?;
         let last = last.map(|last| &history.deliveries[last]);
-        if let Some((first, rest)) = first.zip(last.and_then(|it| it.runs[it.committed?].next)) {
+        if let Some((first, rest)) =
+            first.zip(last.and_then(|delivery| delivery.runs[delivery.committed?].next))
+        {
             history.counts.hit("cut a batch short");
             if history.has_cancelled(first, &history.ahead[rest].task) {
                 history.counts.hit("cancelled a call of a batch");

@@ -17,7 +17,7 @@ pub(crate) struct Schedule {
     pub(crate) zone: String,
     /// The date at which it was set.
     pub(crate) from: u64,
-    /// Whether the application has not named it, so that an errand may have its name too.
+    /// Whether the application has not named it, so that a pending request may have its name too.
     pub(crate) is_unnamed: bool,
 }
 

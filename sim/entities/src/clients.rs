@@ -183,7 +183,7 @@ impl Clients {
         }
         for (task, _) in history.doubts() {
             let mut open = self.open.keys();
-            if !open.any(|it| matches!(it, Purpose::Look { entity, .. } if entity == task.entity()))
+            if !open.any(|purpose| matches!(purpose, Purpose::Look { entity, .. } if entity == task.entity()))
             {
                 let look = Purpose::Look {
                     entity: task.entity().clone(),
@@ -204,8 +204,9 @@ impl Clients {
         }
     }
 
-    /// Asks for the dead letters of each entity that had a failed call or a job without a callback.
-    /// Returns whether they have all been read since the last call began, unless `again` is set.
+    /// Asks for the dead letters of each entity that had a failed call or a background task without
+    /// a callback. Returns whether they have all been read since the last call began, unless
+    /// `again` is set.
     pub(crate) fn read_dead_letters(&mut self, history: &mut History, again: bool) -> bool {
         if self.reads_dead_letters() {
             return false;
@@ -219,9 +220,9 @@ impl Clients {
         }
         let failed = (0..count).filter(|index| history.error_of(*index).is_some());
         let unheard = history
-            .errands
+            .pending_requests
             .iter()
-            .filter(|begun| begun.errand.callback.is_empty());
+            .filter(|begun| begun.pending_request.callback.is_empty());
         for index in failed.chain(unheard.map(|begun| begun.set_by)) {
             let entity = history.deliveries[index].task.entity().clone();
             self.begin(Purpose::DeadLetters { entity, after: 0 }, self.any_host());

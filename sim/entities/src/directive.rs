@@ -40,14 +40,14 @@ impl ClientCall {
     }
 }
 
-/// What happens to each call of a handler, or to each job of one function and owner.
+/// What happens to each call of a handler, or to each background task of one function and owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     /// The result of its first run is lost.
     Repeat,
     /// It is so slow that other calls and timers overtake it.
     Slow,
-    /// The job's attempts crash their worker after its function has run.
+    /// The background task's attempts crash their worker after its function has run.
     Crash,
     /// They time out after its function has run.
     Timeout,

@@ -3,11 +3,11 @@
 
 use crate::MS;
 use crate::calendar::Schedule;
-use crate::message::{Call, Origin, Reply, Task, errand_tag, fields, tagged, timer_tag};
+use crate::message::{Call, Origin, Reply, Task, fields, request_tag, tagged, timer_tag};
 use std::collections::VecDeque;
 
-/// Begins the name of the type that has the jobs of a function.
-pub(crate) const JOB_TYPE: &str = "task-";
+/// Begins the name of the type that has the background tasks of a function.
+pub(crate) const BACKGROUND_TASK_TYPE: &str = "task-";
 /// A `cancel` of this name marks the schedule after it as unnamed.
 pub(crate) const UNNAMED: &str = "$unnamed";
 
@@ -44,7 +44,7 @@ pub(crate) enum Effect {
         callback: String,
         context: String,
     },
-    Errand(Errand),
+    PendingRequest(PendingRequest),
     Timer {
         name: String,
         due: Due,
@@ -60,22 +60,22 @@ pub(crate) enum Effect {
     Trace(String),
 }
 
-/// A `post` or a job: work elsewhere that can be delayed and cancelled.
+/// A `post` or a background task: work elsewhere that can be delayed and cancelled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Errand {
+pub(crate) struct PendingRequest {
     /// Empty for none.
     pub(crate) name: String,
     pub(crate) delay: u64,
-    pub(crate) kind: ErrandKind,
+    pub(crate) kind: RequestKind,
     pub(crate) call: Call,
     pub(crate) callback: String,
     pub(crate) context: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ErrandKind {
+pub(crate) enum RequestKind {
     Post { timeout: Option<u64> },
-    Job(Policy),
+    BackgroundTask(Policy),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,9 +107,9 @@ pub(crate) enum Edit {
     Clear,
 }
 
-/// Returns the call that stands for a job.
-pub(crate) fn job_call(function: &str, arguments: &str) -> Call {
-    let kind = format!("{JOB_TYPE}{function}");
+/// Returns the call that stands for a background task.
+pub(crate) fn background_task_call(function: &str, arguments: &str) -> Call {
+    let kind = format!("{BACKGROUND_TASK_TYPE}{function}");
     Call::new(&kind, function, function, arguments)
 }
 
@@ -141,26 +141,26 @@ impl Effect {
                 callback: next().into(),
                 context: next().into(),
             },
-            "post" => Self::Errand(Errand {
+            "post" => Self::PendingRequest(PendingRequest {
                 name: next().into(),
                 delay: millis(next())?,
-                kind: ErrandKind::Post {
+                kind: RequestKind::Post {
                     timeout: millis(next()),
                 },
                 call: Call::new(next(), next(), next(), next()),
                 callback: next().into(),
                 context: next().into(),
             }),
-            "start" => Self::Errand(Errand {
+            "start" => Self::PendingRequest(PendingRequest {
                 name: next().into(),
                 delay: millis(next())?,
-                kind: ErrandKind::Job(Policy {
+                kind: RequestKind::BackgroundTask(Policy {
                     attempts: next().parse().ok()?,
                     timeout: millis(next())?,
                     backoff: millis(next())?,
                     concurrency: next().parse().ok()?,
                 }),
-                call: job_call(next(), next()),
+                call: background_task_call(next(), next()),
                 callback: next().into(),
                 context: next().into(),
             }),
@@ -194,8 +194,9 @@ impl Effect {
 
     /// Returns the name whose earlier holder this cancels.
     pub(crate) fn takes_name(&self) -> Option<&str> {
-        let (Self::Timer { name, .. } | Self::Cancel(name) | Self::Errand(Errand { name, .. })) =
-            self
+        let (Self::Timer { name, .. }
+        | Self::Cancel(name)
+        | Self::PendingRequest(PendingRequest { name, .. })) = self
         else {
             return None;
         };
@@ -210,7 +211,7 @@ impl Effect {
         *self == Self::Delete || self.takes_name().map(timer_tag) == Some(*tag)
     }
 
-    fn encode(&self, errand_tag: u64) -> String {
+    fn encode(&self, request_tag: u64) -> String {
         match self {
             Self::Return(reply) if reply.code == "full" => {
                 format!("return\trefused\t{FULL_MARK}{}", reply.value)
@@ -231,7 +232,7 @@ impl Effect {
                 callback,
                 context,
             } => format!("ask\t{route}\t{message}\t{callback}\t{context}"),
-            Self::Errand(errand) => errand.encode(errand_tag),
+            Self::PendingRequest(pending_request) => pending_request.encode(request_tag),
             Self::Timer {
                 name,
                 due,
@@ -270,7 +271,7 @@ impl Effect {
     }
 }
 
-impl Errand {
+impl PendingRequest {
     fn encode(&self, tag: u64) -> String {
         let Self {
             name,
@@ -280,13 +281,13 @@ impl Errand {
         } = self;
         let delay = self.delay / MS;
         let work = match self.kind {
-            ErrandKind::Post { timeout } => format!(
+            RequestKind::Post { timeout } => format!(
                 "post\t{name}\t{delay}\t{}\t{}\t{}",
                 timeout.map_or_else(String::new, |timeout| (timeout / MS).to_string()),
                 call.target.encode(),
                 tagged(tag, &call.arguments)
             ),
-            ErrandKind::Job(policy) => format!(
+            RequestKind::BackgroundTask(policy) => format!(
                 "start\t{name}\t{delay}\t{}\t{}\t{}\t{}\t{}\t{}",
                 policy.attempts,
                 policy.timeout / MS,
@@ -361,7 +362,7 @@ impl Answer {
     /// Returns the fields of the effects, for the call with this id.
     pub(crate) fn encode_effects(&self, id: &str) -> String {
         let effects = self.effects().iter().enumerate();
-        let effects = effects.map(|(index, effect)| effect.encode(errand_tag(id, index)));
+        let effects = effects.map(|(index, effect)| effect.encode(request_tag(id, index)));
         Vec::from_iter(effects).join("\t")
     }
 

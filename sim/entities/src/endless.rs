@@ -1,7 +1,7 @@
-//! Drops the timers, schedules and delayed errands that would keep a run from coming to rest.
+//! Drops the timers, schedules and delayed pending requests that would keep a run from coming to rest.
 //!
-//! A *round* is a call that puts something off. An entity is *tired* once it has had too many since
-//! the last call from any client, or has had them for too long.
+//! A *round* is a call that puts something off. An entity is over its limit once it has had too
+//! many since the last call from any client, or has had them for too long.
 
 use crate::DAY;
 use crate::directive::MAX_SPAN;
@@ -28,7 +28,7 @@ struct Series {
     count: usize,
     /// The date of the first.
     since: u64,
-    is_tired: bool,
+    is_over_limit: bool,
 }
 
 #[derive(Default)]
@@ -45,8 +45,8 @@ pub(crate) struct Rounds {
 
 /// Returns by how long an effect puts something off.
 fn delay(effect: &Effect, today: u64) -> Option<u64> {
-    if let Effect::Errand(errand) = effect {
-        return (errand.delay > 0).then_some(errand.delay);
+    if let Effect::PendingRequest(pending_request) = effect {
+        return (pending_request.delay > 0).then_some(pending_request.delay);
     }
     let Effect::Timer { due, .. } = effect else {
         return None;
@@ -75,8 +75,8 @@ impl Rounds {
         self.total += usize::from(matches!(origin, Origin::Timer { .. }));
     }
 
-    pub(crate) fn is_tired(&self, entity: &Address) -> bool {
-        (self.by_entity.get(entity)).is_some_and(|series| series.is_tired)
+    pub(crate) fn is_over_limit(&self, entity: &Address) -> bool {
+        (self.by_entity.get(entity)).is_some_and(|series| series.is_over_limit)
     }
 
     /// Returns whether so many rounds in so long a time are too many.
@@ -114,17 +114,17 @@ impl Rounds {
         let earlier = self.by_entity.get(task.entity());
         let count = earlier.map_or(0, |series| series.count) + usize::from(is_first_run);
         let since = earlier.map_or(today, |series| series.since);
-        let is_tired = self.are_endless(count, today.saturating_sub(since));
+        let is_over_limit = self.are_endless(count, today.saturating_sub(since));
         let series = Series {
             count,
             since,
-            is_tired,
+            is_over_limit,
         };
         self.by_entity.insert(task.entity().clone(), series);
         self.total += usize::from(is_first_run);
         // Time can't be skipped between timers that follow each other closely.
         let is_endless =
-            |delay| delay > MAX_SPAN || is_tired && (self.is_ending || delay <= SHORT_WAIT);
+            |delay| delay > MAX_SPAN || is_over_limit && (self.is_ending || delay <= SHORT_WAIT);
         let mut has_dropped = false;
         effects.retain_mut(|effect| {
             if !delay(effect, today).is_some_and(is_endless) {

@@ -20,7 +20,7 @@ const HOSTS: u16 = 4;
 const SECRET: &str = "SECRET";
 const KEPT: &str = "BYSTANDER";
 /// What the handler `fill` does, with its arguments in place of `$`. Of its sends, one becomes a dead
-/// letter, and one gets stuck. Nobody runs the job.
+/// letter, and one gets stuck. Nobody runs the background task.
 const FILL: &str = "state|$|put|m|$|$|event|$|timer|t|86400000|h|$|every|s|@daily|UTC|5|h|$\
     |post|p|86400000||A|@|h|$|h|$|start|j|0|1|9|0|1|f|$|h|$\
     |send|A|@|refuse|$|||send|A|@|defer|$|h|$|send|A|@|stick|$|h|$|return|ok|$";

@@ -1,4 +1,4 @@
-//! Which handlers and jobs the simulated supervisors delay, repeat or fail on purpose.
+//! Which handlers and background tasks the simulated supervisors delay, repeat or fail on purpose.
 
 use crate::MS;
 use crate::directive::Fault;
@@ -43,7 +43,7 @@ impl Faults {
         self.draw(Fault::Slow, self.slow_rate, target);
     }
 
-    pub(crate) fn draw_for_job(&mut self, target: &Target) {
+    pub(crate) fn draw_for_background_task(&mut self, target: &Target) {
         self.draw_for_handler(target);
         self.draw(Fault::Crash, self.failure_rate, target);
         self.draw(Fault::Timeout, self.failure_rate, target);

@@ -1,7 +1,7 @@
 //! Generates plans, which list the calls and faults of one run.
 
 use crate::directive::{Directive, Span};
-use crate::effect::JOB_TYPE;
+use crate::effect::BACKGROUND_TASK_TYPE;
 use crate::grid::{FAILURES, REPEATS, SHARDS, SLOW};
 use crate::{DAY, HOUR, MS, SECOND};
 use chatroom_core::MASTERS;
@@ -142,7 +142,10 @@ pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<Directi
     for (note, rates) in [(REPEATS, [0, 200, 500]), (SLOW, [0, 100, 300])] {
         note.set(plan, rates[choice.on(note.name).below(3) as usize]);
     }
-    if kinds.iter().any(|kind| kind.starts_with(JOB_TYPE)) {
+    if kinds
+        .iter()
+        .any(|kind| kind.starts_with(BACKGROUND_TASK_TYPE))
+    {
         FAILURES.set(
             plan,
             [0, 50, 200][choice.on(FAILURES.name).below(3) as usize],

@@ -1,6 +1,6 @@
 //! The simulated grid, and the settings that a plan's notes give it.
 
-use crate::effect::JOB_TYPE;
+use crate::effect::BACKGROUND_TASK_TYPE;
 use crate::feed::FEED;
 use chatroom_agents::flaws::{Defect, Flawed, Options};
 use chatroom_agents::{AgentSpec, AgentType, Agents, Composition};
@@ -24,7 +24,7 @@ pub(crate) const SHARDS: Note = Note::new("shards", 1..=64, 1);
 pub(crate) const REPEATS: Note = Note::new("repeats", 0..=1_000, 0);
 /// How many of 1,000 handlers are slow.
 pub(crate) const SLOW: Note = Note::new("slow", 0..=1_000, 0);
-/// How many of 1,000 jobs crash in each attempt, and how many time out.
+/// How many of 1,000 background tasks crash in each attempt, and how many time out.
 pub(crate) const FAILURES: Note = Note::new("failures", 0..=1_000, 0);
 /// The bytes that a shard may store.
 pub(crate) const QUOTA: Note = Note::new("quota", 1..=u32::MAX, 2 << 30);
@@ -81,7 +81,7 @@ impl Note {
 /// Creates the servers of one run.
 pub(crate) struct Grid {
     pub(crate) composition: Composition,
-    /// The names of the application's entity types, with those for its jobs.
+    /// The names of the application's entity types, with those for its background tasks.
     pub(crate) kinds: Vec<String>,
     /// The agent of the feed, if the grid has it at any time.
     pub(crate) feed: Option<AgentSpec>,
@@ -122,7 +122,7 @@ impl Grid {
             if !kinds.contains(&agent.name) {
                 continue;
             }
-            if agent.name.starts_with(JOB_TYPE) {
+            if agent.name.starts_with(BACKGROUND_TASK_TYPE) {
                 agent.shards = Some(1);
                 continue;
             }

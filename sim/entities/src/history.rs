@@ -10,13 +10,13 @@
 
 mod ahead;
 mod effects;
-mod errands;
+mod pending_requests;
 mod retention;
 mod timers;
 mod versions;
 
 pub(crate) use ahead::Ahead;
-pub(crate) use errands::{Attempt, Begun, LEASE};
+pub(crate) use pending_requests::{Attempt, Begun, LEASE};
 pub(crate) use timers::Timer;
 #[cfg(unix)]
 pub(crate) use versions::maps_after;
@@ -57,14 +57,15 @@ pub(crate) struct History {
     pub(crate) entities: BTreeMap<Address, Entity>,
     /// The sends and callbacks that settled calls have caused, less those that were delivered.
     pub(crate) in_flight: i64,
-    pub(crate) errands: Vec<Begun>,
+    pub(crate) pending_requests: Vec<Begun>,
     /// The indices of those that may be open, so that a tick of a long run need not look at all.
-    recent_errands: BTreeSet<usize>,
-    /// The delivery of each post that has arrived, by its tag. It may not be among `errands` yet.
+    recent_requests: BTreeSet<usize>,
+    /// The delivery of each post that has arrived, by its tag. It may not be among
+    /// `pending_requests` yet.
     pub(crate) arrivals: BTreeMap<u64, usize>,
     pub(crate) attempts: Vec<Attempt>,
-    /// The indices of each job's attempts, by its id.
-    attempts_by_job: BTreeMap<String, Vec<usize>>,
+    /// The indices of each background task's attempts, by its id.
+    attempts_by_background_task: BTreeMap<String, Vec<usize>>,
     pub(crate) readings: Vec<Reading>,
     pub(crate) searches: Vec<Search>,
     pub(crate) calendar: Calendar,
@@ -153,8 +154,8 @@ pub(crate) struct Entity {
     /// When the last `show` began that has found it idle while an early run was in doubt.
     pub(crate) looked_at: u64,
     pub(crate) timers: BTreeMap<String, Timer>,
-    /// The index of the errand that has each name.
-    errands: BTreeMap<String, usize>,
+    /// The index of the pending request that has each name.
+    pending_requests: BTreeMap<String, usize>,
     /// The deliveries to which the entity owes a reply.
     pub(crate) deferred: BTreeSet<usize>,
     /// The timers and callbacks that have deferred their reply, each with that reply once it is
@@ -189,7 +190,7 @@ pub(crate) enum Entry {
     Ahead(usize),
     /// The function of the attempt with this index was started.
     Attempt(usize),
-    /// An attempt has learnt that its job is cancelled.
+    /// An attempt has learnt that its background task is cancelled.
     Cancelled(String),
     Query(Box<Task>, Option<Answer>),
     Fault(String),
@@ -281,7 +282,8 @@ impl History {
         self.feed == Feed::Removed && address.kind == FEED
     }
 
-    /// Returns an entity whose subscriber lacks its last event, or an event of one of its jobs.
+    /// Returns an entity whose subscriber lacks its last event, or an event of one of its
+    /// background tasks.
     pub(crate) fn lagging_subscriber(&self) -> Option<&Address> {
         let has = |address, event| {
             self.entities[address]
@@ -294,15 +296,18 @@ impl History {
             let mut newest = entity.received.range(entity.events.len()..);
             (entity.events.last()).is_some_and(|last| !newest.any(|(_, event)| event == last))
         });
-        // An owner drops the events of a job that it has cancelled.
-        let mut jobs = self.errands.iter().filter(|job| job.cancelled.is_none());
-        let lacks_progress = |job: &&Begun| {
-            let mut events =
-                (self.attempts_of(job)).flat_map(|attempt| &attempt.events[..attempt.emitted]);
-            !events.all(|event| has(self.owner(job), event))
+        // An owner drops the events of a background task that it has cancelled.
+        let mut background_tasks = self
+            .pending_requests
+            .iter()
+            .filter(|background_task| background_task.cancelled.is_none());
+        let lacks_progress = |background_task: &&Begun| {
+            let mut events = (self.attempts_of(background_task))
+                .flat_map(|attempt| &attempt.events[..attempt.emitted]);
+            !events.all(|event| has(self.owner(background_task), event))
         };
         (lagging.map(|(address, _)| address))
-            .or_else(|| Some(self.owner(jobs.find(lacks_progress)?)))
+            .or_else(|| Some(self.owner(background_tasks.find(lacks_progress)?)))
     }
 
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Request> {
@@ -315,14 +320,15 @@ impl History {
         entities.any(|entity| !entity.deferred.is_empty())
             && (self.in_flight > 0
                 || self.unanswered().next().is_some()
-                || self.open_errands().next().is_some())
+                || self.open_requests().next().is_some())
     }
 
     /// Returns whether nothing seems on its way: whoever waits for a reply, waits for a deferred one.
     pub(crate) fn is_quiet(&self) -> bool {
         let deferred = self.entities.values().flat_map(|entity| &entity.deferred);
         // The callback of a post is not among those in flight.
-        let deferred = deferred.filter(|call| self.deliveries[**call].task.errand.is_none());
+        let deferred =
+            deferred.filter(|call| self.deliveries[**call].task.pending_request.is_none());
         let awaited = self.unanswered().count() + usize::try_from(self.in_flight).unwrap_or(0);
         awaited <= deferred.count()
     }
@@ -358,8 +364,8 @@ impl History {
         };
         let first = &self.deliveries[index].task;
         let may_be_overtaken = self.has_quota && task.origin != Origin::Client;
-        // A call that overtakes a callback may cancel its errand, which changes the result.
-        if may_be_overtaken && task.errand.is_some() && first.origin != task.origin {
+        // A call that overtakes a callback may cancel its pending request, which changes the result.
+        if may_be_overtaken && task.pending_request.is_some() && first.origin != task.origin {
             let mut known = self.deliveries.iter().map(|delivery| &delivery.task);
             return Ok(known.position(|known| known.id == task.id && known.origin == task.origin));
         }
@@ -382,12 +388,16 @@ impl History {
             self.entity(task.entity()).current = Some(index);
         }
         let mut timer = None;
-        match (&task.origin, task.errand) {
-            (Origin::Client | Origin::Query | Origin::Job(_), _) => {}
+        match (&task.origin, task.pending_request) {
+            (Origin::Client | Origin::Query | Origin::BackgroundTask(_), _) => {}
             (Origin::Entity, _) if self.may_lose(task.entity()) => {}
             (Origin::Entity, Some(tag)) => drop(self.arrivals.insert(tag, index)),
             (Origin::Callback(_), Some(tag)) => {
-                let Some(begun) = self.errands.iter_mut().find(|begun| begun.tag == tag) else {
+                let Some(begun) = self
+                    .pending_requests
+                    .iter_mut()
+                    .find(|begun| begun.tag == tag)
+                else {
                     let text = format!("{} ran, but no committed run has that callback", task.call);
                     return violated("atomic", text);
                 };

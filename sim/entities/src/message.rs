@@ -2,7 +2,7 @@
 //! This parser shares no code with the servers', so that it can't share their mistakes.
 
 use crate::MS;
-use crate::effect::{JOB_TYPE, millis};
+use crate::effect::{BACKGROUND_TASK_TYPE, millis};
 use chatroom_sim::random::Choice;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -92,7 +92,8 @@ impl Call {
     }
 }
 
-/// Formatted as in `Account("ann").deposit(amount=5)`, or for a job as in `charge(amount=5)`.
+/// Formatted as in `Account("ann").deposit(amount=5)`, or for a background task as in
+/// `charge(amount=5)`.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let arguments = match serde_json::from_str::<BTreeMap<String, &RawValue>>(&self.arguments) {
@@ -102,7 +103,7 @@ impl fmt::Display for Call {
             }
             Err(_) => self.arguments.clone(),
         };
-        if !self.target.entity.kind.starts_with(JOB_TYPE) {
+        if !self.target.entity.kind.starts_with(BACKGROUND_TASK_TYPE) {
             write!(f, "{}.", self.target.entity)?;
         }
         write!(f, "{}({})", self.target.handler, excerpt(&arguments))
@@ -138,8 +139,8 @@ impl fmt::Display for Reply {
     }
 }
 
-/// Wraps the arguments of a timer, a post or an errand's callback as `{"TAG":ARGUMENTS}`, since a
-/// task does not say which effect has caused it. Workers never see the wrapper.
+/// Wraps the arguments of a timer, a post or a pending request's callback as `{"TAG":ARGUMENTS}`,
+/// since a task does not say which effect has caused it. Workers never see the wrapper.
 pub(crate) fn tagged(tag: u64, arguments: &str) -> String {
     format!("{{\"{tag}\":{arguments}}}")
 }
@@ -149,7 +150,7 @@ pub(crate) fn timer_tag(name: &str) -> u64 {
 }
 
 /// Returns the tag for the effect at `position` in an answer to the call `id`.
-pub(crate) fn errand_tag(id: &str, position: usize) -> u64 {
+pub(crate) fn request_tag(id: &str, position: usize) -> u64 {
     Choice::seed(0).on(id).at(position as u64).bits()
 }
 
@@ -169,18 +170,18 @@ pub(crate) enum Origin {
     },
     Callback(Reply),
     Query,
-    Job(Offer),
+    BackgroundTask(Offer),
 }
 
-/// What the task for an attempt of a job has beside the fields of a call.
+/// What the task for an attempt of a background task has beside the fields of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) epoch: String,
     pub(crate) ticket: String,
-    /// Counts the job's attempts, from 1.
+    /// Counts the background task's attempts, from 1.
     pub(crate) number: u64,
     pub(crate) timeout: u64,
-    /// The key of the entity that has started the job.
+    /// The key of the entity that has started the background task.
     pub(crate) owner: String,
 }
 
@@ -228,7 +229,7 @@ impl Lineage {
 /// Where a call is when its handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// First in its mailbox, unless it is a query or a job.
+    /// First in its mailbox, unless it is a query or a background task.
     First,
     /// Behind other calls of its batch.
     Further,
@@ -248,8 +249,8 @@ pub(crate) struct Task {
     /// The log time at which the call joined its mailbox.
     pub(crate) time: u64,
     pub(crate) origin: Origin,
-    /// The [`errand_tag`] of the post that it is, or of the errand whose callback it is.
-    pub(crate) errand: Option<u64>,
+    /// The [`request_tag`] of the post that it is, or of the pending request whose callback it is.
+    pub(crate) pending_request: Option<u64>,
     pub(crate) call: Call,
     pub(crate) state: String,
     pub(crate) lineage: Lineage,
@@ -324,10 +325,10 @@ impl Task {
                 "timer" => Origin::Timer { tag: tag.take()? },
                 "callback" => Origin::Callback(Reply::new(code, value)),
                 "query" => Origin::Query,
-                "task" => Origin::Job(Offer::parse(offer)?),
+                "task" => Origin::BackgroundTask(Offer::parse(offer)?),
                 _ => return None,
             },
-            errand: tag,
+            pending_request: tag,
             call: Call::new(kind, key, handler, arguments),
             state: state.into(),
             lineage: Lineage::new(caller, trace),

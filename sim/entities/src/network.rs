@@ -20,8 +20,9 @@ pub(crate) const SUPERVISOR: u8 = 2;
 const OPERATOR: u8 = 3;
 /// The number of the connection on which the operator takes and restores backups.
 pub(crate) const BACKUPS: u8 = 4;
-/// The number of the connection on which all supervisors hold and end the attempts of jobs.
-pub(crate) const JOBS: u8 = 5;
+/// The number of the connection on which all supervisors hold and end the attempts of background
+/// tasks.
+pub(crate) const BACKGROUND_TASKS: u8 = 5;
 
 /// The engine's observer. The simulation empties its queues after every simulated millisecond.
 #[derive(Default)]

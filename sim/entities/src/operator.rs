@@ -1,5 +1,6 @@
 //! The simulated operator, who reconfigures the servers, and takes and restores backups. Except for
-//! resharding, it does one job at a time, and tries one server after the other until that is done.
+//! resharding, it does one operation at a time, and tries one server after the other until that is
+//! done.
 
 use crate::feed::FEED;
 use crate::grid::{Grid, QUOTA};
@@ -17,7 +18,7 @@ const TIMEOUT: u64 = 2 * SECOND;
 const BACKOFF: u64 = 300 * MS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Job {
+enum Operation {
     /// Gives the grid the wanted agents and attributes.
     Configure,
     Backup,
@@ -29,7 +30,7 @@ pub(crate) struct Operator<'a> {
     grid: &'a Grid,
     hosts: u16,
     wanted: Composition,
-    job: Option<Job>,
+    operation: Option<Operation>,
     /// The server of the last attempt.
     host: Host,
     retry_at: u64,
@@ -45,7 +46,7 @@ impl<'a> Operator<'a> {
             grid,
             hosts,
             wanted: grid.composition.clone(),
-            job: None,
+            operation: None,
             host: Host(0),
             retry_at: 0,
             backup: Vec::new(),
@@ -54,7 +55,7 @@ impl<'a> Operator<'a> {
     }
 
     pub(crate) const fn is_busy(&self) -> bool {
-        self.job.is_some()
+        self.operation.is_some()
     }
 
     /// Asks one server once.
@@ -71,7 +72,7 @@ impl<'a> Operator<'a> {
         if is_present {
             self.wanted.agents.extend(self.grid.feed.clone());
         }
-        self.begin(Job::Configure);
+        self.begin(Operation::Configure);
     }
 
     /// Returns whether there is anything to do.
@@ -81,19 +82,19 @@ impl<'a> Operator<'a> {
         }
         let begins = !self.is_busy() && !self.has_begun_change(network);
         if begins {
-            self.begin(Job::Configure);
+            self.begin(Operation::Configure);
         }
         begins
     }
 
     pub(crate) fn back_up(&mut self) {
-        self.begin(Job::Backup);
+        self.begin(Operation::Backup);
     }
 
     pub(crate) fn relocate(&mut self, network: &mut Network) {
         network.reserve();
         self.relocates = true;
-        self.begin(Job::Backup);
+        self.begin(Operation::Backup);
     }
 
     /// Starts all servers on empty disks, with the shards that the first grid began with.
@@ -107,23 +108,23 @@ impl<'a> Operator<'a> {
             .extend(losses.chain(hosts.map(Change::Start)));
         network.table = None;
         self.wanted = self.grid.composition.clone();
-        self.begin(Job::Restore(0));
+        self.begin(Operation::Restore(0));
     }
 
     fn end_restore(&mut self, network: &mut Network) {
-        self.job = None;
+        self.operation = None;
         self.relocates = false;
         network.is_reserved = false;
     }
 
     pub(crate) fn restore_feed(&mut self) {
         if self.restore_request(0).is_some() {
-            self.begin(Job::Restore(0));
+            self.begin(Operation::Restore(0));
         }
     }
 
-    const fn begin(&mut self, job: Job) {
-        (self.job, self.retry_at) = (Some(job), 0);
+    const fn begin(&mut self, operation: Operation) {
+        (self.operation, self.retry_at) = (Some(operation), 0);
     }
 
     fn apply(&self, network: &mut Network, host: Host) {
@@ -143,16 +144,16 @@ impl<'a> Operator<'a> {
         })
     }
 
-    /// Continues the current job.
+    /// Continues the current operation.
     pub(crate) fn work(&mut self, network: &mut Network, now: u64) {
         for reply in std::mem::take(&mut network.backup_replies) {
             self.receive(network, &reply, now);
         }
-        let (Some(job), Some(table)) = (self.job, network.table.clone()) else {
+        let (Some(operation), Some(table)) = (self.operation, network.table.clone()) else {
             return;
         };
-        if job == Job::Configure && self.has_begun_change(network) {
-            self.job.take_if(|_| table.is_settled());
+        if operation == Operation::Configure && self.has_begun_change(network) {
+            self.operation.take_if(|_| table.is_settled());
             return;
         }
         if now < self.retry_at {
@@ -164,8 +165,8 @@ impl<'a> Operator<'a> {
             return;
         }
         self.retry_at = now + TIMEOUT;
-        match job {
-            Job::Configure => {
+        match operation {
+            Operation::Configure => {
                 // The servers may have refused to reshard, and would refuse the whole change.
                 for current in table.composition().agents {
                     let mut agents = self.wanted.agents.iter_mut();
@@ -175,11 +176,11 @@ impl<'a> Operator<'a> {
                 }
                 self.apply(network, self.host);
             }
-            Job::Backup => {
+            Operation::Backup => {
                 self.backup.clear();
                 network.send(self.client(), "@grid backup");
             }
-            Job::Restore(_) => self.continue_restore(network, 0),
+            Operation::Restore(_) => self.continue_restore(network, 0),
         }
     }
 
@@ -192,15 +193,17 @@ impl<'a> Operator<'a> {
 
     fn receive(&mut self, network: &mut Network, reply: &[u8], now: u64) {
         self.retry_at = now + TIMEOUT;
-        match (self.job, reply, reply.strip_prefix(b"part ")) {
-            (Some(Job::Backup), _, Some(part)) => {
+        match (self.operation, reply, reply.strip_prefix(b"part ")) {
+            (Some(Operation::Backup), _, Some(part)) => {
                 self.backup.push(part.into());
                 network.send(self.client(), "@grid backup more");
             }
-            (Some(Job::Backup), b"done", _) if self.relocates => self.replace_grid(network),
-            (Some(Job::Backup), b"done", _) => self.job = None,
-            (Some(Job::Restore(index)), b"ok", _) => self.continue_restore(network, index + 1),
-            (Some(Job::Restore(_)), b"done", _) => {
+            (Some(Operation::Backup), b"done", _) if self.relocates => self.replace_grid(network),
+            (Some(Operation::Backup), b"done", _) => self.operation = None,
+            (Some(Operation::Restore(index)), b"ok", _) => {
+                self.continue_restore(network, index + 1)
+            }
+            (Some(Operation::Restore(_)), b"done", _) => {
                 let what = if self.relocates {
                     "restored a grid"
                 } else {
@@ -210,7 +213,7 @@ impl<'a> Operator<'a> {
                 self.end_restore(network);
             }
             // The feed has got new data first, or an earlier attempt has completed the restore.
-            (Some(Job::Restore(_)), ..) if reply.starts_with(b"error rejected") => {
+            (Some(Operation::Restore(_)), ..) if reply.starts_with(b"error rejected") => {
                 self.end_restore(network)
             }
             _ => self.retry_at = now + BACKOFF,
@@ -218,7 +221,7 @@ impl<'a> Operator<'a> {
     }
 
     fn continue_restore(&mut self, network: &mut Network, index: usize) {
-        self.job = Some(Job::Restore(index));
+        self.operation = Some(Operation::Restore(index));
         let request = self.restore_request(index);
         network.send(self.client(), request.expect("the restore has begun"));
     }

@@ -6,16 +6,16 @@
 
 mod aim;
 mod lines;
-mod stage;
+mod loader;
 mod summary;
 
 pub(crate) use aim::Aim;
 pub(crate) use lines::{Saved, subject};
-pub(crate) use stage::{STAGEHAND, Stage};
+pub(crate) use loader::{BackupLoader, SETUP_CLIENT};
 
 use crate::calendar::START;
 use crate::directive::Directive;
-use crate::effect::JOB_TYPE;
+use crate::effect::BACKGROUND_TASK_TYPE;
 use crate::message::{Address, Call, excerpt, fields};
 use crate::{MS, SECOND};
 use chatroom_sim::names::Host;
@@ -134,7 +134,7 @@ impl Past {
     /// Returns whether the calls of `entity` are withheld, and then notes it. `is_new` tells whether
     /// the backup lacks it.
     fn misses(&mut self, entity: &Address, is_new: impl Fn(&Address) -> bool) -> bool {
-        if self.entities.contains_key(entity) || entity.kind.starts_with(JOB_TYPE) {
+        if self.entities.contains_key(entity) || entity.kind.starts_with(BACKGROUND_TASK_TYPE) {
             return false;
         }
         let is_missing = !self.named_new.contains(entity) && !is_new(entity);

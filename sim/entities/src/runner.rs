@@ -1,5 +1,5 @@
-//! The part of the simulated supervisors that runs jobs. It takes a lease on each attempt that is
-//! offered, runs its function, passes its events on, and reports how it has ended.
+//! The part of the simulated supervisors that runs background tasks. It takes a lease on each
+//! attempt that is offered, runs its function, passes its events on, and reports how it has ended.
 
 use crate::application::Application;
 use crate::clients::{BACKOFF, TIMEOUT};
@@ -7,7 +7,7 @@ use crate::directive::Fault;
 use crate::faults::{Faults, SLOW_RUN};
 use crate::history::{Attempt, Entry, History, LEASE};
 use crate::message::{Offer, Reply, Target, Task, fields};
-use crate::network::{JOBS, Network};
+use crate::network::{BACKGROUND_TASKS, Network};
 use crate::supervisors::MAX_RETRIES;
 use crate::waits::SHORT_WAIT;
 use crate::{Checked, HOUR, MS, violated};
@@ -17,10 +17,11 @@ use chatroom_sim::random::Choice;
 
 /// How often a lease is renewed, which also reveals a cancellation.
 const RENEWAL: u64 = 250 * MS;
-/// How many attempts of a job a fault may end, so that one with very many still comes to rest.
+/// How many attempts of a background task a fault may end, so that one with very many still comes
+/// to rest.
 const MAX_FAULTY_ATTEMPTS: u64 = 8;
-/// The same for all of an application's jobs with one function and owner, which may start a new job
-/// whenever one has failed.
+/// The same for all of an application's background tasks with one function and owner, which may
+/// start a new background task whenever one has failed.
 const MAX_FAULTY_OFFERS: usize = 20;
 
 #[derive(Clone, Copy)]
@@ -67,7 +68,7 @@ pub(crate) struct Runner {
     pub(crate) skip: u64,
 }
 
-/// Returns what a directive names to affect the jobs of one function and owner.
+/// Returns what a directive names to affect the background tasks of one function and owner.
 fn target(attempt: &Attempt) -> Target {
     let mut target = attempt.task.call.target.clone();
     target.entity.key.clone_from(&attempt.offer.owner);
@@ -126,7 +127,7 @@ impl Runner {
             earlier.filter(|other| other.began_at.is_some() && self::target(other) == target);
         let is_spared = number > MAX_FAULTY_ATTEMPTS
             || !is_traceable && earlier.take(MAX_FAULTY_OFFERS).count() == MAX_FAULTY_OFFERS;
-        faults.draw_for_job(&target);
+        faults.draw_for_background_task(&target);
         let fault = [Fault::Repeat, Fault::Timeout, Fault::Crash]
             .into_iter()
             .filter(|fault| *fault != Fault::Repeat || number == 1)
@@ -304,7 +305,7 @@ impl Live {
         history.rollout.begin_run(&task.call, runs);
         history.record(Entry::Attempt(self.index));
         let attempt = &history.attempts[self.index];
-        let (events, answer) = application.run_job(attempt, history)?;
+        let (events, answer) = application.run_background_task(attempt, history)?;
         let earlier = history.attempts_with(&attempt.task.id);
         let retries = earlier.filter(|other| other.has_code("again")).count();
         let attempt = &mut history.attempts[self.index];
@@ -341,7 +342,10 @@ impl Live {
 
     /// Sends the next request, or repeats one at the next server. Returns whether it used `tag`.
     fn send_due(&mut self, tag: u64, hosts: u16, network: &mut Network, history: &History) -> bool {
-        let client = |host| Client { host, number: JOBS };
+        let client = |host| Client {
+            host,
+            number: BACKGROUND_TASKS,
+        };
         if let Some(open) = &self.open
             && open.connection != network.connection(client(self.server))
         {

@@ -1,7 +1,7 @@
 //! The check of the servers that host entities, for `chatroom sim --protocol entities`.
 //!
 //! # Properties
-//! All but `healthy` are judged only by the messages of clients and workers.
+//! All but `healthy` are checked only by the messages of clients and workers.
 //!
 //! - `exactly-once`, `in-order`: Each call, send and callback takes effect once. Sends from one
 //!   entity to another keep their order, and the time of an entity's calls does not go back.
@@ -9,22 +9,22 @@
 //!   returned. All attempts of a call have the same id, time and state, and no two calls commit
 //!   with one id. A run in a batch, or an early one, commits only on the state that it has seen,
 //!   and not after its call was cancelled or purged.
-//! - `atomic`, `true-reply`: Sends, timers, jobs, events and replies come from the same run as the
-//!   state.
+//! - `atomic`, `true-reply`: Sends, timers, background tasks, events and replies come from the same
+//!   run as the state.
 //! - `timers`: A timer runs once, never early, and not after it was cancelled or replaced. No
 //!   delayed send, timeout or pause between attempts ends early. The checker allows for the plan's
 //!   clock jumps and drift.
 //! - `dates`: A dated timer runs only once a supervisor has told that date. A schedule runs for its
 //!   own dates, in order, and once for those that it has missed.
-//! - `one-result`: The callback of a post or a job runs once. It gets `cancelled` exactly if that
-//!   came first, and a job's only when no attempt runs, but before the result of the next holder of
-//!   its name.
-//! - `attempts`, `concurrency`: A job has at most its attempts, one at a time, and none after its
-//!   end. No more jobs run than their function allows. An attempt whose supervisor is lost counts
-//!   as running until its lease ends.
-//! - `fairness`: After its pause, a job passes none that waits for its first attempt.
-//! - `lineage`: A call or job has the caller and the trace of its cause. Each run of a schedule has
-//!   a new trace.
+//! - `one-result`: The callback of a post or a background task runs once. It gets `cancelled`
+//!   exactly if that came first, and a background task's only when no attempt runs, but before the
+//!   result of the next holder of its name.
+//! - `attempts`, `concurrency`: A background task has at most its attempts, one at a time, and none
+//!   after its end. No more background tasks run than their function allows. An attempt whose
+//!   supervisor is lost counts as running until its lease ends.
+//! - `fairness`: After its pause, a background task passes none that waits for its first attempt.
+//! - `lineage`: A call or background task has the caller and the trace of its cause. Each run of a
+//!   schedule has a new trace.
 //! - `snapshot`: What a handler or query reads of maps and events belongs to the state in its task.
 //! - `linearizable`: A query, or an early run that only replies, sees a state that its entity had
 //!   between the request and the reply.
@@ -32,9 +32,9 @@
 //!   throughout is found once, and in order.
 //! - `no-gap`: A subscriber that changes servers gets every event in order, or `expired`. That
 //!   includes one that began before the first event, and one whose type was removed or restored. A
-//!   job's events arrive once, in order, and before its result.
-//! - `dead-letters`: Each send, timer, callback and job that fails with nobody listening is listed
-//!   once, and nothing else is.
+//!   background task's events arrive once, in order, and before its result.
+//! - `dead-letters`: Each send, timer, callback and background task that fails with nobody
+//!   listening is listed once, and nothing else is.
 //! - `quota`: A shard's states and events stay below three times its quota, plus one result. Reads,
 //!   queries and deletions never get `full`.
 //! - `progress`: Once all faults have ended, or only a partial partition is left, nothing stays
@@ -111,7 +111,7 @@ const DEFECTS: [(&str, Defect); 2] = [
 ];
 
 /// Servers with entities, as a system under test. They run a built-in application whose handlers
-/// have other effects in each run, and are judged only by what their clients and workers see.
+/// have other effects in each run, and are checked only by what their clients and workers see.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntityServers {
     bug: Option<&'static str>,
@@ -167,7 +167,7 @@ impl EntityServers {
     }
 }
 
-/// Checks that the cuts which never end leave a majority, since progress is judged while they last.
+/// Checks that the cuts which never end leave a majority, since progress is checked while they last.
 fn check_majority(plan: &Plan) -> Result<(), PlanError> {
     let mut events = Vec::from_iter(&plan.events);
     events.retain(|event| event.at >= plan.phases.heal);

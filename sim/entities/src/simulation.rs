@@ -1,5 +1,5 @@
 //! One run: executes a plan's calls and faults, and continues until the entities are *at rest*,
-//! which is when no call, reply, timer or job is pending.
+//! which is when no call, reply, timer or background task is pending.
 
 mod past;
 mod progress;
@@ -15,7 +15,7 @@ use crate::history::{Entry, Feed, History};
 use crate::message::Target;
 use crate::network::{CLIENTS, Network};
 use crate::operator::Operator;
-use crate::past::{Past, Stage};
+use crate::past::{BackupLoader, Past};
 use crate::rollout::{Code, Rollout};
 use crate::script::Script;
 use crate::starvation::StarvationCheck;
@@ -47,7 +47,7 @@ pub(crate) struct Outcome {
     pub(crate) hash: u64,
     pub(crate) recorder: Option<Recorder>,
     pub(crate) history: History,
-    /// The faults of handlers and jobs that were in force.
+    /// The faults of handlers and background tasks that were in force.
     pub(crate) handler_faults: BTreeSet<(Fault, Target)>,
 }
 
@@ -75,13 +75,13 @@ pub(crate) fn simulate(
     let mut script = Script::new(plan);
     let mut supervisors = Supervisors::new(plan, grid)?;
     if history.past.is_from_backup() {
-        supervisors.stage = Some(Stage::new(&mut history));
-        script.begin_at(supervisors.opens_at(0));
+        supervisors.loader = Some(BackupLoader::new(&mut history));
+        script.begin_at(supervisors.setup_ends_at(0));
     }
     let staged = supervisors
-        .stage
+        .loader
         .as_ref()
-        .map_or(Ok(()), |stage| stage.check(grid));
+        .map_or(Ok(()), |loader| loader.check(grid));
     let known = script.before_pauses(plan);
     let mut simulation = Simulation {
         plan,
@@ -154,7 +154,8 @@ struct Simulation<'a> {
     skipped_at: u64,
     /// Whether the directive `relocate` waits for the end of the faults.
     must_relocate: bool,
-    /// The directives about the feed that are due, but wait for the operator's current job.
+    /// The directives about the feed that are due, but wait for the operator's current background
+    /// task.
     feed_script: VecDeque<(Host, Directive)>,
     operator: Operator<'a>,
     application: &'a mut dyn Application,
@@ -229,9 +230,9 @@ impl Simulation<'_> {
     }
 
     fn is_idle(&self) -> bool {
-        // A skip would end the leases of running jobs.
-        let runs_job = self.supervisors.runner.current(&self.history).is_some();
-        self.history.running_call().is_none() && !runs_job
+        // A skip would end the leases of running background tasks.
+        let runs_background_task = self.supervisors.runner.current(&self.history).is_some();
+        self.history.running_call().is_none() && !runs_background_task
     }
 
     /// Returns whether the run is over, because nothing is pending or the rest is beyond the horizon.
@@ -419,7 +420,7 @@ impl Simulation<'_> {
 
     fn tick(&mut self, network: &mut Network) -> Checked {
         let now = self.history.now;
-        self.stage_past(network)?;
+        self.load_past(network)?;
         let is_client_waiting = self.history.unanswered().next().is_some();
         self.history.rounds.is_client_waiting = is_client_waiting;
         let heal_at = self.script.heal_at();

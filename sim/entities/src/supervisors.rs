@@ -6,14 +6,14 @@ mod ahead;
 use crate::application::Application;
 use crate::calendar::Schedule;
 use crate::directive::Fault;
-use crate::effect::{Answer, Due, Effect, Errand, millis};
+use crate::effect::{Answer, Due, Effect, PendingRequest, millis};
 use crate::endless::{DROPPED_TIMER, end_schedule};
 use crate::faults::{Faults, SLOW_RUN};
 use crate::grid::Grid;
 use crate::history::{Entry, History, Reading, Run};
 use crate::message::{Origin, Place, Task, fields};
-use crate::network::{JOBS, Network, SUPERVISOR};
-use crate::past::{STAGEHAND, Stage};
+use crate::network::{BACKGROUND_TASKS, Network, SUPERVISOR};
+use crate::past::{BackupLoader, SETUP_CLIENT};
 use crate::read::Read;
 use crate::runner::Runner;
 use crate::{Checked, MS, SECOND, violated};
@@ -22,7 +22,7 @@ use chatroom_sim::plan::{Plan, PlanError};
 use chatroom_sim::random::Choice;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A call or job that has asked for this many retries is stuck.
+/// A call or background task that has asked for this many retries is stuck.
 pub(crate) const MAX_RETRIES: usize = 50;
 
 /// A task that waits for its run. A connection has at most a window of them.
@@ -54,7 +54,7 @@ pub(crate) struct Supervisors<'a> {
     pub(crate) faults: Faults,
     pub(crate) runner: Runner,
     /// Only a run from a backup has one.
-    pub(crate) stage: Option<Stage>,
+    pub(crate) loader: Option<BackupLoader>,
     supervisors: Vec<Supervisor>,
     queue: Vec<Queued>,
     /// When each slow delivery runs.
@@ -70,7 +70,7 @@ impl<'a> Supervisors<'a> {
             choice: Choice::seed(plan.seed).on("supervisors"),
             faults: Faults::new(plan)?,
             runner: Runner::new(plan),
-            stage: None,
+            loader: None,
             supervisors: vec![Supervisor::default(); plan.hosts.into()],
             queue: Vec::new(),
             slow: BTreeMap::new(),
@@ -136,21 +136,21 @@ impl<'a> Supervisors<'a> {
         history: &mut History,
         application: &mut dyn Application,
     ) -> Checked {
-        if client.number == JOBS {
+        if client.number == BACKGROUND_TASKS {
             return (self.runner).receive(message, history, application, &mut self.faults);
         }
-        if client == STAGEHAND {
+        if client == SETUP_CLIENT {
             return Ok(());
         }
         if let Some(mut task) = Task::parse(message) {
-            if let Some(stage) = &mut self.stage {
-                if let Some(answer) = stage.intercept(&task, history, application)? {
+            if let Some(loader) = &mut self.loader {
+                if let Some(answer) = loader.intercept(&task, history, application)? {
                     if network.connection(client).is_some() {
                         network.send(client, answer);
                     }
                     return Ok(());
                 }
-                stage.adapt(&mut task, &history.past);
+                loader.adapt(&mut task, &history.past);
             }
             return self.take(task, client, network, history, application);
         }
@@ -189,7 +189,7 @@ impl<'a> Supervisors<'a> {
         history: &mut History,
         application: &mut dyn Application,
     ) -> Checked {
-        if let Origin::Job(offer) = task.origin.clone() {
+        if let Origin::BackgroundTask(offer) = task.origin.clone() {
             (self.runner).offer(
                 client.host,
                 task,
@@ -223,7 +223,7 @@ impl<'a> Supervisors<'a> {
             let choice = self.choice.on("duration").on(&task.id);
             delay += u64::from(choice.on("long").chance(500)) * choice.below(100 * MS);
         }
-        let usual = self.opens_at(history.now).max(history.now)
+        let usual = self.setup_ends_at(history.now).max(history.now)
             + delay
             + self.choice.on(&task.call.encode()).below(10 * MS);
         let slow = delivery.and_then(|delivery| self.slow.get(&delivery));
@@ -241,8 +241,10 @@ impl<'a> Supervisors<'a> {
     }
 
     /// Returns when the past is in place, so that handlers may run.
-    pub(crate) fn opens_at(&self, now: u64) -> u64 {
-        self.stage.as_ref().map_or(0, |stage| stage.opens_at(now))
+    pub(crate) fn setup_ends_at(&self, now: u64) -> u64 {
+        self.loader
+            .as_ref()
+            .map_or(0, |loader| loader.setup_ends_at(now))
     }
 
     /// Records the first task of a call, and decides whether it is slow.
@@ -250,7 +252,7 @@ impl<'a> Supervisors<'a> {
         let delivery = history.deliver(task)?;
         history.rounds.observe(&task.origin);
         self.faults.draw_for_handler(&task.call.target);
-        let is_open = history.now >= self.opens_at(history.now);
+        let is_open = history.now >= self.setup_ends_at(history.now);
         if is_open && self.faults.is_slow(&task.call.target, history.now) {
             self.slow.insert(delivery, history.now + SLOW_RUN);
             history.record(Entry::Fault(format!("{} is slow", task.call)));
@@ -401,8 +403,8 @@ impl<'a> Supervisors<'a> {
         history: &mut History,
         application: &mut dyn Application,
     ) -> Checked {
-        if let Some(stage) = &self.stage {
-            stage.translate(task.entity(), effects, &mut history.past, application);
+        if let Some(loader) = &self.loader {
+            loader.translate(task.entity(), effects, &mut history.past, application);
         }
         let today = history.date();
         if history.rounds.limit(task, attempt == 0, effects, today) {
@@ -451,7 +453,8 @@ impl<'a> Supervisors<'a> {
         {
             return violated("schedules", format!("{}: {error}", task.call));
         }
-        if let Effect::Send { call, .. } | Effect::Errand(Errand { call, .. }) = effect
+        if let Effect::Send { call, .. } | Effect::PendingRequest(PendingRequest { call, .. }) =
+            effect
             && !self.grid.kinds.contains(&call.target.entity.kind)
             && !self.grid.has_route(kind, &call.target.entity.kind)
         {

@@ -5,9 +5,9 @@ mod columns;
 mod coverage;
 mod deploy;
 mod limits;
+mod more_rounds;
 mod overflow;
 mod past;
-mod patience;
 mod process;
 mod samples;
 mod shapes;
@@ -95,7 +95,7 @@ pub struct Counterexample {
 #[derive(Clone, Debug)]
 pub struct Finding {
     found: Counterexample,
-    /// The faults of handlers and jobs that were in force.
+    /// The faults of handlers and background tasks that were in force.
     handler_faults: BTreeSet<(Fault, Target)>,
 }
 
@@ -132,7 +132,7 @@ impl Counterexample {
             property: property.into(),
             reason: reason.into(),
             story,
-            is_unfinished: patience::fails_unfinished(outcome),
+            is_unfinished: more_rounds::fails_unfinished(outcome),
         })
     }
 }
@@ -276,7 +276,7 @@ impl ApplicationTest {
         let found = shrink::shrink(self, finding)?;
         if let Some(rounds) = self.enough_rounds(&found)? {
             // The shrunk run has only ended too early, which says nothing about the whole one.
-            return match self.examine(patience::extended(&first, rounds))? {
+            return match self.examine(more_rounds::extended(&first, rounds))? {
                 Some(finding) => self.shrink(finding),
                 None => Ok(None),
             };
@@ -302,13 +302,13 @@ impl ApplicationTest {
     /// Runs a plan, and returns its violation unless that is the old version's own.
     fn examine(&mut self, first: Plan) -> io::Result<Option<Finding>> {
         self.worker.broken_tasks.clear();
-        let (mut plan, mut outcome) = self.run_patiently(first.clone())?;
+        let (mut plan, mut outcome) = self.run_with_more_rounds(first.clone())?;
         self.count(&outcome);
         // A sample's violation at rest may be set aside below, and must not hide a broken task.
         while (outcome.verdict.violation.is_none() || outcome.history.past.has_rested)
-            && self.judge_tasks(&plan, &outcome.history)?
+            && self.check_tasks(&plan, &outcome.history)?
         {
-            (plan, outcome) = self.run_patiently(first.clone())?;
+            (plan, outcome) = self.run_with_more_rounds(first.clone())?;
         }
         self.summary.growth.note(plan.seed, &outcome.history);
         let Some(found) = Counterexample::of(&plan, &outcome) else {
@@ -353,7 +353,7 @@ impl ApplicationTest {
             return Ok(None);
         };
         match self.enough_rounds(&found)? {
-            Some(rounds) => self.replay(&patience::extended(&found.plan, rounds)),
+            Some(rounds) => self.replay(&more_rounds::extended(&found.plan, rounds)),
             None => Ok(Some(found)),
         }
     }

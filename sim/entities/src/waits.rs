@@ -1,11 +1,11 @@
 //! What the entities wait for that only time can bring. The simulation skips that time.
 
-use crate::effect::{Due, ErrandKind};
+use crate::effect::{Due, RequestKind};
 use crate::history::{Begun, History, LEASE, Timer};
 use crate::{DAY, SECOND};
 
 /// For how long a schedule goes on while a reply is deferred.
-const PATIENCE: u64 = 92 * DAY;
+const MAX_SCHEDULE_WAIT: u64 = 92 * DAY;
 /// Waits up to this long are simulated. For longer ones all clocks are advanced.
 pub(crate) const SHORT_WAIT: u64 = SECOND;
 
@@ -19,6 +19,13 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
+    /// A wait that has already ended.
+    const OVER: Self = Self {
+        due: 0,
+        slack: 0,
+        is_delay: false,
+    };
+
     /// Log time stands still without a leader, so a delay can be late by up to its whole length.
     const fn delay(from: u64, delay: u64) -> Self {
         Self {
@@ -46,7 +53,7 @@ pub(crate) fn awaited_timers(history: &History) -> impl Iterator<Item = &Timer> 
         .flat_map(|entity| entity.timers.values());
     let is_recent = move || {
         let mut requests = history.requests.iter().map(|request| request.began_at);
-        history.clock() < requests.next_back().unwrap_or(0) + PATIENCE
+        history.clock() < requests.next_back().unwrap_or(0) + MAX_SCHEDULE_WAIT
     };
     timers.filter(move |timer| {
         history.rounds.awaits(&timer.fired) || history.awaits_deferred_reply() && is_recent()
@@ -55,8 +62,9 @@ pub(crate) fn awaited_timers(history: &History) -> impl Iterator<Item = &Timer> 
 
 pub(crate) fn all(history: &History) -> impl Iterator<Item = Wait> {
     let timers = awaited_timers(history).filter_map(|timer| of_timer(history, timer));
-    let errands = history.open_errands();
-    timers.chain(errands.filter_map(|errand| of_errand(history, errand)))
+    let pending_requests = history.open_requests();
+    timers
+        .chain(pending_requests.filter_map(|pending_request| of_request(history, pending_request)))
 }
 
 /// Returns the waits that a pause of the plan takes one by one. Those of an endless series are left
@@ -66,12 +74,15 @@ pub(crate) fn in_order(history: &History) -> impl Iterator<Item = Wait> {
     let entities = history.entities.iter();
     let timers = entities.flat_map(move |(address, entity)| {
         let timers = entity.timers.values();
-        timers.filter(move |timer| !rounds.is_tired(address) && timer.fired.len() < rounds.limit)
+        timers
+            .filter(move |timer| !rounds.is_over_limit(address) && timer.fired.len() < rounds.limit)
     });
-    let errands = history.open_errands();
-    let errands = errands.filter(move |errand| !rounds.is_tired(history.owner(errand)));
+    let pending_requests = history.open_requests();
+    let pending_requests = pending_requests
+        .filter(move |pending_request| !rounds.is_over_limit(history.owner(pending_request)));
     let timers = timers.filter_map(|timer| of_timer(history, timer));
-    timers.chain(errands.filter_map(|errand| of_errand(history, errand)))
+    timers
+        .chain(pending_requests.filter_map(|pending_request| of_request(history, pending_request)))
 }
 
 /// Returns whether [`in_order`] leaves any out.
@@ -79,7 +90,7 @@ pub(crate) fn has_endless(history: &History) -> bool {
     let rounds = &history.rounds;
     history.entities.iter().any(|(address, entity)| {
         let mut timers = entity.timers.values();
-        rounds.is_tired(address) || timers.any(|timer| timer.fired.len() >= rounds.limit)
+        rounds.is_over_limit(address) || timers.any(|timer| timer.fired.len() >= rounds.limit)
     })
 }
 
@@ -95,17 +106,17 @@ fn of_timer(history: &History, timer: &Timer) -> Option<Wait> {
     })
 }
 
-fn of_errand(history: &History, begun: &Begun) -> Option<Wait> {
-    let delay = begun.errand.delay;
-    match begun.errand.kind {
-        ErrandKind::Post { .. } if begun.cancelled.is_some() => Some(Wait::until(0, 0)),
-        ErrandKind::Post { timeout } => match history.arrivals.get(&begun.tag) {
+fn of_request(history: &History, begun: &Begun) -> Option<Wait> {
+    let delay = begun.pending_request.delay;
+    match begun.pending_request.kind {
+        RequestKind::Post { .. } if begun.cancelled.is_some() => Some(Wait::OVER),
+        RequestKind::Post { timeout } => match history.arrivals.get(&begun.tag) {
             None => Some(Wait::delay(begun.due - delay, delay)),
-            Some(call) if history.deliveries[*call].reply.is_some() => Some(Wait::until(0, 0)),
+            Some(call) if history.deliveries[*call].reply.is_some() => Some(Wait::OVER),
             Some(_) => Some(Wait::delay(begun.due - delay, delay + timeout?)),
         },
-        // A job may also wait until another's lease has lapsed.
-        ErrandKind::Job(policy) => Some(match history.last_attempt(begun) {
+        // A background task may also wait until another's lease has lapsed.
+        RequestKind::BackgroundTask(policy) => Some(match history.last_attempt(begun) {
             None if begun.cancelled.is_some() => Wait::until(0, LEASE),
             None => Wait::until(begun.due, delay.max(LEASE)),
             Some(attempt) => {

@@ -70,8 +70,8 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self::World, Self::Judge), PlanError> {
-        let (world, judge) = self.0.prepare(plan)?;
-        Ok((Processes(world), MachineObserver::new(judge)))
+        let (world, checker) = self.0.prepare(plan)?;
+        Ok((Processes(world), MachineObserver::new(checker)))
     }
 
     fn options(&self) -> String {
@@ -82,8 +82,8 @@ impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
         S::advice(plan)
     }
 
-    fn sometimes(judge: Self::Judge) -> Sometimes {
-        S::sometimes(judge.into_inner())
+    fn sometimes(checker: Self::Judge) -> Sometimes {
+        S::sometimes(checker.into_inner())
     }
 
     fn log(record: &Record) -> Option<String> {

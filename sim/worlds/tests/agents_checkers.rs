@@ -293,8 +293,8 @@ fn an_overflow_and_a_false_refusal_are_caught() {
         (ServerBug::Overflow, "bounded"),
         (ServerBug::FalseRefusal, "true-errors"),
     ] {
-        let (world, judge) = AgentServers::default().prepare(&plan).unwrap();
-        let violation = run(&world, &plan, Injected(bug, judge)).violation;
+        let (world, checker) = AgentServers::default().prepare(&plan).unwrap();
+        let violation = run(&world, &plan, Injected(bug, checker)).violation;
         assert_eq!(
             violation.map(|violation| violation.property),
             Some(property)

@@ -26,7 +26,7 @@ fn a_chain_survives_crashes_and_is_whole_again_after_any_fault() {
 
 #[test]
 #[ignore = "slow: searches for injected bugs"]
-fn each_defect_is_found() {
+fn each_bug_is_found() {
     let expected = [
         (Defect::StableWhenSent, PROPAGATION),
         (Defect::SentForgotten, PROPAGATION),
@@ -36,14 +36,13 @@ fn each_defect_is_found() {
         (Defect::AcknowledgedAtOnce, ACKNOWLEDGED),
         (Defect::FoundedAtOnce, ONE_CHAIN),
     ];
-    assert_eq!(expected.map(|(defect, _)| defect), Defect::ALL);
-    for (defect, property) in expected {
-        let runs =
-            (0..2_000).map(|seed| run_seed(&ChainServers(Some(defect)), seed, Profile::Crash));
+    assert_eq!(expected.map(|(bug, _)| bug), Defect::ALL);
+    for (bug, property) in expected {
+        let runs = (0..2_000).map(|seed| run_seed(&ChainServers(Some(bug)), seed, Profile::Crash));
         let mut violations = runs.filter_map(|judged| judged.verdict.violation);
         assert!(
             violations.any(|violation| violation.property == property),
-            "{defect}"
+            "{bug}"
         );
     }
 }

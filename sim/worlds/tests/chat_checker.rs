@@ -82,7 +82,7 @@ impl Connections {
 
 /// An observer between a run and the checker.
 struct AlteringObserver<'a> {
-    judge: Judge,
+    checker: Judge,
     alteration: &'a Alteration,
     connections: Connections,
     recorder: Recorder,
@@ -97,7 +97,7 @@ impl Observer<ChatServer> for AlteringObserver<'_> {
         self.recorder.observe(context, event)?;
         self.connections.record(event);
         (self.alteration)(&self.connections, event, &mut |altered| {
-            self.judge.observe(context, altered)
+            self.checker.observe(context, altered)
         })
     }
 }
@@ -118,7 +118,7 @@ fn find_violation_by(
 ) -> Option<ReportedViolation> {
     let setup = |plan| Setup::of(plan).expect("a plan for a grid");
     let observer = AlteringObserver {
-        judge: Judge::new(judges, setup(judges)),
+        checker: Judge::new(judges, setup(judges)),
         alteration,
         connections: Connections::default(),
         recorder: Recorder::default(),

@@ -69,15 +69,15 @@ fn violation<S: Subject>(subject: &S, plan: &Plan) -> Option<Violation> {
 }
 
 /// Returns the violations with an injected bug and without it.
-fn judge_both(defect: Defect, plan: &Plan) -> [Option<Violation>; 2] {
-    if defect.is_of_paxos_commit() {
+fn check_both(bug: Defect, plan: &Plan) -> [Option<Violation>; 2] {
+    if bug.is_of_paxos_commit() {
         [
-            violation(&broken_paxos_servers(defect), plan),
+            violation(&broken_paxos_servers(bug), plan),
             violation(&paxos_servers(None), plan),
         ]
     } else {
         [
-            violation(&broken_servers(defect), plan),
+            violation(&broken_servers(bug), plan),
             violation(&servers(), plan),
         ]
     }
@@ -88,9 +88,9 @@ fn with_events(plan: &Plan, events: &str) -> Plan {
 }
 
 #[test]
-fn faults_that_no_server_acts_on_hide_no_defect() {
-    for &defect in Defect::ALL {
-        let plan = fs::read(folder().join(format!("{defect}.plan"))).unwrap();
+fn faults_that_no_server_acts_on_hide_no_bug() {
+    for &bug in Defect::ALL {
+        let plan = fs::read(folder().join(format!("{bug}.plan"))).unwrap();
         let plan = Plan::parse(&plan).unwrap();
         let last = plan.phases.end.as_micros() - 1;
         let idle = format!(
@@ -98,7 +98,7 @@ fn faults_that_no_server_acts_on_hide_no_defect() {
              at {last} flip-bit 0 9\nat {last} cut-file 0 9\nat {last} lose-file 0 9\n"
         );
         let property = |plan: &Plan| {
-            judge_both(defect, plan)[0]
+            check_both(bug, plan)[0]
                 .as_ref()
                 .map(|found| found.property)
         };
@@ -106,7 +106,7 @@ fn faults_that_no_server_acts_on_hide_no_defect() {
             assert_eq!(
                 property(&with_events(&plan, &idle)),
                 property(&plan),
-                "{defect}"
+                "{bug}"
             );
         }
     }

@@ -31,10 +31,10 @@ fn holds(model: &impl Model, bounds: &Bounds) {
 }
 
 /// Checks that the search finds a violation of `property`, and that its path leads there.
-fn violates(model: &impl Model, bounds: &Bounds, property: &str, defect: &str) {
+fn violates(model: &impl Model, bounds: &Bounds, property: &str, bug: &str) {
     let (_, found) = explored(model, bounds);
-    let found = found.unwrap_or_else(|| panic!("{defect} caused no violation"));
-    assert_eq!(found.violation.property, property, "{defect}");
+    let found = found.unwrap_or_else(|| panic!("{bug} caused no violation"));
+    assert_eq!(found.violation.property, property, "{bug}");
     let walked = walk(model, bounds, &found.steps);
     assert_eq!(
         walked.violation.map(|violation| violation.property),
@@ -56,13 +56,13 @@ fn commit_of_three_holds_in_every_order_of_a_crash() {
 
 #[test]
 #[ignore = "slow: exhaustive search"]
-fn commit_defects_are_caught() {
-    for (defect, property, crashes) in [
+fn commit_bugs_are_caught() {
+    for (bug, property, crashes) in [
         (commit::Defect::PreCommitSkipped, commit::AGREEMENT, 2),
         (commit::Defect::DeathIsYes, commit::VALIDITY, 1),
     ] {
-        let model = commit::Explored::new(Some(defect));
-        violates(&model, &bounds(3, 1, crashes, 0), property, defect.name());
+        let model = commit::Explored::new(Some(bug));
+        violates(&model, &bounds(3, 1, crashes, 0), property, bug.name());
     }
 }
 
@@ -76,13 +76,13 @@ fn log_holds_in_every_order_of_messages_and_crashes() {
 
 #[test]
 #[ignore = "slow: exhaustive search"]
-fn log_defects_are_caught() {
-    for (defect, property) in [
+fn log_bugs_are_caught() {
+    for (bug, property) in [
         (paxos::Defect::NothingAdopted, paxos::AGREEMENT),
         (paxos::Defect::NeverLearns, paxos::ALIKE),
         (paxos::Defect::NeverRetries, paxos::PROGRESS),
     ] {
-        let model = paxos::Explored::new(Some(defect));
-        violates(&model, &bounds(3, 1, 1, 0), property, defect.name());
+        let model = paxos::Explored::new(Some(bug));
+        violates(&model, &bounds(3, 1, 1, 0), property, bug.name());
     }
 }

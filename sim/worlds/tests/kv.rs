@@ -170,8 +170,8 @@ impl<const FLAW: u8> Service for Flawed<FLAW> {
         Judge::new(plan)
     }
 
-    fn sometimes(judge: &mut Judge) -> Sometimes {
-        judge.sometimes()
+    fn sometimes(checker: &mut Judge) -> Sometimes {
+        checker.sometimes()
     }
 }
 
@@ -271,9 +271,9 @@ impl SequentialSpec for Key {
     }
 }
 
-/// Draws a history of three clients, each with one operation at a time, and has both checkers judge
+/// Draws a history of three clients, each with one operation at a time, and has both checkers check
 /// it.
-fn judge_by_both(choice: Choice) -> [bool; 2] {
+fn check_by_both(choice: Choice) -> [bool; 2] {
     let (mut key, mut tester) = (Key::default(), LinearizabilityTester::new(Key::default()));
     let mut calls: Vec<Call> = Vec::new();
     // The operation of each client, and its answer once it took effect.
@@ -319,7 +319,7 @@ fn judge_by_both(choice: Choice) -> [bool; 2] {
 fn linearizability_checker_agrees_with_stateright() {
     let mut counts = [0; 2];
     for seed in 0..4_000 {
-        let [ours, theirs] = judge_by_both(Choice::seed(seed));
+        let [ours, theirs] = check_by_both(Choice::seed(seed));
         assert_eq!(ours, theirs, "seed {seed}");
         counts[usize::from(ours)] += 1;
     }

@@ -131,7 +131,7 @@ fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
     let second = Duration::from_millis(1_000);
     let mut plan = Plan::new(1, 2, Instant::from_micros(9_000_000));
     plan.phases.heal = Instant::ZERO + second;
-    let (heal, mut judge, mut step) = (plan.phases.heal, Judge::new(chat, &plan), 0);
+    let (heal, mut checker, mut step) = (plan.phases.heal, Judge::new(chat, &plan), 0);
     let mut next = |at| {
         step += 1;
         Context::<Server>::without_machines(at, step)
@@ -142,7 +142,7 @@ fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
     });
     let mut tell = || -> Result<(), Violation> {
         for who in who {
-            judge.observe(&next(Instant::ZERO), &Event::Started { who })?;
+            checker.observe(&next(Instant::ZERO), &Event::Started { who })?;
         }
         for told in told {
             match told {
@@ -151,7 +151,7 @@ fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
                         host: Host(*host),
                         number: 2,
                     };
-                    judge.client_sent(
+                    checker.client_sent(
                         &next(heal + second.times(*after)),
                         client,
                         line.as_bytes(),
@@ -163,23 +163,23 @@ fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
                         number: 2,
                     };
                     let context = next(heal + second.times(*after));
-                    judge.client_received(&context, client, line.as_bytes())?;
+                    checker.client_received(&context, client, line.as_bytes())?;
                 }
                 Told::Decided(slot, value) => {
                     let (slot, value) = (*slot, Value::parse(value).expect("a value"));
                     let event = NodeEvent::Protocol(PaxosEvent::Decided { slot, value });
                     let (who, local, event) = (who[0], heal, &event);
-                    judge.observe(&next(heal), &Event::Emitted { who, local, event })?;
+                    checker.observe(&next(heal), &Event::Emitted { who, local, event })?;
                 }
             }
         }
-        judge.observe(&next(plan.phases.end), &Event::Over)
+        checker.observe(&next(plan.phases.end), &Event::Over)
     };
     tell().err().map(|violation| violation.property)
 }
 
 #[test]
-fn judge_compares_the_log_with_what_clients_sent_and_saw() {
+fn checker_compares_the_log_with_what_clients_sent_and_saw() {
     use Told::{Decided, Received, Sent};
     let said = || [Sent(0, "msg 7 a", 2), Decided(0, "3 0 1 1 0 7 a")];
     let more = |told: Vec<Told>| said().into_iter().chain(told).collect::<Vec<_>>();
@@ -212,17 +212,17 @@ fn judge_compares_the_log_with_what_clients_sent_and_saw() {
 }
 
 #[test]
-fn defects_are_caught_by_what_clients_of_the_ordered_chat_see() {
-    for (defect, property) in [(Defect::ReadLocally, OWN), (Defect::AppliedTwice, ORDER)] {
-        let servers = Servers::<OrderedChat>::new(Some(defect));
+fn bugs_are_caught_by_what_clients_of_the_ordered_chat_see() {
+    for (bug, property) in [(Defect::ReadLocally, OWN), (Defect::AppliedTwice, ORDER)] {
+        let servers = Servers::<OrderedChat>::new(Some(bug));
         let violation = |seed| run_seed(&servers, seed, Profile::Chaos).verdict.violation;
         let found = (0..20).find_map(violation).map(|found| found.property);
-        assert_eq!(found, Some(property), "{defect}");
+        assert_eq!(found, Some(property), "{bug}");
     }
 }
 
 #[test]
-fn judge_compares_the_ordered_chat_with_what_clients_sent_and_saw() {
+fn checker_compares_the_ordered_chat_with_what_clients_sent_and_saw() {
     use Told::{Decided, Received, Sent};
     let said = || {
         [

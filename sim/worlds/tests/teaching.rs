@@ -21,44 +21,44 @@ use std::path::Path;
 const SEEDS: u64 = 300;
 
 #[test]
-fn each_defect_is_caught_by_its_property() {
-    for defect in Defect::ALL {
+fn each_bug_is_caught_by_its_property() {
+    for bug in Defect::ALL {
         let mut before = BTreeSet::new();
         let caught = (0..SEEDS).find(|seed| {
-            let make = |config| Broken::new(config, defect);
-            let verdict = run_seed(make, *seed, defect.profile()).verdict;
+            let make = |config| Broken::new(config, bug);
+            let verdict = run_seed(make, *seed, bug.profile()).verdict;
             let property = verdict.violation.map(|violation| violation.property);
             before.extend(property);
-            property == Some(defect.property())
+            property == Some(bug.property())
         });
-        assert!(caught.is_some(), "{defect}: {before:?}");
+        assert!(caught.is_some(), "{bug}: {before:?}");
     }
 }
 
 #[test]
 #[ignore = "slow: searches for injected bugs"]
-fn plain_sweep_catches_each_defect() {
+fn plain_sweep_catches_each_bug() {
     let sweep = Sweep {
         seeds: 0..SEEDS,
         jobs: 2,
         time: None,
     };
-    for defect in Defect::ALL {
-        let make = |config| Broken::new(config, defect);
+    for bug in Defect::ALL {
+        let make = |config| Broken::new(config, bug);
         let swept = sweep.run(
             |seed| run_seed(make, seed, Profile::Swarm).verdict,
             &mut |_| {},
         );
-        assert!(swept.first.is_some(), "{defect}");
+        assert!(swept.first.is_some(), "{bug}");
     }
 }
 
 #[test]
-fn defect_names_round_trip_and_properties_differ() {
+fn bug_names_round_trip_and_properties_differ() {
     let mut properties = BTreeSet::new();
-    for defect in Defect::ALL {
-        assert_eq!(defect.to_string().parse(), Ok(defect));
-        assert!(properties.insert(defect.property()), "{defect}");
+    for bug in Defect::ALL {
+        assert_eq!(bug.to_string().parse(), Ok(bug));
+        assert!(properties.insert(bug.property()), "{bug}");
     }
     assert_eq!(
         "twise".parse::<Defect>(),

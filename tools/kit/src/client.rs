@@ -97,7 +97,7 @@ impl<S: Read + Write> Master<S> {
     /// Sends a line, and returns the reply.
     ///
     /// # Errors
-    /// Those of [`Self::write`] and [`Self::line`], or if the reply is not UTF-8.
+    /// The errors of [`Self::write`] and [`Self::line`], or if the reply is not UTF-8.
     pub fn try_ask(&mut self, line: &str) -> io::Result<String> {
         self.write(format!("{line}\n").as_bytes())?;
         String::from_utf8(self.line()?).map_err(io::Error::other)

@@ -93,7 +93,7 @@ pub fn wait_for<T: Debug>(mut get: impl FnMut() -> T, is_expected: impl Fn(&T) -
 #[track_caller]
 pub fn until_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) -> Duration {
     let begin = Instant::now();
-    retry(limit, || holds().then_some(()).ok_or(what)).expect("not in time");
+    retry(limit, || if holds() { Ok(()) } else { Err(what) }).expect("not in time");
     begin.elapsed()
 }
 

@@ -398,7 +398,7 @@ impl<'a> Soak<'a> {
             let ask = |id| alive(self.client_address(id)).unwrap_or_else(|error| error.to_string());
             let replies: Vec<_> = (0..self.n()).map(ask).collect();
             let is_whole = replies.iter().all(|reply| *reply == wanted);
-            is_whole.then_some(()).ok_or(replies)
+            if is_whole { Ok(()) } else { Err(replies) }
         });
         if let Err(replies) = connected {
             self.violation(format!(

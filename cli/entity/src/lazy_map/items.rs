@@ -28,7 +28,7 @@ pub(super) struct Stored {
 }
 
 pub(super) struct Page {
-    /// Of the whole range.
+    /// The number of items in the whole range.
     pub(super) count: u64,
     pub(super) items: Vec<(String, String)>,
 }

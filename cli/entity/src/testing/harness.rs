@@ -118,9 +118,9 @@ impl<E: Entity> Harness<E> {
     /// While tasks are held, their attempts begin but do not get to run their code, so that a test
     /// can cancel them or let them time out. They go on at the first `advance` after their release.
     pub fn hold_tasks(&mut self, hold: bool) {
-        self.server.holds_jobs = hold;
+        self.server.holds_background_tasks = hold;
         if !hold {
-            self.server.agenda.release_jobs(self.server.now);
+            self.server.agenda.release_background_tasks(self.server.now);
         }
     }
 
@@ -170,8 +170,14 @@ impl<E: Entity> Harness<E> {
     /// Returns the ids of the tasks that have not ended.
     #[must_use]
     pub fn tasks(&self) -> Vec<&str> {
-        let jobs = self.server.agenda.entries().filter_map(Entry::job);
-        jobs.map(|job| job.id.as_str()).collect()
+        let background_tasks = self
+            .server
+            .agenda
+            .entries()
+            .filter_map(Entry::background_task);
+        background_tasks
+            .map(|background_task| background_task.id.as_str())
+            .collect()
     }
 
     /// Returns what the mocks with a memory of this type have remembered.

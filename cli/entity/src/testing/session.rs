@@ -35,7 +35,7 @@ pub struct Session {
 struct Steps {
     /// By their numbers.
     all: Vec<Awaited>,
-    /// Those of which the simulator has not heard yet.
+    /// The steps of which the simulator has not heard yet.
     new: Vec<Numbered>,
 }
 

@@ -164,8 +164,14 @@ impl Simulation {
         let entity_type = Batch::parse(assignment.task).map_or("", |batch| batch.first.entity_type);
         let run = || batch::answer(assignment, registry, link, Some(&mut self.mocks));
         let (answer, failures) = self.renames.watch(entity_type, run)?;
-        let io = self.mocks.undeclared_io.take().map(|it| (NO_IO, it));
-        let exceptions = failures.into_iter().map(|it| (NO_EXCEPTION, it.summary));
+        let io = self
+            .mocks
+            .undeclared_io
+            .take()
+            .map(|reason| (NO_IO, reason));
+        let exceptions = failures
+            .into_iter()
+            .map(|failure| (NO_EXCEPTION, failure.summary));
         if let Some((name, reason)) = io.into_iter().chain(exceptions).next() {
             self.failure.get_or_insert(violated(name, &plain(&reason)));
         }
@@ -299,15 +305,21 @@ impl Simulation {
             }
         }
         let handlers = self.handlers.get_or_init(|| {
-            let of_types = self.types.values().flat_map(|it| (it.handlers)());
+            let of_types = self
+                .types
+                .values()
+                .flat_map(|declared| (declared.handlers)());
             let tasks = registry.functions.keys().map(|name| format!("task {name}"));
             of_types.chain(tasks).collect()
         });
         let of_entities = self
             .invariants
             .iter()
-            .map(|(_, it)| (&it.name, it.evaluations));
-        let of_world = self.at_rest.iter().map(|it| (&it.name, it.evaluations));
+            .map(|(_, invariant)| (&invariant.name, invariant.evaluations));
+        let of_world = self
+            .at_rest
+            .iter()
+            .map(|invariant| (&invariant.name, invariant.evaluations));
         let report = json!({
             "invariants": Vec::from_iter(of_entities.chain(of_world)),
             "warnings": warnings,

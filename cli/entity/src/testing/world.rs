@@ -153,7 +153,7 @@ impl<'a> World<'a> {
         &self.start
     }
 
-    /// Returns why the invariant that has just run can't be judged by this world, if so, and makes
+    /// Returns why the invariant that has just run can't be checked by this world, if so, and makes
     /// way for the next one.
     pub(super) fn take_excuse(&self) -> Option<String> {
         let read = self.readings.take();

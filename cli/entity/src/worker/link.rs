@@ -1,7 +1,7 @@
 //! What a running task exchanges with the worker's supervisor before its answer.
 
 use super::{Input, Output};
-use crate::job::Supervisor;
+use crate::background_task::Supervisor;
 use crate::reader::Source;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::{Code, FromWorker, Outcome, TaskId};

@@ -164,7 +164,9 @@ fn a_batch_ends_after_its_time_or_the_first_call_of_a_type_with_io() {
     assert_eq!(run("Noisy", "add"), first);
     assert_eq!(run("Pure", "compute"), first);
     // A busy machine may stop any one batch.
-    let both = (0..100).map(|_| run("Pure", "add")).find(|it| it != first);
+    let both = (0..100)
+        .map(|_| run("Pure", "add"))
+        .find(|answer| answer != first);
     assert_eq!(
         both.unwrap(),
         format!(r#"{first}|then|b|return|ok|null|state|{{"count":2}}"#)

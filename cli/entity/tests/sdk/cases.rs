@@ -46,7 +46,10 @@ fn cases_for(names: &[&str]) -> impl Iterator<Item = Vec<Line>> {
         let (name, lines, is_ours) = cases.last_mut().unwrap();
         if word == "only" {
             let (runners, _reason) = rest.split_once(": ").expect(name);
-            assert!(runners.split(' ').all(|it| RUNNERS.contains(&it)), "{name}");
+            assert!(
+                runners.split(' ').all(|runner| RUNNERS.contains(&runner)),
+                "{name}"
+            );
             *is_ours = runners.split(' ').any(|runner| names.contains(&runner));
         } else {
             lines.push((word, rest));
@@ -69,7 +72,8 @@ fn check(found: &[String], expected: &[String]) {
         Some(part) => field.contains(part),
         None => field == pattern,
     };
-    let brief = |fields: &[String]| Vec::from_iter(fields.iter().map(|it| format!("{it:.200}")));
+    let brief =
+        |fields: &[String]| Vec::from_iter(fields.iter().map(|field| format!("{field:.200}")));
     assert!(
         found.len() == expected.len() && found.iter().zip(expected).all(fits),
         "expected {:?}, got {:?}",
@@ -171,7 +175,8 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
                     &found,
                     &fields(&(Vec::from_iter(expected).join("|") + &further.replace(", ", "|"))),
                 );
-                rest.split(", ").for_each(|it| stored.apply(&fields(it)));
+                rest.split(", ")
+                    .for_each(|effect| stored.apply(&fields(effect)));
             }
             _ => {
                 number += 1;
@@ -246,7 +251,7 @@ fn task_of(word: &str, rest: &str) -> Vec<String> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
-    /// Of calls and callbacks, and the errors of timers.
+    /// The results of calls and callbacks, and the errors of timers.
     Results,
     Answered,
     Events,
@@ -335,7 +340,9 @@ impl HarnessRun {
             }
             ("timer" | "result" | "attempt", _) => self.task = word,
             ("=>", ["again", reason]) => self.expected.add(Subject::Results, ["retry", reason]),
-            ("=>", _) => rest.split(", ").for_each(|it| self.expect(&fields(it))),
+            ("=>", _) => rest
+                .split(", ")
+                .for_each(|effect| self.expect(&fields(effect))),
             ("answered", _) => self.expected.add(Subject::Answered, fields(rest)),
             _ => panic!("a harness can't play the line `{word} {rest}`"),
         }
@@ -444,7 +451,9 @@ fn play_on_server(worker: &mut Worker, lines: &[Line]) {
             ("sent", [key, steps]) => {
                 messages.push(format!("Other|{key}|run|{}", json!({ "steps": steps })))
             }
-            ("answered", _) => *results.iter_mut().find(|it| it.is_empty()).unwrap() = fields(rest),
+            ("answered", _) => {
+                *results.iter_mut().find(|result| result.is_empty()).unwrap() = fields(rest)
+            }
             ("=>", _) => {
                 for effect in rest.split(", ").map(fields) {
                     stored.apply(&effect);
@@ -494,7 +503,11 @@ fn play_on_server(worker: &mut Worker, lines: &[Line]) {
             .map(|result| result.split('\t').map(str::to_owned));
         check(&found.into_iter().flatten().collect::<Vec<_>>(), expected);
     }
-    let mut found: Vec<_> = server.messages.iter().map(|it| it.text.clone()).collect();
+    let mut found: Vec<_> = server
+        .messages
+        .iter()
+        .map(|message| message.text.clone())
+        .collect();
     // Only the messages to one receiver have an order.
     for messages in [&mut found, &mut messages] {
         messages.sort_by_key(|text| text.starts_with("Other|"));
@@ -566,7 +579,7 @@ fn each_effect_has_a_case_for_all_runners() {
     // A harness has no traces.
     for kind in EffectKind::ALL
         .iter()
-        .filter(|it| **it != EffectKind::Trace)
+        .filter(|kind| **kind != EffectKind::Trace)
     {
         assert!(
             verbs.contains(&kind.name()),

@@ -40,7 +40,8 @@ impl Entity for Shelf {
     fn handle(&mut self, _: &mut Context<Self>, call: Call) -> Result<Reply> {
         match call {
             Call::Fill { count } => {
-                (0..count).try_for_each(|it| self.top.insert(&format!("{it:04}"), it))?;
+                (0..count)
+                    .try_for_each(|number| self.top.insert(&format!("{number:04}"), number))?;
                 self.lower.bottom.insert("half", 0.5)?;
             }
             Call::Show => return reply(self),

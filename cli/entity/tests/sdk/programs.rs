@@ -127,10 +127,10 @@ fn play_line(
                     .messages
                     .iter()
                     .enumerate()
-                    .filter(|(_, it)| it.receiver.is_some())
+                    .filter(|(_, message)| message.receiver.is_some())
             };
             let text = open().cycle().nth(*message)?.1.text.clone();
-            let (oldest, _) = open().find(|(_, it)| it.text == text)?;
+            let (oldest, _) = open().find(|(_, message)| message.text == text)?;
             let (code, result) = if *refuses {
                 ("refused", "no")
             } else {
@@ -189,7 +189,7 @@ fn without_wording(fact: &str) -> String {
     let mut fact = parts.next().unwrap().to_owned();
     for part in parts {
         fact += "call-";
-        fact += part.trim_start_matches(|it: char| it.is_ascii_digit());
+        fact += part.trim_start_matches(|c: char| c.is_ascii_digit());
     }
     for code in ["failed: ", "timeout: ", "invalid: ", "rejected: ", "full: "] {
         let mut parts = fact.split(code);
@@ -306,7 +306,7 @@ fn the_quick_programs_reveal_injected_bugs() {
     programs.sort_by_cached_key(|program| {
         program
             .iter()
-            .flat_map(|it| &it.facts)
+            .flat_map(|step| &step.facts)
             .map(String::len)
             .sum::<usize>()
     });

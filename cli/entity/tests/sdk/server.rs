@@ -372,9 +372,9 @@ impl Server {
     /// Returns the events that a task emits, and its answer.
     fn ask_worker(&mut self, worker: &mut Worker, task: Task<'_>) -> (Vec<String>, String) {
         self.ids.push(task.id.to_owned());
-        let (call, job) = task.id.split_at(task.id.find('.').unwrap_or(task.id.len()));
+        let (call, background_task) = task.id.split_at(task.id.find('.').unwrap_or(task.id.len()));
         let number = self.ids.iter().position(|id| id == call).unwrap() + 1;
-        let id = format!("call-{number}{job}");
+        let id = format!("call-{number}{background_task}");
         let date = task.date.or(Some(self.driver.date()));
         let task = Task {
             id: &id,

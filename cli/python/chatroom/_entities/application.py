@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import cast
 
 from .._startup import restore_path
-from . import jobs
+from . import background_tasks
 from .definition import EntityType, is_entity, type_of
 from .logs import format_traceback
 from .loops import unbind_from_loop
@@ -78,7 +78,7 @@ def _run_alone(path: str, root: str, tree: ast.Module) -> ModuleType:
     twin = sys.modules.get(_full_name(path, root), module)
     is_twin = twin is not module and os.path.realpath(getattr(twin, "__file__", None) or "") == os.path.realpath(path)
     # The first definition of a task is served, and must have the same classes as the handlers.
-    if is_twin and all(task.function.__module__ != name for task in jobs.defined().values()):
+    if is_twin and all(task.function.__module__ != name for task in background_tasks.defined().values()):
         module = sys.modules[name] = twin
     sys.meta_path.insert(0, _Alias(path, module))
     return module

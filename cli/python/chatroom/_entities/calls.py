@@ -295,7 +295,7 @@ class Calls(Core):
                 driver.request.hindrance = self._complaint
 
     def _leave_soon(self, complaint: str) -> None:
-        self._leave_at = min(self._leave_at, monotonic() + self.link.call.patience)
+        self._leave_at = min(self._leave_at, monotonic() + self.link.call.attempt_timeout)
         self._complaint = complaint
 
     def _handle(self, request: _CallRequest, reply: Reply) -> None:

@@ -8,10 +8,10 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from . import maps, protocol, schedule, wire
+from .background_tasks import Task, function_of
 from .codec import INFERRED, STRING, marks
 from .definition import E, EntityType, type_of
 from .events import EntityEvent
-from .jobs import Task, function_of
 from .proxy import Invocation, Sender
 from .scope import Scope
 
@@ -81,7 +81,7 @@ class Context:
         self._starts = 0
         # The name of the function for each result of `start` that should be called, and has not been.
         self._unstarted: dict[object, str] = {}
-        # Those that have no `name`, by their handlers.
+        # The schedules that have no `name`, by their handlers.
         self._schedules: dict[str, protocol.Every] = {}
         self._is_deferred = False
         # The fields at the call of `delete`, if there was one.

@@ -78,13 +78,13 @@ class Exchange:
 
     def receive(self, until: float, call: Call) -> Steps[None]:
         """Waits once for replies, and raises `UnavailableError` if the server hangs."""
-        due = self._pong_due or self._silent_since + call.patience / 2
+        due = self._pong_due or self._silent_since + call.attempt_timeout / 2
         if (yield from self._read(min(until, due))) or monotonic() < due:
             return
         if self._pong_due is not None:
             raise UnavailableError("timed out")
         yield from self._write(counted(f"{PING}\t{_PING_TAG}"), call)
-        self._pong_due = monotonic() + call.patience
+        self._pong_due = monotonic() + call.attempt_timeout
 
     def _write(self, frames: bytes, call: Call) -> Steps[None]:
         self._is_sending = True

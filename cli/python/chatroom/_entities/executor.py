@@ -26,7 +26,7 @@ def run_until(loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool]) -> N
 
 
 class Executor(ThreadPoolExecutor):
-    """Its threads serve all keys, so each job starts from empty context variables, as each call does."""
+    """Its threads serve all keys, so each background task starts from empty context variables, as each call does."""
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         return super().submit(lambda: contextvars.Context().run(fn, *args, **kwargs))

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Any, overload
 
 from .._errors import ForbiddenError, UncertainError
 from . import protocol, wire
+from .background_tasks import function_of
 from .codec import INFERRED, INFERRED_WHOLE, marks
 from .definition import E, EntityType, type_of
 from .finding import Found
 from .hook import Hook
 from .host import Code
-from .jobs import function_of
 from .memory.agenda import Agenda
 from .memory.entity import Address, Listener
-from .memory.queues import AGAIN, Job, Queue
+from .memory.queues import AGAIN, BackgroundTask, Queue
 from .proxy import Invocation, Ref, type_name
 from .requests import Options, call_message
 from .results import Refused, Retry
@@ -82,16 +82,16 @@ class DeadLetter:
 class Attempt:
     """An attempt of a task that a `Harness` holds. The test may end it once, unless it is cancelled or times out."""
 
-    def __init__(self, agenda: Agenda, queue: Queue, job: Job, arguments: dict[str, Any]) -> None:
-        self.id = job.id
-        self.attempt = job.attempt
-        self.key = job.errand.cause.key
+    def __init__(self, agenda: Agenda, queue: Queue, started: BackgroundTask, arguments: dict[str, Any]) -> None:
+        self.id = started.id
+        self.attempt = started.attempt
+        self.key = started.request.cause.key
         self.arguments = arguments
         """Every argument by name, as the function would get it."""
-        self._agenda, self._queue, self._job, self._token = agenda, queue, job, queue.running[job]
+        self._agenda, self._queue, self._started, self._token = agenda, queue, started, queue.running[started]
 
     def __repr__(self) -> str:
-        return f"<attempt {self.attempt} of {self._job.start.function}({self.arguments}) for {self.key!r}>"
+        return f"<attempt {self.attempt} of {self._started.start.function}({self.arguments}) for {self.key!r}>"
 
     def reply(self, value: object = None) -> None:
         """Ends the task with a value."""
@@ -107,9 +107,9 @@ class Attempt:
 
     def _end(self, code: str, text: str) -> None:
         with self._agenda.turn():
-            if self._queue.running.get(self._job) is not self._token:
+            if self._queue.running.get(self._started) is not self._token:
                 raise ValueError(f"{self} has ended: expected an attempt that Harness.held still returns")
-            self._queue.end(self._job, code, text)
+            self._queue.end(self._started, code, text)
             self._agenda.settle()
 
 
@@ -168,7 +168,7 @@ class Harness:
     ) -> None:
         # Workers import this module too, and should start quickly.
         from .memory.clients import AsyncClient, Client
-        from .memory.reception import Reception
+        from .memory.frontend import Frontend
         from .memory.servers import Servers
 
         self.sent: list[Sent] = []
@@ -181,11 +181,12 @@ class Harness:
             self._types[kind.name] = kind
         self._agenda = Agenda(None if date is None else wire.dump_date(date, "Harness: date"))
         limit = wire.milliseconds(call_timeout, "Harness: call_timeout", 0.001)
-        self._servers = Servers(Code(self._types, {}, authorize), self._agenda, self._send_out, self._bury, limit)
-        self._reception = Reception(self._servers, self._agenda, wire.milliseconds(retention, "Harness: retention"))
-        self.client: Entities = Client(self._reception)
+        code = Code(self._types, {}, authorize)
+        self._servers = Servers(code, self._agenda, self._send_out, self._add_dead_letter, limit)
+        self._frontend = Frontend(self._servers, self._agenda, wire.milliseconds(retention, "Harness: retention"))
+        self.client: Entities = Client(self._frontend)
         """A `chatroom.Entities` whose servers are this harness. While it waits, the clock keeps pace with real time."""
-        self.aio: aio.Entities = AsyncClient(self._reception)
+        self.aio: aio.Entities = AsyncClient(self._frontend)
         """The same for asyncio, in any event loop."""
 
     def close(self) -> None:
@@ -199,7 +200,7 @@ class Harness:
 
     @property
     def timeout(self) -> float:
-        """That of `client`, which is also how long the `result` of a started call waits."""
+        """The timeout of `client`, which is also how long the `result` of a started call waits."""
         return self.client.timeout
 
     @timeout.setter
@@ -324,7 +325,7 @@ class Harness:
         if after is not _ABSENT:
             return self.client.events(entity, key, after)
         with self._agenda.turn():
-            stored = self._servers.entities[self._reception.kind(type_name(entity)).name, key]
+            stored = self._servers.entities[self._frontend.kind(type_name(entity)).name, key]
             return [json.loads(event) for event in stored.events.published]
 
     def keys(self, entity: type[Any] | str) -> Iterator[str]:
@@ -354,8 +355,10 @@ class Harness:
         """Returns the attempts of a task that are being held, oldest first."""
         queue, signature = self._queue(task), function_of(task).signature
         with self._agenda.turn():
-            jobs = queue.running
-            return [Attempt(self._agenda, queue, job, signature.load_passed(job.start.arguments)) for job in jobs]
+            return [
+                Attempt(self._agenda, queue, started, signature.load_passed(started.start.arguments))
+                for started in queue.running
+            ]
 
     def release(self, task: Callable[..., object]) -> None:
         """Reverses `hold`, and runs the function for each attempt that was being held."""
@@ -422,7 +425,7 @@ class Harness:
     def _admit(self, verb: str, call: Invocation, options: Options) -> Future[str]:
         # Nothing has checked a call of a type that is given by name, and a worker does so only for clients.
         origin = protocol.CLIENT if call.signature is None else protocol.ENTITY
-        return self._reception.admit(call_message(verb, call, options), origin)
+        return self._frontend.admit(call_message(verb, call, options), origin)
 
     def _send_out(self, message: protocol.Send | protocol.Ask, listener: Listener) -> None:
         def answer(code: str, result: str) -> None:
@@ -437,7 +440,7 @@ class Harness:
         sent._caller = answer
         self.sent.append(sent)
 
-    def _bury(self, task: protocol.Task, code: str, error: str) -> None:
+    def _add_dead_letter(self, task: protocol.Task, code: str, error: str) -> None:
         import logging
 
         letter = DeadLetter(task.type, task.key, task.handler, json.loads(task.arguments), task.origin, code, error)

@@ -9,10 +9,10 @@ from typing import Any, Literal
 
 from .._errors import FullError, UnavailableError, UncertainError
 from . import protocol, run, wire
+from .background_tasks import is_same
 from .definition import F
 from .hints import signature_of
 from .host import Host
-from .jobs import is_same
 
 Hook = Callable[["Request"], object]
 

@@ -11,8 +11,8 @@ from .logs import escape
 from .protocol import Task
 
 if TYPE_CHECKING:
+    from .background_tasks import TaskFunction
     from .hook import Hook
-    from .jobs import TaskFunction
 
 Types = Mapping[str, EntityType]
 
@@ -28,7 +28,8 @@ class Code(NamedTuple):
 class Host(ABC):
     """Serves the runs of an application's code. Any thread may call its methods."""
 
-    # Whether the host cancels the asyncio tasks that a handler leaves behind, and expects jobs to fail at times.
+    # Whether the host cancels the asyncio tasks that a handler leaves behind, and expects background tasks to fail at
+    # times.
     is_test = False
     has_spans = True
 
@@ -44,7 +45,7 @@ class Host(ABC):
         """
 
     def report_attempt(self, task: Task, error: BaseException, *, is_mistake: bool) -> None:
-        """Is told of each exception that ends an attempt of a job."""
+        """Is told of each exception that ends an attempt of a background task."""
         if is_mistake or not self.is_test:
             self.report(task, error)
 
@@ -63,10 +64,10 @@ class Host(ABC):
 
     @abstractmethod
     def emit(self, task: Task, event: str) -> None:
-        """Passes on an event of a running job."""
+        """Passes on an event of a running background task."""
 
     def check_serves(self, function: TaskFunction) -> None:
-        """Raises `TypeError` unless a job with the name of this function would run it."""
+        """Raises `TypeError` unless a background task with the name of this function would run it."""
         served = self.code.tasks.get(function.name)
         if served is None:
             raise TypeError(f"the task {function.name} was defined too late: expected it when the application loads")

@@ -7,9 +7,9 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from .background_tasks import TaskFunction
 from .codec import Schemas
 from .definition import EntityType, Handler
-from .jobs import TaskFunction
 
 
 def manifest(types: Mapping[str, EntityType], tasks: Mapping[str, TaskFunction], authorizes: bool) -> str:

@@ -10,8 +10,8 @@ busy, it sends the finished answers every few milliseconds, and looks at what th
   for the interpreter lock until none answers in time. So each former leader that still computes gives the
   present one more time.
 
-Two kinds of call do not hold up the leader at all. Jobs, and the calls of a handler that often blocks, get a thread
-each, since waiting for the monitor would start only one in each tick. Coroutines go to the event loop.
+Two kinds of call do not hold up the leader at all. Background tasks, and the calls of a handler that often blocks, get
+a thread each, since waiting for the monitor would start only one in each tick. Coroutines go to the event loop.
 
 These invariants hold:
 
@@ -40,9 +40,9 @@ from typing import NoReturn
 
 from . import batch, protocol
 from .activity import Activity
+from .background_tasks import Cancellation
 from .coroutines import Coroutines
 from .host import Code, Host, Types
-from .jobs import Cancellation
 from .process import exit_if_forked, exit_soon
 from .protocol import Task
 from .run import Answer
@@ -153,7 +153,7 @@ class Pool(Host):
         self._threads = Threads()
         self._coroutines = Coroutines(self._threads, self._supervisor, self._wake_monitor)
         self._scores = _Scores(code.types)
-        # Of the jobs that have not ended, by the number of their task.
+        # The cancellations of the background tasks that have not ended, by the number of their task.
         self._cancellations: weakref.WeakValueDictionary[str, Cancellation] = weakref.WeakValueDictionary()
         # What the leader runs now.
         self._leading: _Run | None = None
@@ -226,7 +226,7 @@ class Pool(Host):
             task = protocol.parse_task(line)
             if not self._threads.has_spare():
                 self._supervisor.queue(protocol.declined(task))
-            elif task.origin == protocol.JOB:
+            elif task.origin == protocol.BACKGROUND_TASK:
                 self._hand_off(task, self._cancellations.setdefault(task.number, Cancellation()))
             elif (score := self._scores.of(task)) > _Scores.THRESHOLD:
                 self._hand_off(task)

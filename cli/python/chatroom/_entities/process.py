@@ -43,7 +43,7 @@ def exit_now(status: int) -> NoReturn:
 
 
 def exit_soon() -> NoReturn:
-    """Ends as a program does, but without waiting long for threads: their job may already have a further attempt."""
+    """Ends as a program does, but without waiting long for threads: their task may already have a further attempt."""
     joined = threading.Event()
     # These functions run once the threads have ended, the last one first.
     atexit.register(joined.set)

@@ -37,8 +37,8 @@ MAX_INDEXES = 16
 MAX_DELAY = 100 * 365 * 86_400_000
 MIN_BACKOFF = 100
 MAX_BACKOFF = 10_000
-# The longest pause between two attempts of a job.
-MAX_JOB_BACKOFF = 600_000
+# The longest pause between two attempts of a background task.
+MAX_BACKGROUND_TASK_BACKOFF = 600_000
 # In seconds: the default of `--call-timeout`, and how long a worker may be blocked before its supervisor kills it.
 CALL_TIMEOUT = 30
 BLOCKED_TIMEOUT = 3
@@ -61,7 +61,7 @@ ENTITY = "entity"
 TIMER = "timer"
 CALLBACK = "callback"
 QUERY = "query"
-JOB = "task"
+BACKGROUND_TASK = "task"
 AUTHORIZE = "authorize"
 
 # How `ARGUMENTS` begin if a typed client has written them. Other readers of JSON skip the space. The gateway and the
@@ -74,8 +74,8 @@ WHOLE = "  {"
 UPGRADE = "$upgrade"
 # A `cancel` of this name marks the `every` after it as a schedule that the application has not named.
 UNNAMED = "$unnamed"
-# With a function's name, the type that has its jobs.
-JOB_TYPE_PREFIX = "task-"
+# With a function's name, the type that has its background tasks.
+BACKGROUND_TASK_TYPE_PREFIX = "task-"
 
 # The verbs of the messages that have no class or function here.
 CALL = "call"
@@ -115,7 +115,7 @@ class Task(NamedTuple):
     caller: str = ""
     trace: str = ""
     date: str = ""
-    # Only an attempt of a job has these.
+    # Only an attempt of a background task has these.
     epoch: str = ""
     ticket: str = ""
     attempt: str = ""
@@ -125,13 +125,13 @@ class Task(NamedTuple):
     further: Sequence[str] = ()
 
 
-# How many fields each task has, that of a call, that of a job, and a further call with its `then`.
+# How many fields each task has, that of a call, that of a background task, and a further call with its `then`.
 _REQUIRED = Task._fields.index("arguments")
 _OF_CALL = Task._fields.index("epoch")
-_OF_JOB = Task._fields.index("further")
+_OF_BACKGROUND_TASK = Task._fields.index("further")
 _OF_FURTHER = 11
 # What completes a task that has as many fields as the index.
-_MISSING = [[*[""] * (_OF_JOB - count), ()] for count in range(_OF_JOB + 1)]
+_MISSING = [[*[""] * (_OF_BACKGROUND_TASK - count), ()] for count in range(_OF_BACKGROUND_TASK + 1)]
 
 
 def parse_task(line: str) -> Task:
@@ -142,7 +142,7 @@ def parse_task(line: str) -> Task:
     if len(fields) > _OF_CALL and fields[_OF_CALL] == THEN:
         fields[_OF_CALL:] = [*_MISSING[_OF_CALL][:-1], fields[_OF_CALL:]]
     else:
-        del fields[_OF_JOB:]
+        del fields[_OF_BACKGROUND_TASK:]
         fields += _MISSING[len(fields)]
     # The class's own constructor is written in Python, and takes several times as long.
     return tuple.__new__(Task, fields)
@@ -319,7 +319,7 @@ def read(task: Task, request: Iterable[str]) -> str:
 
 
 def emit(task: Task, event: str) -> str:
-    """Returns the message with an event of a running job."""
+    """Returns the message with an event of a running background task."""
     return f"emit\t{task.number}\t{event}"
 
 

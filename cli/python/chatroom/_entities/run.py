@@ -1,4 +1,4 @@
-"""What the runs of handlers, jobs and the hook have in common: how the end of a function becomes an answer."""
+"""What the runs of handlers, background tasks and the hook share: how the end of a function becomes an answer."""
 
 from __future__ import annotations
 

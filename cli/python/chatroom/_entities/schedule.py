@@ -33,7 +33,7 @@ class _Field(NamedTuple):
     name: str
     lowest: int
     highest: int
-    # Of the values from the lowest on.
+    # The names of the values from the lowest on.
     names: str = ""
 
     def parse(self, text: str) -> list[int]:

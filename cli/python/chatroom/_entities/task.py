@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType, coroutine
 from typing import Any
 
-from . import hook, jobs, maps, protocol, shared, wire
+from . import background_tasks, hook, maps, protocol, shared, wire
 from .codec import Codec, Unknown, marks, trust
 from .context import LATER, Context
 from .definition import EntityType, Handler
@@ -29,13 +29,13 @@ _LINGERING_TURNS = 100
 _INSPECTION_INTERVAL = 101
 
 
-def start(host: Host, task: Task, cancellation: jobs.Cancellation | None = None) -> Answer:
-    """Runs a task of any origin. Only the attempt of a job heeds a `cancellation`."""
+def start(host: Host, task: Task, cancellation: background_tasks.Cancellation | None = None) -> Answer:
+    """Runs a task of any origin. Only the attempt of a background task heeds a `cancellation`."""
     # No context variable, such as that of `decimal`, passes from one call to another.
     variables = contextvars.Context()
     try:
-        if task.origin == protocol.JOB:
-            answer = variables.run(jobs.start, host, task, cancellation or jobs.Cancellation())
+        if task.origin == protocol.BACKGROUND_TASK:
+            answer = variables.run(background_tasks.start, host, task, cancellation or background_tasks.Cancellation())
         else:
             answer = variables.run(hook.start if task.origin == protocol.AUTHORIZE else _start, host, task)
     except BaseException as error:  # noqa: BLE001 (every task must be answered)

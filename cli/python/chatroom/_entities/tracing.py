@@ -1,4 +1,4 @@
-"""A span for each run of a handler or a job, if the application has set up OpenTelemetry."""
+"""A span for each run of a handler or a background task, if the application has set up OpenTelemetry."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Span:
         if isinstance(api.get_tracer_provider(), (api.ProxyTracerProvider, api.NoOpTracerProvider)):
             return
         attributes = {"chatroom.id": task.id, "chatroom.origin": task.origin, "chatroom.key": task.owner or task.key}
-        name = f"task {task.handler}" if task.origin == protocol.JOB else f"{task.type}.{task.handler}"
+        name = f"task {task.handler}" if task.origin == protocol.BACKGROUND_TASK else f"{task.type}.{task.handler}"
         if task.attempt:
             attributes["chatroom.attempt"] = task.attempt
         parent = None

@@ -13,9 +13,9 @@ from .._entities import protocol
 from ._threads import takes_turns
 
 # A worker is killed only when its other calls have ended, so a late handler may go on. The seed chooses for how many
-# sleeps, including the one that has made it late. A job is meant to notice its timeout, and gets more.
+# sleeps, including the one that has made it late. A background task is meant to notice its timeout, and gets more.
 _SPARE_SLEEPS = (0, 10)
-_SPARE_SLEEPS_OF_JOB = 1000
+_SPARE_SLEEPS_OF_BACKGROUND_TASK = 1000
 # An exempt handler that begins this many sleeps after the call timeout is taken to have no end.
 _EXTRA_SLEEPS = 10_000
 
@@ -49,14 +49,14 @@ class Deadline:
         self._blocked: float | None = None
 
     @contextlib.contextmanager
-    def watching(self, task: protocol.Task, luck: random.Random, *, is_exempt: bool) -> Iterator[None]:
+    def watching(self, task: protocol.Task, rng: random.Random, *, is_exempt: bool) -> Iterator[None]:
         """A task runs within this block. If it `is_exempt`, a handler may sleep for any time, but not for ever."""
-        if task.origin == protocol.JOB:
-            self._begin(int(task.timeout) / 1000, _SPARE_SLEEPS_OF_JOB)
+        if task.origin == protocol.BACKGROUND_TASK:
+            self._begin(int(task.timeout) / 1000, _SPARE_SLEEPS_OF_BACKGROUND_TASK)
         else:
             limit = protocol.CALL_TIMEOUT if self.call_timeout is None else self.call_timeout / 1000
             extra_sleeps = _EXTRA_SLEEPS if is_exempt else 0
-            self._begin(limit, luck.choice(_SPARE_SLEEPS), may_block=False, extra_sleeps=extra_sleeps)
+            self._begin(limit, rng.choice(_SPARE_SLEEPS), may_block=False, extra_sleeps=extra_sleeps)
         try:
             yield
         finally:
@@ -66,7 +66,7 @@ class Deadline:
     def aside(self) -> Iterator[Callable[[], float]]:
         """The run does not wait for this block. Yields what tells for how long the block has slept."""
         saved = dict(vars(self))
-        self._spare_sleeps = _SPARE_SLEEPS_OF_JOB
+        self._spare_sleeps = _SPARE_SLEEPS_OF_BACKGROUND_TASK
         self._blocked = None
         self._may_block = True
         try:

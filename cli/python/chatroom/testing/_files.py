@@ -30,7 +30,7 @@ _OF_ENTRIES = {
     "os.link": [(0, 2), (1, 3)],
     "os.symlink": [(1, 2)],
 }
-# Those that change the file to which a path or descriptor leads, with the position of the folder's descriptor.
+# Audit events that change the file behind a path or descriptor, with the position of the folder's descriptor.
 _OF_FILES = {
     "os.chmod": 2,
     "os.chown": 3,

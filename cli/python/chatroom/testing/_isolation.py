@@ -25,8 +25,8 @@ _EPOCH = 1_893_456_000
 # Each reading advances the clock by this many seconds, so that a loop that waits for it ends.
 _TICK = 1e-5
 # For how many real seconds a sleep waits at most for a program that the handler has started, or for a thread.
-_PROGRAM_PATIENCE = 2
-_THREAD_PATIENCE = 0.01
+_PROGRAM_WAIT = 2
+_THREAD_WAIT = 0.01
 # The audit events of reaching another program, each with the position of the address among its arguments.
 _NETWORK_EVENTS = {
     "socket.connect": 1,
@@ -37,7 +37,7 @@ _NETWORK_EVENTS = {
     "socket.gethostbyaddr": 0,
     "socket.getnameinfo": 0,
 }
-# Those of starting another program, each with the position of its name or command. A fork keeps these rules.
+# Audit events that start a program, each with the position of its name or command. A fork keeps these rules.
 _PROGRAM_EVENTS = {"subprocess.Popen": 0, "os.system": 0, "os.exec": 0, "os.posix_spawn": 0, "os.spawn": 1}
 
 
@@ -78,17 +78,17 @@ class Clock:
             no_io.note("sleeps")
         if running := [program for program in self.programs if program.returncode is None]:
             with contextlib.suppress(subprocess.TimeoutExpired):
-                running[-1].wait(self.patience(seconds))
+                running[-1].wait(self.real_wait(seconds))
         self.skip(seconds)
 
     def skip(self, seconds: float) -> None:
         self.elapsed += seconds
         DEADLINE.spend(seconds)
 
-    def patience(self, seconds: float) -> float:
+    def real_wait(self, seconds: float) -> float:
         """Returns how much of a wait must be real."""
         is_running = any(program.returncode is None for program in self.programs)
-        return min(seconds, _PROGRAM_PATIENCE) if is_running else 0
+        return min(seconds, _PROGRAM_WAIT) if is_running else 0
 
 
 CLOCK = Clock()
@@ -114,8 +114,8 @@ class _Selector(selectors.DefaultSelector):
             return ready
         # Any timer but that of a sleep may be the timeout of a thread's work.
         sleeps = any(is_sleep(timer._callback) for timer in vars(loop).get("_scheduled", ())[:1])
-        patience = 0 if is_alone(self) else min(timeout, _THREAD_PATIENCE) if sleeps else timeout
-        if not (ready := super().select(max(patience, CLOCK.patience(timeout)))):
+        thread_wait = 0 if is_alone(self) else min(timeout, _THREAD_WAIT) if sleeps else timeout
+        if not (ready := super().select(max(thread_wait, CLOCK.real_wait(timeout)))):
             CLOCK.skip(timeout)
         return ready
 

@@ -24,7 +24,7 @@ class _Selector(selectors.SelectSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Advances the clock to the loop's next timer instead of waiting for it."""
         is_endless = timeout is None and is_alone(self)
-        ready = super().select(None if timeout is None and not is_endless else CLOCK.patience(timeout or 0))
+        ready = super().select(None if timeout is None and not is_endless else CLOCK.real_wait(timeout or 0))
         DEADLINE.leave_loop()
         if is_endless and not ready:
             DEADLINE.wait_for_ever()

@@ -12,8 +12,8 @@ import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from .._entities.background_tasks import is_task
 from .._entities.definition import is_entity
-from .._entities.jobs import is_task
 from ._modules import file_of, is_library, is_users, loaded_from
 from ._suite import Function
 

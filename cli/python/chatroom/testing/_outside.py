@@ -11,7 +11,7 @@ from typing import Any
 
 from .._entities.codec import default_of
 from .._entities.hints import of_function, signature_of
-from ._crossing import Crossing, fields_of
+from ._converter import Converter, fields_of
 from ._mocks import Mocks, Place, resolve
 from ._modules import is_users
 from ._services import TRAFFIC, Service
@@ -52,7 +52,7 @@ class Outside:
                     version.run(service.reset)
             # A constant may be an instance of one of the application's classes.
             version.mocks.install({
-                each.mock: each.stand_in if each.version is version else each.crossing().convert(each.stand_in)
+                each.mock: each.stand_in if each.version is version else each.converter().convert(each.stand_in)
                 for each in services
             })
         self._new.activate()
@@ -65,7 +65,7 @@ class Outside:
         TRAFFIC.inspected.add(service)
         if service.mock is mock:
             return typing.cast(object, service.stand_in)
-        return typing.cast(object, Crossing(service.version).copy_as(mock, service.stand_in))
+        return typing.cast(object, Converter(service.version).copy_as(mock, service.stand_in))
 
     def doubt(self, service: Service) -> str | None:
         """Tells why the active version's invariants can't rely on what a mock remembers of this run."""

@@ -18,7 +18,7 @@ from typing import Any
 
 from .._entities import no_io
 from .._entities.definition import is_entity
-from ._crossing import Crossing
+from ._converter import Converter
 from ._deadline import DEADLINE, IS_REMOTE
 from ._explain import place_of
 from ._modules import is_library
@@ -80,16 +80,16 @@ class Traffic:
         self.has_unwatched = False
         self.attempt = Attempt()
         self._share = 0.0
-        self._luck: random.Random | None = None
+        self._rng: random.Random | None = None
 
     def reset(self, seed: str) -> None:
         self.objects.clear()
         self._share = random.Random(f"failures {seed}").choice(_UNLUCKY_SHARES)
 
     @contextlib.contextmanager
-    def handling(self, luck: random.Random) -> Iterator[None]:
+    def handling(self, rng: random.Random) -> Iterator[None]:
         """A handler runs within this block."""
-        self._luck = luck if luck.random() < self._share else None
+        self._rng = rng if rng.random() < self._share else None
         self.attempt = Attempt(may_use_mocks=self.has_unwatched)
         self.activity = Activity.HANDLER
         try:
@@ -99,9 +99,9 @@ class Traffic:
 
     def draw_failure(self, fails: tuple[Any, ...]) -> tuple[Any, bool] | None:
         """Returns what a request raises, if anything, and whether it has its effect first."""
-        if not fails or self._luck is None or self._luck.random() >= _FAILURE_PROBABILITY:
+        if not fails or self._rng is None or self._rng.random() >= _FAILURE_PROBABILITY:
             return None
-        return self._luck.choice(fails), self._luck.random() < 0.5
+        return self._rng.choice(fails), self._rng.random() < 0.5
 
 
 TRAFFIC = Traffic()
@@ -150,9 +150,9 @@ class Service:
         """Whether a handler may have used it in this run."""
         return self.calls > 0 or (isinstance(self.mock, type) and not self.is_watched)
 
-    def crossing(self) -> Crossing:
+    def converter(self) -> Converter:
         """Returns what carries its values to the other version, which must be active."""
-        return Crossing(self.version, functools.partial(self.watch, has_requests=False))
+        return Converter(self.version, functools.partial(self.watch, has_requests=False))
 
     def _wrap(self, function: Function) -> Function:
         return _like(function, lambda *args, **kwargs: self.call(function, args, kwargs, is_request=True))
@@ -202,7 +202,7 @@ class _Request:
         self._service = service
         self._is_counted = is_counted
         self._is_constructor = is_constructor
-        self._outbound = None if Version.active is service.version else Crossing(Version.active)
+        self._outbound = None if Version.active is service.version else Converter(Version.active)
         self._failure = None
         if is_counted:
             service.calls += 1
@@ -282,7 +282,7 @@ class _Request:
     def _convert(self, value: object) -> Any:
         if self._outbound is None:
             return value
-        inbound = self._service.crossing()
+        inbound = self._service.converter()
         inbound.write_back(self._outbound)
         return inbound.convert(value)
 
@@ -325,7 +325,7 @@ def _watch_attributes(cls: Any) -> None:
         if name.startswith("_") or id(owner) not in TRAFFIC.objects or IS_IN_MOCK.get():
             return value
         service = TRAFFIC.objects[id(owner)][1]
-        return value if service.version is Version.active else service.crossing().convert(value)
+        return value if service.version is Version.active else service.converter().convert(value)
 
     # A mock may be a built-in class.
     with contextlib.suppress(TypeError):

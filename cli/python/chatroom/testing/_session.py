@@ -175,7 +175,7 @@ class Sessions:
             name, session = self._sessions[owner]
             # Only this attribute tells that nobody has asked for a task's exception.
             if getattr(child, "_log_traceback", False) and (session.done() or not self._waiting):
-                self._judge(name, child.exception())
+                self._check_ending(name, child.exception())
         steps, self._new_steps = self._new_steps, []
         verdict, self._verdict = self._verdict, None
         return verdict or "steps\t" + marks.spell(steps)
@@ -185,9 +185,9 @@ class Sessions:
         try:
             await workload(client)
         except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
-            self._judge(name, error)
+            self._check_ending(name, error)
 
-    def _judge(self, name: str, error: BaseException | None) -> None:
+    def _check_ending(self, name: str, error: BaseException | None) -> None:
         for cause in [] if error is None else _causes(error):
             if not any(cause is sent for sent in self._errors):
                 self._verdict = self._verdict or f"violated\t{name}\t{wire.reason(explain(cause))}"

@@ -45,7 +45,7 @@ class StepLoop(asyncio.SelectorEventLoop):
         return task
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        # The exceptions of tasks are judged when their session ends.
+        # The exceptions of tasks are checked when their session ends.
         if "handle" in context:
             super().default_exception_handler(context)
 

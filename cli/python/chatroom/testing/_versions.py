@@ -23,7 +23,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, ClassVar, NamedTuple, TypeVar
 
-from .._entities import hook, jobs
+from .._entities import background_tasks, hook
 from .._entities.application import format_failure, load
 from .._entities.host import Code
 from ._discovery import load_tests, load_usable_tests
@@ -146,10 +146,10 @@ class Version:
             self._shared.difference_update([name for name in self._shared if name.partition(".")[0] in packages])
 
     def _load_beside(self, new: Version) -> None:
-        jobs._DEFINED.clear()
+        background_tasks._DEFINED.clear()
         hook._DEFINED.clear()
         seed("import")
-        self.code = Code(load(str(self.file)), jobs.defined(), hook.defined())
+        self.code = Code(load(str(self.file)), background_tasks.defined(), hook.defined())
         self.module = loaded_from(self.file)[0]
         if self.file.parent == new.file.parent:
             # This copy stands for the file whose name its neighbours know.

@@ -17,9 +17,9 @@ from pathlib import Path
 from .._entities import batch, no_io, protocol, run, wire
 from .._entities import task as tasks
 from .._entities.application import format_failure
+from .._entities.background_tasks import Cancellation
 from .._entities.codec import marks
 from .._entities.host import Code, Host
-from .._entities.jobs import Cancellation
 from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
 from .._startup import restore_path
@@ -297,12 +297,12 @@ class _Run(Host):
         CLOCK.programs.clear()
         if task.date:
             CLOCK.epoch = (int(task.date) - int(task.time)) / 1000
-        luck = random.Random(f"luck {attempt}")
+        rng = random.Random(f"luck {attempt}")
         earlier = self._violation
         is_exempt = (task.type, task.handler) in self._slow_handlers
-        with TRAFFIC.handling(luck), DEADLINE.watching(task, luck, is_exempt=is_exempt):
+        with TRAFFIC.handling(rng), DEADLINE.watching(task, rng, is_exempt=is_exempt):
             answer = self._finish(host, task)
-            if DEADLINE.has_overslept and task.origin != protocol.JOB:
+            if DEADLINE.has_overslept and task.origin != protocol.BACKGROUND_TASK:
                 self._note_lapse(task)
         if (name := TRAFFIC.attempt.imported_connection) and self._version is self._new:
             problem = f"{name} is an sqlite3 connection of the importing thread, where servers run no handler or task"
@@ -330,7 +330,7 @@ class _Run(Host):
             )
 
     def _finish(self, host: Host, task: protocol.Task) -> str:
-        timeout = _Timeout(task.timeout) if task.origin == protocol.JOB else None
+        timeout = _Timeout(task.timeout) if task.origin == protocol.BACKGROUND_TASK else None
         with no_io.watching(self, task):
             answer = tasks.start(host, task._replace(arguments=as_sent(task.arguments)), timeout)
         if not isinstance(answer, str):
@@ -379,6 +379,6 @@ class _Run(Host):
 
 
 def _place(task: protocol.Task) -> str:
-    if task.origin == protocol.JOB:
+    if task.origin == protocol.BACKGROUND_TASK:
         return f"the task {task.handler} of {task.owner!r}"
     return f"{task.type}({task.key!r}).{task.handler}"

@@ -34,7 +34,9 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn admits(&self, flow: Flow) -> bool {
-        self.credits.get(&flow).is_none_or(|it| it + EXTRA > 0)
+        self.credits
+            .get(&flow)
+            .is_none_or(|credit| credit + EXTRA > 0)
     }
 
     pub(super) fn note_sent(&mut self, number: u64, flow: Flow) {

@@ -65,7 +65,7 @@ impl Workers for Model {
             .script
             .push_back((self.now + LOAD_TIME, first.into()));
         let limit = 2 + MAX_QUARANTINE_WORKERS + MAX_CULPRIT_WORKERS + MAX_DRAINING_WORKERS;
-        assert!(self.processes.len() <= limit + MAX_LAGGARD_WORKERS + 6 * self.copies);
+        assert!(self.processes.len() <= limit + MAX_SLOW_WORKERS + 6 * self.copies);
     }
 
     fn end(&mut self, worker: WorkerId) {
@@ -518,7 +518,7 @@ fn calls_that_hang_for_ever_leave_the_main_worker_and_the_window_to_others() {
             world.call(1, "wait 0");
             world.run(10);
             world.assert_others_done(faulty);
-            assert!(count - world.retries.len() <= MAX_LAGGARDS);
+            assert!(count - world.retries.len() <= MAX_SLOW_CALLS);
         }
         assert_eq!(world.main(), main);
     }

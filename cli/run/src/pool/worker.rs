@@ -26,7 +26,7 @@ pub(super) enum Role {
     Draining,
     Quarantine,
     Culprit,
-    Laggard,
+    Slow,
 }
 
 pub(super) fn with_role(
@@ -113,7 +113,7 @@ impl Worker {
         match self.role {
             Role::Successor | Role::Copy | Role::Main => false,
             Role::Draining => true,
-            Role::Quarantine | Role::Culprit | Role::Laggard => {
+            Role::Quarantine | Role::Culprit | Role::Slow => {
                 self.is_outdated || !self.abandoned.is_empty()
             }
         }

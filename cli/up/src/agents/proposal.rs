@@ -78,7 +78,7 @@ impl Reconfiguration {
             Self::Replicate(_) => {
                 let zones = goal.zones.iter().zip(0..);
                 let zones = zones.map(|(zone, id)| (zone, zone.is_empty().then_some(id)));
-                let room = BTreeSet::<(_, Option<u32>)>::from_iter(zones).len() as u32;
+                let room = zones.collect::<BTreeSet<(_, Option<u32>)>>().len() as u32;
                 if agent.voters >= room {
                     return Err(format!("{name} has a replica in each zone already"));
                 }

@@ -108,7 +108,7 @@ impl Entities {
         else {
             return;
         };
-        // The result of a call to a full shard must be judged with its ticket.
+        // The result of a call to a full shard must be checked with its ticket.
         let holds = matches!(call.caller, Caller::Client { uses_reserve, .. } if !uses_reserve)
             && call
                 .time

@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use chatroom_entity_protocol::dates::Schedule;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum ScheduleState {
     /// It waits for its date.
     Planned,
     /// A schedule's call is in the mailbox.
     Fired,
     /// A schedule waits for a supervisor to tell its next date.
-    Unplanned,
+    AwaitingDate,
     /// The supervisor knew none. The question is repeated at the timer's deadline.
     Unanswered,
 }
@@ -20,9 +20,9 @@ pub(super) enum Stage {
 /// What a timer for a date has beside its call.
 #[derive(Clone, Copy)]
 pub(super) struct Dated<'a> {
-    /// Is new in each stage, so that a late plan is ignored. It also orders equal dates.
+    /// Is new in each state, so that a late plan is ignored. It also orders equal dates.
     pub(super) number: u64,
-    pub(super) stage: Stage,
+    pub(super) state: ScheduleState,
     /// When it is due if it is planned, and otherwise the date after which it is due next.
     pub(super) date: u64,
     /// The date on which a schedule was last planned.
@@ -32,7 +32,7 @@ pub(super) struct Dated<'a> {
 
 impl<'a> Dated<'a> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        for number in [self.number, self.stage as u64, self.date, self.planned_on] {
+        for number in [self.number, self.state as u64, self.date, self.planned_on] {
             out.number(number);
         }
         out.list(self.schedule, |out, schedule| {
@@ -43,11 +43,11 @@ impl<'a> Dated<'a> {
     }
 
     pub(super) fn read(from: &mut &'a [u8]) -> Option<Self> {
-        const STAGES: [Stage; 4] = [
-            Stage::Planned,
-            Stage::Fired,
-            Stage::Unplanned,
-            Stage::Unanswered,
+        const STATES: [ScheduleState; 4] = [
+            ScheduleState::Planned,
+            ScheduleState::Fired,
+            ScheduleState::AwaitingDate,
+            ScheduleState::Unanswered,
         ];
         let read_schedule = |from: &mut &'a [u8]| {
             Some(Schedule {
@@ -58,7 +58,7 @@ impl<'a> Dated<'a> {
         };
         Some(Self {
             number: from.number()?,
-            stage: *STAGES.get(from.small::<usize>()?)?,
+            state: *STATES.get(from.small::<usize>()?)?,
             date: from.number()?,
             planned_on: from.number()?,
             schedule: from.list(read_schedule)?.pop(),
@@ -67,10 +67,10 @@ impl<'a> Dated<'a> {
 
     /// Returns the keys of the records through which the timer is found.
     pub(super) fn index_keys(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
-        let (due, planned_on) = match self.stage {
-            Stage::Planned => (Some(self.date), self.schedule.map(|_| self.planned_on)),
-            Stage::Unplanned => (None, Some(u64::MAX)),
-            Stage::Fired | Stage::Unanswered => (None, None),
+        let (due, planned_on) = match self.state {
+            ScheduleState::Planned => (Some(self.date), self.schedule.map(|_| self.planned_on)),
+            ScheduleState::AwaitingDate => (None, Some(u64::MAX)),
+            ScheduleState::Fired | ScheduleState::Unanswered => (None, None),
         };
         let due = due.map(|date| index_key(Kind::Date, date, self.number));
         due.into_iter()

@@ -4,8 +4,8 @@
 //! next, as its supervisors tell it. The present date is not stored, so a clock that was wrong
 //! leaves no trace, except in the plans that were made by it. Those are made again.
 
-use super::dated::{Dated, Stage, index_key};
-use super::records::{Kind, name_of, number_of, owner_of};
+use super::dated::{Dated, ScheduleState, index_key};
+use super::records::{Kind, NO_DEADLINE, name_of, number_of, owner_of};
 use super::timers::due_at_a_time;
 use super::timers::{MINUTE, Timer};
 use super::{Bug, Entities};
@@ -16,6 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::dates::{Plan, Schedule};
 use chatroom_entity_protocol::{Invocation, Lineage};
+use chatroom_machine::Duration;
 
 /// A schedule that fires at most this many milliseconds late has missed no date.
 const GRACE: u64 = 2_000;
@@ -34,12 +35,31 @@ pub(crate) struct Unplanned<'a> {
 }
 
 /// Returns the key of the record that marks a schedule as stuck, and holds the key of its timer. It
-/// sorts after the numbered marks of jobs.
+/// sorts after the numbered marks of background tasks.
 pub(super) fn stuck_mark(key: &str, name: &str) -> Vec<u8> {
     let mut mark = Kind::Stuck.numbered(key, u64::MAX);
     mark.push(0);
     mark.extend_from_slice(name.as_bytes());
     mark
+}
+
+/// What happens to a schedule. Dates are in milliseconds since 1970.
+#[derive(Clone, Copy)]
+enum Change {
+    AwaitDate,
+    Plan {
+        today: u64,
+        next: u64,
+    },
+    /// The supervisor knows no next date, and is asked again at the log time `at`.
+    AskAgain {
+        today: u64,
+        at: Duration,
+    },
+    Fire {
+        today: u64,
+        call: u64,
+    },
 }
 
 impl Entities {
@@ -58,13 +78,13 @@ impl Entities {
         }
         let dated = Dated {
             number: self.next_number(),
-            stage: schedule.map_or(Stage::Planned, |_| Stage::Unplanned),
+            state: schedule.map_or(ScheduleState::Planned, |_| ScheduleState::AwaitingDate),
             date,
             planned_on: 0,
             schedule,
         };
         let timer = Timer::new(invocation, lineage, Some(dated));
-        self.store_timer(record, &timer, 0);
+        self.store_timer(record, &timer, NO_DEADLINE);
     }
 
     /// Returns whether the timer under the key `record` already makes this call on this schedule.
@@ -76,25 +96,39 @@ impl Entities {
     }
 
     /// Changes a schedule, which gets a new number.
-    fn advance(
-        &mut self,
-        record: &[u8],
-        call: u64,
-        deadline: u64,
-        change: impl FnOnce(&mut Dated<'_>),
-    ) {
+    fn update_schedule(&mut self, record: &[u8], change: Change) {
         let encoded = Vec::from(self.records.get(record).expect("the schedule exists"));
         let mut timer = Timer::decode(&encoded).expect("a schedule keeps its call");
         let dated = timer.dated.as_mut().expect("a schedule has dates");
         dated.number = self.next_number();
-        change(dated);
-        timer.call = call;
+        timer.call = Timer::NO_CALL;
+        let mut deadline = NO_DEADLINE;
+        match change {
+            Change::AwaitDate => dated.state = ScheduleState::AwaitingDate,
+            Change::Plan { today, next } => {
+                dated.state = ScheduleState::Planned;
+                dated.planned_on = today;
+                dated.date = next;
+            }
+            Change::AskAgain { today, at } => {
+                dated.state = ScheduleState::Unanswered;
+                dated.planned_on = today;
+                deadline = at.as_micros();
+            }
+            Change::Fire { today, call } => {
+                dated.state = ScheduleState::Fired;
+                timer.call = call;
+                if today.saturating_sub(dated.date) > GRACE {
+                    dated.date = today;
+                }
+            }
+        }
         self.store_timer(record, &timer, deadline);
     }
 
     /// Lets a schedule wait for its next date.
     pub(super) fn unplan(&mut self, record: &[u8]) {
-        self.advance(record, 0, 0, |dated| dated.stage = Stage::Unplanned);
+        self.update_schedule(record, Change::AwaitDate);
     }
 
     /// Handles a supervisor's answer for a schedule of `key`, unless that has changed meanwhile.
@@ -103,21 +137,21 @@ impl Entities {
         let is_asked = |dated: Dated<'_>| {
             dated.number == plan.ticket.number
                 && dated.schedule.is_some()
-                && dated.stage != Stage::Fired
+                && dated.state != ScheduleState::Fired
         };
         let dated = self.timer(&record).and_then(|timer| timer.dated);
         if plan.ticket.epoch != turn.epoch || !dated.is_some_and(is_asked) {
             return;
         }
-        let (stage, deadline) = match plan.next {
-            Some(_) => (Stage::Planned, 0),
-            None => (Stage::Unanswered, (turn.now() + MINUTE).as_micros()),
+        let today = plan.today;
+        let change = match plan.next {
+            Some(next) => Change::Plan { today, next },
+            None => Change::AskAgain {
+                today,
+                at: turn.now() + MINUTE,
+            },
         };
-        self.advance(&record, 0, deadline, |dated| {
-            dated.stage = stage;
-            dated.date = plan.next.unwrap_or(dated.date);
-            dated.planned_on = plan.today;
-        });
+        self.update_schedule(&record, change);
         // The mark stays while the question is repeated, so that an alert sees no gap.
         let mark = stuck_mark(key, plan.name);
         if plan.next.is_some() {
@@ -167,12 +201,7 @@ impl Entities {
             };
             let call = self.fire_timer(turn, &record);
             if self.is_schedule(&record) {
-                self.advance(&record, call, 0, |dated| {
-                    dated.stage = Stage::Fired;
-                    if today.saturating_sub(dated.date) > GRACE {
-                        dated.date = today;
-                    }
-                });
+                self.update_schedule(&record, Change::Fire { today, call });
             }
         }
     }
@@ -195,7 +224,7 @@ impl Entities {
                 // It was set by the wrong clock, and must not wait until the right one gets there.
                 schedule.from = 0;
             }
-            let is_wrong = dated.stage == Stage::Planned || dated.date > future;
+            let is_wrong = dated.state == ScheduleState::Planned || dated.date > future;
             Some(Unplanned {
                 number: number_of(entry.key),
                 key: owner_of(entry.value),

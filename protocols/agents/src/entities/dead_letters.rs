@@ -6,8 +6,8 @@
 //! its share evicts about as many bytes as it adds.
 
 use super::mailbox::{Call, Caller, MAX_KEPT_REASON};
-use super::post_record::{History, Post};
 use super::records::{Counter, Kind, number_of, text};
+use super::request_record::{History, PendingRequest};
 use super::{Bug, Entities};
 use crate::agent::Turn;
 use crate::codec::{Read, Write};
@@ -32,8 +32,8 @@ pub(super) enum Work<'a> {
     Call(Call<'a>),
     /// A message to an agent, which has replied with an error.
     Ask { route: &'a str, message: &'a str },
-    /// A job without a callback, which has failed or was refused.
-    Job(Post<'a>),
+    /// A background task without a callback, which has failed or was refused.
+    BackgroundTask(PendingRequest<'a>),
 }
 
 impl<'a> Work<'a> {
@@ -41,7 +41,7 @@ impl<'a> Work<'a> {
     const fn describe(&self) -> (&'static str, Invocation<'a>) {
         match self {
             Self::Call(call) => (call.caller.origin().kind().name(), call.invocation),
-            Self::Job(post) => (OriginKind::Job.name(), post.invocation),
+            Self::BackgroundTask(request) => (OriginKind::Job.name(), request.invocation),
             Self::Ask { route, message } => {
                 let invocation = Invocation {
                     handler: route,
@@ -76,9 +76,9 @@ impl<'a> DeadLetter<'a> {
                 out.bytes(route.as_bytes());
                 out.bytes(message.as_bytes());
             }
-            Work::Job(post) => {
+            Work::BackgroundTask(request) => {
                 out.push(2);
-                out.extend(post.encode());
+                out.extend(request.encode());
             }
         }
         out
@@ -91,7 +91,7 @@ impl<'a> DeadLetter<'a> {
                 error: from.text()?,
                 work: match from.byte()? {
                     0 => Work::Call(Call::decode(from)),
-                    2 => Work::Job(Post::decode(from)),
+                    2 => Work::BackgroundTask(PendingRequest::decode(from)),
                     _ => Work::Ask {
                         route: from.text()?,
                         message: from.text()?,
@@ -143,7 +143,7 @@ impl Entities {
         );
         let is_repaired = match &work {
             Work::Call(call) => call.is_repaired,
-            Work::Job(post) => post.history.is_repaired,
+            Work::BackgroundTask(request) => request.history.is_repaired,
             Work::Ask { .. } => false,
         };
         let letter = DeadLetter {
@@ -201,7 +201,8 @@ impl Entities {
         letter
     }
 
-    /// Runs a dead letter again. A call or a job keeps its id, by which outside services recognise it.
+    /// Runs a dead letter again. A call or a background task keeps its id, by which outside
+    /// services recognise it.
     pub(super) fn redrive(&mut self, turn: &mut Turn<'_>, key: &str, number: u64) {
         let letter = self.take_dead_letter(key, number);
         match DeadLetter::decode(&letter).work {
@@ -218,11 +219,11 @@ impl Entities {
             Work::Ask { route, message } => {
                 self.ask(turn, key, route, message, None, Lineage::default())
             }
-            Work::Job(mut post) => {
-                post.name = "";
-                post.history = History::default();
-                post.history.is_repaired = true;
-                self.post(turn, key, 0, post);
+            Work::BackgroundTask(mut request) => {
+                request.name = "";
+                request.history = History::default();
+                request.history.is_repaired = true;
+                self.begin_request(turn, key, 0, request);
             }
         }
     }

@@ -47,7 +47,8 @@ impl Run {
         Task::parse(&self.task).expect("the task was encoded here")
     }
 
-    /// Returns the lease on it, if it is an attempt of a job. It lapses unless it is renewed.
+    /// Returns the lease on it, if it is an attempt of a background task. It lapses unless it is
+    /// renewed.
     #[must_use]
     pub const fn lease(&self) -> Lease<'static> {
         Lease {
@@ -146,7 +147,7 @@ impl Driver {
         number
     }
 
-    /// Hands out the call or job that has been ready for longest. Each is handed out once.
+    /// Hands out the call or background task that has been ready for longest. Each is handed out once.
     pub fn next_run(&mut self) -> Option<Run> {
         loop {
             let (bucket, number) = self.ready.pop_front()?;
@@ -167,14 +168,14 @@ impl Driver {
             }
             let offer = entities.offers(number - 1).next();
             if let Some((_, function)) = offer.filter(|(offered, _)| *offered == number) {
-                let run = run(entities.job_task(kind, function, ticket)?, true);
+                let run = run(entities.background_task_task(kind, function, ticket)?, true);
                 self.hold(&run);
                 return Some(run);
             }
         }
     }
 
-    /// Takes or renews the lease on an attempt of a job.
+    /// Takes or renews the lease on an attempt of a background task.
     pub fn hold(&mut self, run: &Run) {
         let tickets = Tickets::encode([run.ticket.number]);
         let operation = Operation::Hold(Hold {

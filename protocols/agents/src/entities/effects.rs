@@ -1,10 +1,10 @@
 //! Commits the effects of a handler: all of them, or none if one is invalid.
 
 use super::dead_letters::Work;
-use super::mailbox::{Call, Caller, Setback};
-use super::post_record::{History, Post, Target};
+use super::mailbox::{AttemptFailure, Call, Caller};
 use super::records::Kind;
-use super::timers::{Timer, due_time};
+use super::request_record::{History, PendingRequest, Target};
+use super::timers::{Timer, timer_deadline};
 use super::traces::passed_on;
 use super::{Bug, Entities};
 use crate::agent::Turn;
@@ -25,7 +25,7 @@ impl Entities {
         match runs.next().expect("there is a first call") {
             Ok(first) => {
                 if let Some(reason) = self.upgrade_error(turn, key, &first.effects) {
-                    return self.back_off(turn, key, Setback::Postponed, reason);
+                    return self.back_off(turn, key, AttemptFailure::Postponed, reason);
                 }
                 let call = self.take_call(&Kind::Call.key(key));
                 self.end_call(turn, key, Call::decode(&call), &first.effects);
@@ -195,7 +195,7 @@ impl Entities {
                     millis,
                     invocation,
                 } => {
-                    let due = due_time(turn, millis, earlier_timers);
+                    let due = timer_deadline(turn, millis, earlier_timers);
                     let timer = Timer::new(invocation, lineage, None);
                     self.store_timer(&Kind::Timer.with(key, name), &timer, due);
                     earlier_timers += 1;
@@ -239,7 +239,7 @@ impl Entities {
                         timeout,
                     };
                     let history = History::default();
-                    let post = Post {
+                    let request = PendingRequest {
                         name,
                         route,
                         target,
@@ -248,7 +248,7 @@ impl Entities {
                         lineage,
                         history,
                     };
-                    self.post(turn, key, delay, post);
+                    self.begin_request(turn, key, delay, request);
                 }
                 Effect::Start {
                     name,
@@ -260,9 +260,9 @@ impl Entities {
                     starts += 1;
                     let id = &format!("{}.{starts}", call.id);
                     let route = &[JOB_TYPE_PREFIX, invocation.handler].concat();
-                    let target = Target::Job { id, policy };
+                    let target = Target::BackgroundTask { id, policy };
                     let history = History::default();
-                    let post = Post {
+                    let request = PendingRequest {
                         name,
                         route,
                         target,
@@ -271,7 +271,7 @@ impl Entities {
                         lineage,
                         history,
                     };
-                    self.post(turn, key, delay, post);
+                    self.begin_request(turn, key, delay, request);
                 }
                 Effect::Put {
                     map,
@@ -291,7 +291,7 @@ impl Entities {
     }
 
     /// Cancels what an effect replaces. The application has not chosen the name of an unnamed
-    /// schedule, so that and a post don't replace each other.
+    /// schedule, so that and a pending request don't replace each other.
     fn free_name(&mut self, turn: &mut Turn<'_>, key: &str, effect: &Effect<'_>, is_unnamed: bool) {
         let timer = |name: &str| Kind::Timer.with(key, name);
         match *effect {
@@ -304,7 +304,7 @@ impl Entities {
             Effect::Post { name, .. } | Effect::Start { name, .. }
                 if self.is_unnamed(&timer(name)) =>
             {
-                self.cancel_post(turn, key, name);
+                self.cancel_request(turn, key, name);
             }
             // This may be meant, as to pause the schedule.
             Effect::Timer { name, .. } | Effect::At { name, .. }
@@ -396,7 +396,7 @@ impl Entities {
         while let Some(unheard) = self.records.first(&Kind::Unheard.key(key)) {
             self.finish_unheard(turn, key, &Vec::from(unheard.key), result);
         }
-        self.orphan_posts(key);
+        self.orphan_requests(key);
         self.close_stream(turn, key);
     }
 }

@@ -33,7 +33,7 @@ impl Entities {
         self.delete(turn, key, REASON);
         self.remove_stream(key);
         self.records.remove_all(&Kind::Erasure.key(key));
-        self.erase_posts(turn, key);
+        self.erase_requests(turn, key);
         self.erase_callbacks(key);
         self.erase_results(key);
 
@@ -54,7 +54,7 @@ impl Entities {
             self.take_dead_letter(key, *number);
         }
 
-        let left = if self.records.first(&Kind::Post.key(key)).is_some() {
+        let left = if self.records.first(&Kind::PendingRequest.key(key)).is_some() {
             "a task of the entity is cancelled, but has not ended yet"
         } else if results.len().max(letters.len()) == MAX_REMOVED
             || self.records.first(&Kind::Garbage.key("")).is_some()

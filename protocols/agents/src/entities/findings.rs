@@ -22,7 +22,7 @@ const DESCRIBED: u8 = 2;
 pub(crate) struct Findings {
     /// Each field that some bucket indexes, with the fingerprint of that index.
     pub(crate) indexes: BTreeSet<(String, u64)>,
-    /// Those of all buckets, if the search names no field.
+    /// The index descriptions of all buckets, if the search names no field.
     pub(crate) descriptions: BTreeSet<Description>,
     pub(crate) page: Result<Page, Failure>,
 }

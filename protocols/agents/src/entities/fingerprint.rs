@@ -21,7 +21,9 @@ fn value(rest: &mut &str, depth: usize) -> Option<u64> {
     } else if skip(rest, '{') {
         let fields = items(rest, '}', |rest| {
             let name = value(rest, depth + 1)?;
-            skip(rest, ':').then_some(())?;
+            if !skip(rest, ':') {
+                return None;
+            }
             Some(mix(name, value(rest, depth + 1)?))
         })?;
         let sum = fields.into_iter().fold(0, u64::wrapping_add);

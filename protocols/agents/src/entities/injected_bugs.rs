@@ -25,17 +25,18 @@ pub(super) enum Bug {
     FullRefusesReads,
     /// A subscriber that began before the first event continues at the oldest retained one.
     SkipsFirstEvent,
-    /// A job that is cancelled calls back at once, and again when it has stopped.
+    /// A background task that is cancelled calls back at once, and again when it has stopped.
     CallsBackTwice,
     /// A function has one slot more than its limit.
     ExceedsConcurrency,
-    /// After its pause, a job passes those that came later and still wait.
+    /// After its pause, a background task passes those that came later and still wait.
     RetryJumpsQueue,
     /// A lease lapses while its holder may still run the attempt.
     LeaseNotAwaited,
-    /// A cancelled post keeps its result if that was already in the mailbox.
+    /// A cancelled pending request keeps its result if that was already in the mailbox.
     CancelMissesResult,
-    /// A post's result does not wait for the cancelled job that it has replaced.
+    /// A pending request's result does not wait for the cancelled background task that it has
+    /// replaced.
     ResultOvertakesCancel,
     /// A reply that comes after its timeout calls back too.
     LateReplyDelivered,
@@ -43,7 +44,7 @@ pub(super) enum Bug {
     DateEarly,
     /// A run that fails ends its schedule.
     FailureEndsSchedule,
-    /// Sends, timers, jobs and callbacks have no caller.
+    /// Sends, timers, background tasks and callbacks have no caller.
     CallerNotInherited,
     /// The result of a submitted call is dropped if nobody waits for it.
     SubmittedResultLost,

@@ -1,7 +1,7 @@
 //! What operators and metrics can read of entities.
 
 use super::Entities;
-use super::jobs::Job;
+use super::background_tasks::BackgroundTask;
 use super::records::{Kind, number_of, owner_of};
 use alloc::string::{String, ToString};
 use chatroom_entity_protocol::reply::{Status, Summary};
@@ -20,25 +20,25 @@ pub(crate) const fn list_prefix(filter: Filter) -> u8 {
 }
 
 impl Entities {
-    /// Returns the status of a mailbox, or of the jobs of a function.
+    /// Returns the status of a mailbox, or of the background tasks of a function.
     fn status(&self, key: &str) -> Status {
         let has = |kind: Kind| self.records.first(&kind.key(key)).is_some();
         match self.head(key) {
             Some(head) => head.status(),
             None if has(Kind::Stuck) => Status::Retrying,
-            None if has(Kind::Job) => Status::Busy,
+            None if has(Kind::BackgroundTask) => Status::Busy,
             None => Status::Idle,
         }
     }
 
-    /// Returns the oldest job of a function that is stuck, or else the oldest of all.
-    fn notable_job(&self, function: &str) -> Option<Job<'_>> {
+    /// Returns the oldest background task of a function that is stuck, or else the oldest of all.
+    fn notable_background_task(&self, function: &str) -> Option<BackgroundTask<'_>> {
         let stuck = self
             .records
             .numbered(Kind::Stuck, function, 0..=u64::MAX)
             .next();
-        let oldest = number_of(self.records.first(&Kind::Job.key(function))?.key);
-        self.job(function, stuck.map_or(oldest, |(number, _)| number))
+        let oldest = number_of(self.records.first(&Kind::BackgroundTask.key(function))?.key);
+        self.background_task(function, stuck.map_or(oldest, |(number, _)| number))
     }
 
     /// Returns the reply to the request `show`.
@@ -49,7 +49,7 @@ impl Entities {
         let mut summary = Summary {
             state: self.state(key),
             status: self.status(key).name(),
-            calls: count(Kind::Call) + count(Kind::Job),
+            calls: count(Kind::Call) + count(Kind::BackgroundTask),
             timers: count(Kind::Timer),
             deferred: count(Kind::Deferred),
             last_event: self.last_event(epoch, key),
@@ -58,11 +58,12 @@ impl Entities {
             dead_letters: count(Kind::Dead),
             maps: self.map_sizes(key),
         };
-        if let Some(job) = self.notable_job(key).filter(|_| head.is_none()) {
-            summary.reason = job.reason;
+        if let Some(background_task) = self.notable_background_task(key).filter(|_| head.is_none())
+        {
+            summary.reason = background_task.reason;
             summary.oldest = Some(Invocation {
                 handler: key,
-                arguments: job.arguments,
+                arguments: background_task.arguments,
             });
         }
         if summary.reason.is_empty() {

@@ -17,9 +17,13 @@ pub(super) fn members(object: &str) -> impl Iterator<Item = (Cow<'_, str>, &str)
     let mut rest = object;
     let mut separator = '{';
     core::iter::from_fn(move || {
-        skip(&mut rest, core::mem::replace(&mut separator, ',')).then_some(())?;
+        if !skip(&mut rest, core::mem::replace(&mut separator, ',')) {
+            return None;
+        }
         let name = string(take_value(&mut rest)?)?;
-        skip(&mut rest, ':').then_some(())?;
+        if !skip(&mut rest, ':') {
+            return None;
+        }
         Some((name, take_value(&mut rest)?))
     })
     .fuse()

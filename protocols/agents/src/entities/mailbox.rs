@@ -26,7 +26,7 @@ pub(super) const MAX_KEPT_REASON: usize = 1_000;
 
 /// How an attempt has ended without a result.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Setback {
+pub(super) enum AttemptFailure {
     Postponed,
     Crashed,
 }
@@ -123,7 +123,7 @@ pub(super) struct Details<'a> {
     pub(super) lineage: Lineage<'a>,
     /// The date at which its timer was due.
     pub(super) date: Option<u64>,
-    /// The name of the post whose callback it is, while that name can cancel it.
+    /// The name of the pending request whose callback it is, while that name can cancel it.
     pub(super) name: &'a str,
 }
 
@@ -487,12 +487,18 @@ impl Entities {
     }
 
     /// Records a failed attempt, and schedules the next one or parks the call.
-    pub(super) fn back_off(&mut self, turn: &Turn<'_>, key: &str, setback: Setback, reason: &str) {
+    pub(super) fn back_off(
+        &mut self,
+        turn: &Turn<'_>,
+        key: &str,
+        last_failure: AttemptFailure,
+        reason: &str,
+    ) {
         let mut head = self.void_ticket(key);
         let pause = MAX_BACKOFF.min(MIN_BACKOFF * (1 << head.failures.min(16)));
         let pause = Duration::from_micros(pause.as_micros() as u64);
         head.failures += 1;
-        head.crashes += u64::from(setback == Setback::Crashed);
+        head.crashes += u64::from(last_failure == AttemptFailure::Crashed);
         head.reason = reason.chars().take(MAX_KEPT_REASON).collect();
         let record = Kind::Head.key(key);
         if head.crashes < MAX_CRASHES {

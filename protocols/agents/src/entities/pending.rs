@@ -1,10 +1,11 @@
-//! Lists what an entity waits for: its timers and posts, or the jobs of a function.
+//! Lists what an entity waits for: its timers and pending requests, or the background tasks of a
+//! function.
 
 use super::Entities;
+use super::background_tasks::BackgroundTask;
 use super::dated;
-use super::jobs::Job;
-use super::post_record::{self, Post, Target};
 use super::records::{Kind, name_of, number_of};
+use super::request_record::{self, PendingRequest, Target};
 use super::timers::Timer;
 use crate::agent::Turn;
 use alloc::format;
@@ -19,8 +20,8 @@ const PAGE: usize = 32 << 10;
 /// the name of a timer or the number of another record.
 const SECTIONS: [(&str, Kind); 3] = [
     ("timer", Kind::Timer),
-    ("post", Kind::Post),
-    ("job", Kind::Job),
+    ("post", Kind::PendingRequest),
+    ("job", Kind::BackgroundTask),
 ];
 
 struct Entry<'a> {
@@ -45,46 +46,52 @@ fn describe_timer(record: Pair<'_>) -> Option<Entry<'_>> {
     };
     if let Some(dated) = timer.dated {
         entry.kind = PendingKind::Date;
-        entry.date = (dated.stage == dated::Stage::Planned).then_some(dated.date);
+        entry.date = (dated.state == dated::ScheduleState::Planned).then_some(dated.date);
         if let Some(schedule) = dated.schedule {
             entry.kind = PendingKind::Schedule;
             entry.detail = match schedule.rule.parse::<u64>() {
                 Ok(millis) => format!("every {millis} ms"),
                 Err(_) => format!("{} in {}", schedule.rule, schedule.zone),
             };
-            entry.detail += match dated.stage {
-                dated::Stage::Planned => "",
-                dated::Stage::Fired => "; its call is in the mailbox",
-                dated::Stage::Unplanned => "; it waits for a supervisor to tell the next date",
-                dated::Stage::Unanswered => "; the supervisor knows no next date",
+            entry.detail += match dated.state {
+                dated::ScheduleState::Planned => "",
+                dated::ScheduleState::Fired => "; its call is in the mailbox",
+                dated::ScheduleState::AwaitingDate => {
+                    "; it waits for a supervisor to tell the next date"
+                }
+                dated::ScheduleState::Unanswered => "; the supervisor knows no next date",
             };
         }
     }
     Some(entry)
 }
 
-fn describe_post(record: Pair<'_>) -> Entry<'_> {
-    let post = Post::decode(record.value);
-    let name = post.held_name();
-    let Post {
+fn describe_request(record: Pair<'_>) -> Entry<'_> {
+    let request = PendingRequest::decode(record.value);
+    let name = request.held_name();
+    let PendingRequest {
         route,
         target,
         invocation,
         history,
         ..
-    } = post;
-    let is_delayed = history.stage == post_record::Stage::Delayed;
+    } = request;
+    let is_delayed = history.state == request_record::RequestState::Delayed;
     let (kind, id, target, detail) = match target {
         Target::Entity { key, .. } => {
             let target = format!("{route}.{}", invocation.handler);
             (PendingKind::Send, "", target, format!("to {key}"))
         }
-        Target::Job { id, .. } => {
-            let detail = match history.stage {
+        Target::BackgroundTask { id, .. } => {
+            let detail = match history.state {
                 _ if history.is_cancelled => "cancelled; it waits for its attempt to stop",
-                post_record::Stage::Ended => "ended; it waits for the task that it has replaced",
-                post_record::Stage::Lost => "its type has lost it",
-                post_record::Stage::Delayed | post_record::Stage::Sent => history.setback,
+                request_record::RequestState::Ended => {
+                    "ended; it waits for the task that it has replaced"
+                }
+                request_record::RequestState::Lost => "its type has lost it",
+                request_record::RequestState::Delayed | request_record::RequestState::Sent => {
+                    history.last_failure
+                }
             };
             (
                 PendingKind::Job,
@@ -109,26 +116,30 @@ fn describe_post(record: Pair<'_>) -> Entry<'_> {
 }
 
 impl Entities {
-    fn describe_job<'a>(&self, function: &str, record: Pair<'a>) -> Entry<'a> {
-        let job = Job::decode(record.value);
-        let doing = if self.is_running(function, &job) {
+    fn describe_background_task<'a>(&self, function: &str, record: Pair<'a>) -> Entry<'a> {
+        let background_task = BackgroundTask::decode(record.value);
+        let doing = if self.is_running(function, &background_task) {
             "runs"
         } else {
             "waits"
         };
-        let mut detail = format!("attempt {} for {} {doing}", job.failures + 1, job.owner);
-        if !job.reason.is_empty() {
-            detail += &format!(", after: {}", job.reason);
+        let mut detail = format!(
+            "attempt {} for {} {doing}",
+            background_task.failures + 1,
+            background_task.owner
+        );
+        if !background_task.reason.is_empty() {
+            detail += &format!(", after: {}", background_task.reason);
         }
         let is_paused = record.tag != 0;
         Entry {
             kind: PendingKind::Job,
-            name: job.id,
+            name: background_task.id,
             target: function.into(),
             time: Some(if is_paused {
                 record.tag
             } else {
-                job.time * 1_000
+                background_task.time * 1_000
             }),
             date: None,
             detail,
@@ -173,10 +184,10 @@ impl Entities {
                 let number = || number_of(record.key).to_string();
                 let (position, entry) = if kind == Kind::Timer {
                     (name_of(record.key).into(), describe_timer(record))
-                } else if kind == Kind::Post {
-                    (number(), Some(describe_post(record)))
+                } else if kind == Kind::PendingRequest {
+                    (number(), Some(describe_request(record)))
                 } else {
-                    (number(), Some(self.describe_job(key, record)))
+                    (number(), Some(self.describe_background_task(key, record)))
                 };
                 // A timer that has fired is a call in the mailbox.
                 let Some(entry) = entry else {

@@ -10,7 +10,7 @@ use core::fmt;
 const FROM_ENTITY: &str = "e";
 const FROM_AGENT: &str = "a";
 const UNHEARD: &str = "u";
-const POST: &str = "p";
+const REQUEST: &str = "p";
 
 /// What a message goes to. An entity's reply is a result, and an agent's must be converted to one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,8 +86,8 @@ pub(super) enum OnReply<'a> {
     /// Nothing. The port is then the bare route.
     Ignore,
     Call(Receiver, Callback<'a>),
-    /// The [post](super::posts) of the entity with this key decides.
-    Post(&'a str, Receipt),
+    /// The [pending request](super::pending_requests) of the entity with this key decides.
+    PendingRequest(&'a str, Receipt),
     /// The entity `key` has sent `message` to an agent without a callback, so an error becomes a
     /// dead letter.
     Unheard {
@@ -111,9 +111,9 @@ impl<'a> Port<'a> {
                 key,
                 message: fields.rest(),
             }),
-            POST => {
+            REQUEST => {
                 let key = fields.text();
-                Receipt::parse(&mut fields).map(|receipt| OnReply::Post(key, receipt))
+                Receipt::parse(&mut fields).map(|receipt| OnReply::PendingRequest(key, receipt))
             }
             FROM_ENTITY => call(Receiver::Entity, fields.rest()),
             _ => call(Receiver::Agent, fields.rest()),
@@ -132,7 +132,7 @@ impl fmt::Display for Port<'_> {
             OnReply::Ignore => Ok(()),
             OnReply::Call(Receiver::Entity, callback) => write!(f, "\t{FROM_ENTITY}\t{callback}"),
             OnReply::Call(Receiver::Agent, callback) => write!(f, "\t{FROM_AGENT}\t{callback}"),
-            OnReply::Post(key, receipt) => write!(f, "\t{POST}\t{key}\t{receipt}"),
+            OnReply::PendingRequest(key, receipt) => write!(f, "\t{REQUEST}\t{key}\t{receipt}"),
             OnReply::Unheard { key, message } => write!(f, "\t{UNHEARD}\t{key}\t{message}"),
         }
     }

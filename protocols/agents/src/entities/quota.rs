@@ -2,10 +2,10 @@
 //! that drain it.
 //!
 //! Only its result shows whether a call grows the shard. So a full shard admits clients' calls, and
-//! the server that runs a handler judges the result before it logs it. The calls themselves, and
+//! the server that runs a handler checks the result before it logs it. The calls themselves, and
 //! the results that are kept for their retries, come out of a bounded *reserve*.
 
-use super::mailbox::{Call, Caller, Setback};
+use super::mailbox::{AttemptFailure, Call, Caller};
 use super::ports::{OnReply, Port};
 use super::records::{Counter, Kind, number_of};
 use super::sizes::{OVERHEAD, size_of_call, size_of_text};
@@ -111,19 +111,23 @@ impl Entities {
         Ok(())
     }
 
-    /// Returns whether the bucket takes a message beyond [`MESSAGE_LIMIT`]. Posts hold their room
-    /// until their results come, so a shard that they have filled could not drain without those. A
-    /// result that is larger than what it frees waits until the earlier calls have run.
+    /// Returns whether the bucket takes a message beyond [`MESSAGE_LIMIT`]. Pending requests hold
+    /// their room until their results come, so a shard that they have filled could not drain
+    /// without those. A result that is larger than what it frees waits until the earlier calls have
+    /// run.
     pub(crate) fn is_drained_by(&self, port: &str, message: &[u8]) -> bool {
-        let OnReply::Post(key, receipt) = Port::parse(port).on_reply else {
+        let OnReply::PendingRequest(key, receipt) = Port::parse(port).on_reply else {
             return false;
         };
-        let Some(post) = self.records.get(&Kind::Post.numbered(key, receipt.number)) else {
+        let Some(request) = self
+            .records
+            .get(&Kind::PendingRequest.numbered(key, receipt.number))
+        else {
             // It is dropped, and must not hold up the results behind it.
             return true;
         };
         !matches!(News::parse(message), Some(News::Events(_)))
-            && (message.len() <= post.len() || self.count_calls() == 0)
+            && (message.len() <= request.len() || self.count_calls() == 0)
     }
 
     fn allowance(&self, call: &Call<'_>, deletes: bool, quota: usize) -> Option<Allowance> {
@@ -264,7 +268,7 @@ impl Entities {
     /// A client is refused. Any other call waits, but lets clients pass, who may make room.
     pub(super) fn hold_off(&mut self, turn: &mut Turn<'_>, key: &str, reason: &str) {
         let Some((number, call)) = self.first_client_call(key) else {
-            return self.back_off(turn, key, Setback::Postponed, reason);
+            return self.back_off(turn, key, AttemptFailure::Postponed, reason);
         };
         let oldest = self.records.first(&Kind::Call.key(key));
         let oldest = number_of(oldest.expect("a head has a call").key);

@@ -11,6 +11,9 @@ use chatroom_store::{Pair, Pairs};
 use core::hash::{Hash, Hasher};
 use core::ops::{Range, RangeInclusive};
 
+/// The stored deadline of a record that never expires.
+pub(super) const NO_DEADLINE: u64 = 0;
+
 /// The bytes that a record counts towards the quota, in addition to its key and value.
 pub(super) const OVERHEAD: usize = 16;
 const BACKWARD_RUN: usize = 8;
@@ -25,8 +28,9 @@ pub(super) enum Kind {
     Call = b'm',
     /// The attempts at the oldest call of a mailbox. The deadline ends a backoff.
     Head = b'h',
-    /// Marks a mailbox whose oldest call has had a failed attempt or, by its number, a job whose
-    /// last attempt was postponed. It also marks a schedule that can't be planned; see `dates.rs`.
+    /// Marks a mailbox whose oldest call has had a failed attempt or, by its number, a background
+    /// task whose last attempt was postponed. It also marks a schedule that can't be planned; see
+    /// `dates.rs`.
     Stuck = b'k',
     /// The key of a call that may run, by its ticket. It has no owner.
     Ready = b'q',
@@ -37,21 +41,23 @@ pub(super) enum Kind {
     /// The key of a schedule's record, by the date on which it was planned, or the highest date if
     /// it is not, and its number. It has no owner.
     Plan = b'P',
-    /// A send or a job that the entity has begun, by its number; see `posts.rs`.
-    Post = b'O',
-    /// The number of a post, or of the call of its callback, by the post's name.
+    /// A send or a background task that the entity has begun, by its number; see
+    /// `pending_requests.rs`.
+    PendingRequest = b'O',
+    /// The number of a pending request, or of the call of its callback, by the pending request's name.
     Name = b'A',
-    /// How many cancelled jobs have yet to call back, by the name that they have had.
+    /// How many cancelled background tasks have yet to call back, by the name that they have had.
     Stopping = b'Z',
-    /// The number up to which an entity's posts are older than its deletion.
+    /// The number up to which an entity's pending requests are older than its deletion.
     Orphans = b'W',
-    /// A job of a function, the owner, by its number. The deadline ends a pause.
-    Job = b'J',
-    /// The number of such a job, by its id.
-    JobId = b'K',
-    /// The number of such a job that waits for a slot, by its place. Empty if the two are equal.
+    /// A background task of a function, the owner, by its number. The deadline ends a pause.
+    BackgroundTask = b'J',
+    /// The number of such a background task, by its id.
+    BackgroundTaskId = b'K',
+    /// The number of such a background task that waits for a slot, by its place. Empty if the two
+    /// are equal.
     Queued = b'Q',
-    /// The slot of such a job, by its ticket. The deadline ends its lease.
+    /// The slot of such a background task, by its ticket. The deadline ends its lease.
     Slot = b'S',
     /// The function of a slot that nobody holds, by its ticket. It has no owner.
     Offer = b'F',
@@ -65,7 +71,8 @@ pub(super) enum Kind {
     Result = b'r',
     /// The result of a call with an idempotency key. It has no owner; see `idempotency.rs`.
     Idempotent = b'i',
-    /// A callback or a post that waits for its reply, by its route, the owner, and its number.
+    /// A callback or a pending request that waits for its reply, by its route, the owner, and its
+    /// number.
     Awaited = b'y',
     /// The number up to which the callbacks of a removed route, the owner, have been failed. Or, by
     /// its number, a callback of an erased entity.
@@ -172,7 +179,7 @@ fn deadline_key(deadline: u64, record: &[u8]) -> Vec<u8> {
 
 /// Returns whether a record's deadline ends a delay that the application has chosen.
 fn is_delay(record: &[u8], deadline: u64) -> bool {
-    let kinds = [Kind::Timer, Kind::Post, Kind::Job];
+    let kinds = [Kind::Timer, Kind::PendingRequest, Kind::BackgroundTask];
     deadline != 0 && kinds.iter().any(|kind| kind.is_kind_of(record))
 }
 
@@ -224,7 +231,7 @@ impl Records {
 
     /// Stores a record without a deadline.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8]) {
-        self.put_until(key, value, 0);
+        self.put_until(key, value, NO_DEADLINE);
     }
 
     pub(super) fn put_number(&mut self, key: &[u8], number: u64) {
@@ -235,7 +242,7 @@ impl Records {
 
     /// Stores a record, and keeps its deadline.
     pub(super) fn replace(&mut self, key: &[u8], value: &[u8]) {
-        self.put_until(key, value, self.deadline(key).unwrap_or(0));
+        self.put_until(key, value, self.deadline(key).unwrap_or(NO_DEADLINE));
     }
 
     pub(super) fn put_until(&mut self, key: &[u8], value: &[u8], deadline: u64) {

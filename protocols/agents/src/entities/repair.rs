@@ -20,7 +20,7 @@ pub(super) enum Bulk {
     Redrive,
     /// Removes a dead letter.
     Drop,
-    /// Fails a call in the mailbox, or a job that does not run.
+    /// Fails a call in the mailbox, or a background task that does not run.
     Purge,
 }
 
@@ -34,19 +34,23 @@ impl Entities {
         })
     }
 
-    fn stuck_jobs<'a>(&'a self, function: &'a str) -> impl Iterator<Item = u64> {
-        self.waiting_jobs(Kind::Stuck, function, 0..=u64::MAX)
+    fn stuck_background_tasks<'a>(&'a self, function: &'a str) -> impl Iterator<Item = u64> {
+        self.waiting_background_tasks(Kind::Stuck, function, 0..=u64::MAX)
     }
 
     pub(super) fn retry(&mut self, turn: &Turn<'_>, key: &str) -> Result<(), Failure> {
-        if self.stuck_jobs(key).next().is_some() {
-            let is_paused = |job: &u64| {
+        if self.stuck_background_tasks(key).next().is_some() {
+            let is_paused = |background_task: &u64| {
                 self.records
-                    .deadline(&Kind::Job.numbered(key, *job))
+                    .deadline(&Kind::BackgroundTask.numbered(key, *background_task))
                     .is_some()
             };
-            for job in Vec::from_iter(self.stuck_jobs(key).filter(is_paused).take(MAX_BATCH)) {
-                self.resume_job(turn, key, job);
+            for background_task in Vec::from_iter(
+                self.stuck_background_tasks(key)
+                    .filter(is_paused)
+                    .take(MAX_BATCH),
+            ) {
+                self.resume_background_task(turn, key, background_task);
             }
             return Ok(());
         }
@@ -67,11 +71,13 @@ impl Entities {
     }
 
     pub(super) fn skip(&mut self, turn: &mut Turn<'_>, key: &str) -> Result<(), Failure> {
-        let stuck_job = self.stuck_jobs(key).next();
-        if let Some(number) = stuck_job {
-            let reason = self.job(key, number).map_or("", |job| job.reason);
+        let stuck_background_task = self.stuck_background_tasks(key).next();
+        if let Some(number) = stuck_background_task {
+            let reason = self
+                .background_task(key, number)
+                .map_or("", |background_task| background_task.reason);
             let reason = format!("an operator skipped the task: {reason}");
-            self.fail_job(turn, key, number, &reason);
+            self.fail_background_task(turn, key, number, &reason);
             return Ok(());
         }
         let reason = self.stuck_head(key)?.reason;
@@ -122,8 +128,9 @@ impl Entities {
         let records = self.records.numbered(kind, key, range.first..=last);
         let mut numbers = Vec::from_iter(records.map(|(number, _)| number).take(MAX_BATCH));
         if kind == Kind::Call {
-            let jobs = self.waiting_jobs(Kind::Job, key, range.first..=last);
-            numbers.extend(jobs.take(MAX_BATCH - numbers.len()));
+            let background_tasks =
+                self.waiting_background_tasks(Kind::BackgroundTask, key, range.first..=last);
+            numbers.extend(background_tasks.take(MAX_BATCH - numbers.len()));
         }
         for &number in &numbers {
             match bulk {
@@ -139,7 +146,7 @@ impl Entities {
     fn purge(&mut self, turn: &mut Turn<'_>, key: &str, number: u64) {
         let record = Kind::Call.numbered(key, number);
         if self.records.get(&record).is_none() {
-            return self.fail_job(turn, key, number, "an operator purged the tasks");
+            return self.fail_background_task(turn, key, number, "an operator purged the tasks");
         }
         let oldest = self.records.first(&Kind::Call.key(key));
         let is_oldest = oldest.is_some_and(|oldest| oldest.key == record);

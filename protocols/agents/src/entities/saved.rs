@@ -33,7 +33,7 @@ use links::Links;
 const SIGNS_OF_LIFE: [Kind; 6] = [
     Kind::Call,
     Kind::Timer,
-    Kind::Post,
+    Kind::PendingRequest,
     Kind::Deferred,
     Kind::Unheard,
     Kind::Map,
@@ -44,7 +44,7 @@ const EARLIEST_DATE: u64 = 1_577_836_800_000;
 /// The entities of a backup.
 #[derive(Debug)]
 pub struct SavedEntities {
-    /// By name, including the types that keep jobs.
+    /// By name, including the types that keep background tasks.
     types: Vec<SavedType>,
     buckets: BTreeMap<BucketAddress, SavedBucket>,
     /// The present id of each type that had another before it was restored.
@@ -145,12 +145,12 @@ impl SavedEntities {
         };
         let in_flight = saved.load(manifest, parts, read_streams, on_bucket)?;
         let undelivered = saved.deliver(in_flight);
-        saved.end_hopeless_jobs();
+        saved.end_cancelled_and_lost_background_tasks();
         saved.link(undelivered);
         Ok(saved)
     }
 
-    /// Returns the names of the entity types in order, without those that keep jobs.
+    /// Returns the names of the entity types in order, without those that keep background tasks.
     pub fn types(&self) -> impl Iterator<Item = &str> {
         // The name of an entity type may have the same prefix.
         let own = self.types.iter().filter(|kind| {
@@ -202,10 +202,18 @@ impl SavedEntities {
         find(id).or_else(|| find(*self.former_ids.get(&id)?))
     }
 
-    /// Returns the bucket and the number of a job that has reached the type `route`.
-    fn find_job(&self, route: &str, function: &str, id: &str) -> Option<(&SavedBucket, u64)> {
+    /// Returns the bucket and the number of a background task that has reached the type `route`.
+    fn find_background_task(
+        &self,
+        route: &str,
+        function: &str,
+        id: &str,
+    ) -> Option<(&SavedBucket, u64)> {
         let kind = self.types.iter().find(|kind| kind.name == route)?;
         let bucket = self.buckets.get(&kind.bucket_of(function))?;
-        Some((bucket, bucket.entities.job_number(function, id)?))
+        Some((
+            bucket,
+            bucket.entities.background_task_number(function, id)?,
+        ))
     }
 }

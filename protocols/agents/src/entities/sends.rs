@@ -6,8 +6,8 @@
 use super::Entities;
 use super::dead_letters::Work;
 use super::mailbox::Caller;
+use super::pending_requests::REQUEST_MARK;
 use super::ports::{Callback, OnReply, Port, Receipt, Receiver};
-use super::posts::POST_MARK;
 use super::records::{Kind, number_of, owner_of, text};
 use super::timers::{HOUR, coarse_deadline};
 use crate::agent::{Turn, is_error};
@@ -153,8 +153,8 @@ impl Entities {
         }
         for (number, callback) in awaited {
             self.records.remove(&Kind::Awaited.numbered(route, number));
-            if let Some(key) = callback.strip_prefix(POST_MARK) {
-                self.abandon_post(turn, &Kind::Post.numbered(key, number), result);
+            if let Some(key) = callback.strip_prefix(REQUEST_MARK) {
+                self.abandon_request(turn, &Kind::PendingRequest.numbered(key, number), result);
                 continue;
             }
             self.records.put_number(&Kind::Abandoned.key(route), number);
@@ -195,7 +195,9 @@ impl Entities {
                 self.keep_dead_letter(turn, key, work, AgentReply::new(reply).outcome());
             }
             OnReply::Unheard { .. } | OnReply::Ignore => {}
-            OnReply::Post(key, receipt) => self.receive_post_reply(turn, key, receipt, reply),
+            OnReply::PendingRequest(key, receipt) => {
+                self.receive_request_reply(turn, key, receipt, reply)
+            }
             OnReply::Call(receiver, callback) => {
                 if self.take_receipt(turn, route, receiver, callback) {
                     self.call_back(turn, receiver, callback, reply);

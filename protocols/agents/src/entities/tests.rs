@@ -1,11 +1,12 @@
 //! The limits and expiry of entities' records, with `|` in place of tabs.
 
+mod background_tasks;
 mod batches;
 mod callers;
 mod dates;
 mod dead_letters;
+mod effects;
 mod find;
-mod jobs;
 mod maps;
 mod quota;
 mod upgrades;

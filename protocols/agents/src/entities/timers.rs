@@ -25,7 +25,7 @@ pub(super) const HOUR: Duration = MINUTE.times(60);
 pub(crate) const MAX_DUE: usize = 64;
 const MAX_DUE_IN_SHARD: usize = 512;
 
-/// Returns the bucket's share of these.
+/// Returns how many deadlines or dates a bucket handles at a time.
 pub(super) fn due_at_a_time(turn: &Turn<'_>) -> usize {
     if turn.format >= Format::V3 {
         MAX_DUE.min(MAX_DUE_IN_SHARD.div_ceil(turn.buckets))
@@ -42,22 +42,27 @@ pub(super) fn coarse_deadline(turn: &Turn<'_>, delay: Duration, step: Duration) 
         .next_multiple_of(step.as_micros())
 }
 
+/// Returns the log time in microseconds at which a delay ends.
+pub(super) fn due_time(turn: &Turn<'_>, millis: u64) -> u64 {
+    let due = turn.now() + Duration::from_millis(millis.min(MAX_DELAY));
+    due.as_micros().max(1)
+}
+
 /// Returns when a timer is due, in microseconds. Equal deadlines expire in the order of their names,
 /// so each is a microsecond later for each of the `earlier` timers that the same call has set.
-pub(super) fn due_time(turn: &Turn<'_>, millis: u64, earlier: u64) -> u64 {
-    let due = turn.now() + Duration::from_millis(millis.min(MAX_DELAY));
+pub(super) fn timer_deadline(turn: &Turn<'_>, millis: u64, earlier: u64) -> u64 {
     let rank = if turn.format >= Format::V3 {
         earlier
     } else {
         0
     };
-    due.as_micros().max(1) + rank
+    due_time(turn, millis) + rank
 }
 
 /// The record of a timer. Once it has fired it has only the number of its call, unless it is a
 /// schedule.
 pub(super) struct Timer<'a> {
-    /// The number of its call in the mailbox, or 0.
+    /// The number of its call in the mailbox, or [`Self::NO_CALL`].
     pub(super) call: u64,
     pub(super) invocation: Invocation<'a>,
     pub(super) lineage: Lineage<'a>,
@@ -67,13 +72,15 @@ pub(super) struct Timer<'a> {
 }
 
 impl<'a> Timer<'a> {
+    pub(super) const NO_CALL: u64 = 0;
+
     pub(super) const fn new(
         invocation: Invocation<'a>,
         lineage: Lineage<'a>,
         dated: Option<Dated<'a>>,
     ) -> Self {
         Self {
-            call: 0,
+            call: Self::NO_CALL,
             invocation,
             lineage,
             dated,
@@ -213,10 +220,10 @@ impl Entities {
                 self.unplan(&record);
             } else if Kind::Timer.is_kind_of(&record) {
                 self.fire_timer(turn, &record);
-            } else if Kind::Post.is_kind_of(&record) {
-                self.advance_post(turn, &record);
-            } else if Kind::Job.is_kind_of(&record) {
-                self.resume_job(turn, owner, number_of(&record));
+            } else if Kind::PendingRequest.is_kind_of(&record) {
+                self.advance_request(turn, &record);
+            } else if Kind::BackgroundTask.is_kind_of(&record) {
+                self.resume_background_task(turn, owner, number_of(&record));
             } else if Kind::Slot.is_kind_of(&record) {
                 self.lapse(turn, &record);
             } else if Kind::Head.is_kind_of(&record) {

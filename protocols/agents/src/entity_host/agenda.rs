@@ -1,6 +1,6 @@
 //! Does for the buckets that this server executes what their replicas can't do alone: it offers
-//! their jobs to supervisors, logs that their dates have come, and asks for their schedules' next
-//! dates.
+//! their background tasks to supervisors, logs that their dates have come, and asks for their
+//! schedules' next dates.
 //!
 //! The date is what the supervisors' pings have told, so it is never ahead of their clocks. All of
 //! this is safe to repeat, also by two servers at once.
@@ -113,10 +113,11 @@ impl Watch {
             let Some((client, id)) = supervisors.choose_for_offer(cx, bucket.entity_type) else {
                 break;
             };
-            let task =
-                bucket
-                    .entities
-                    .job_task(bucket.entity_type, function, bucket.ticket(number));
+            let task = bucket.entities.background_task_task(
+                bucket.entity_type,
+                function,
+                bucket.ticket(number),
+            );
             let mut task = task.expect("an offer has a job");
             let trace = trace_of(task.id, task.lineage.trace);
             task.lineage.trace = &trace;

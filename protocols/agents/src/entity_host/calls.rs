@@ -214,7 +214,7 @@ impl Calls {
             && let Some(bounds) = state.bounds
             && state.backlog.pressure(bounds.high_water) >= Backpressure::Clients
         {
-            // A job's events must not pile up while its owner's shard is down.
+            // A background task's events must not pile up while its owner's shard is down.
             return Err(Failure::new(
                 Code::Unavailable,
                 state.backlog.refusal(&agent.name),

@@ -69,8 +69,15 @@ impl Early {
     }
 }
 
+/// How a call begins.
+#[derive(PartialEq, Eq)]
+pub(super) enum Start {
+    RunsEarly,
+    LogFirst,
+}
+
 impl EarlyRuns {
-    /// Begins an early run for a request to a type without I/O, and returns `None` if it can't.
+    /// Begins an early run for a request to a type without I/O, if it can.
     pub(super) fn start(
         &mut self,
         cx: &mut Cx<'_>,
@@ -78,17 +85,21 @@ impl EarlyRuns {
         supervisors: &mut Supervisors,
         waiter: &Waiter,
         request: &EntityRequest<'_>,
-    ) -> Option<()> {
+    ) -> Start {
         let Operation::Call(call) = request.operation else {
-            return None;
+            return Start::LogFirst;
         };
         let key = request.key;
-        let address = server
-            .admit(request.agent, request.command.as_bytes())
-            .ok()?;
-        let (group, shard) = server.group_of(address).zip(server.local_shard(address))?;
+        let Ok(address) = server.admit(request.agent, request.command.as_bytes()) else {
+            return Start::LogFirst;
+        };
+        let replica = server
+            .group_of(address)
+            .and_then(|group| server.replica(group));
+        let Some((replica, shard)) = replica.zip(server.local_shard(address)) else {
+            return Start::LogFirst;
+        };
         let entity = entity_of(address, key);
-        let replica = server.replica(group)?;
         let can_run = self.runs.len() < MAX_RUNS
             && !self.runs.contains_key(&entity)
             && !self.arriving.contains_key(&entity)
@@ -98,7 +109,9 @@ impl EarlyRuns {
             && shard.entities.is_idle(key)
             && !shard.entities.has_had(key, call)
             && shard.has_room_for(0);
-        can_run.then_some(())?;
+        if !can_run {
+            return Start::LogFirst;
+        }
         let run = Run {
             address,
             key: key.into(),
@@ -107,7 +120,9 @@ impl EarlyRuns {
         };
         let bucket = &shard.state.buckets[&address.bucket];
         let time = replica.log_time(cx.now()).wrapping_add(bucket.offset) / 1_000;
-        let assigned = supervisors.assign(cx, &shard.agent.name, run)?;
+        let Some(assigned) = supervisors.assign(cx, &shard.agent.name, run) else {
+            return Start::LogFirst;
+        };
         self.count += 1;
         let early = Early {
             call: Unlogged {
@@ -133,7 +148,7 @@ impl EarlyRuns {
         };
         send_task(cx, assigned, batch, shard.state.format);
         self.runs.insert(entity, early);
-        Some(())
+        Start::RunsEarly
     }
 
     /// Returns whether an entity's ticket should wait for an early run, which will probably void it.

@@ -42,12 +42,12 @@ pub(crate) fn gauges(
         gauge(
             "entity_tasks",
             "Tasks that wait, pause between attempts, or are running",
-            Entities::count_jobs,
+            Entities::count_background_tasks,
         ),
         gauge(
             "entity_tasks_running",
             "Tasks on which a supervisor has a lease",
-            Entities::count_running_jobs,
+            Entities::count_running_background_tasks,
         ),
         gauge(
             "entity_stuck",

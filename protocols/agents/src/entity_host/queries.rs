@@ -1,13 +1,13 @@
 //! Runs clients' calls of *queries*, the handlers that only read, without the log or a mailbox.
 //!
-//! 1. The shard gives a [`Sighting`] of the entity by read index, so it is as new as any reply that
+//! 1. The shard gives an [`Observation`] of the entity by read index, so it is as new as any reply that
 //!    preceded the call.
 //! 2. One of this server's own supervisors gets a task without a ticket. If the local replica is at
-//!    least as new as the sighting, the task has its state, and a copy of the bucket answers the
+//!    least as new as the observation, the task has its state, and a copy of the bucket answers the
 //!    task's reads. That copy shares the replica's tree.
 //! 3. The supervisor's report goes straight to the client.
 //!
-//! Without such a replica, the task has the sighting's state. If it then reads, the call is logged
+//! Without such a replica, the task has the observation's state. If it then reads, the call is logged
 //! like any other. A query has no effect, so whatever else goes wrong, its client repeats it.
 //!
 //! Connections take turns at the supervisors, and a query ends when its client no longer waits.
@@ -27,7 +27,7 @@ use crate::entities::Entities;
 use crate::entities::traces::trace_of;
 use crate::event::Cx;
 use crate::format::Format;
-use crate::query::{Query, QueryResult, Sighting};
+use crate::query::{Observation, Query, QueryResult};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -44,7 +44,7 @@ use table::{Awaits, Open, Running, Table};
 /// How many queries a server has open, and how many bytes of their calls and states it keeps.
 const MAX_OPEN: usize = 16_384;
 const MAX_BYTES: usize = 64 << 20;
-/// For how many sweeps, one a second, a query waits for its sighting and a supervisor.
+/// For how many sweeps, one a second, a query waits for its observation and a supervisor.
 const MAX_WAIT: u32 = 5;
 /// After how many it fails. Its copy of the bucket keeps all that was overwritten since in memory.
 const MAX_LIFE: u32 = 65;
@@ -115,11 +115,11 @@ impl Queries {
         };
         if let Some(shard) = server.local_shard(address)
             && shard.entities.injects_stale_queries()
-            && let Some(sighting) = shard.state.sight(address.bucket, &open.call.command, 0)
+            && let Some(observation) = shard.state.sight(address.bucket, &open.call.command, 0)
         {
-            self.table.insert(open, Awaits::Supervisor(sighting));
+            self.table.insert(open, Awaits::Supervisor(observation));
         } else {
-            self.table.insert(open, Awaits::Sighting);
+            self.table.insert(open, Awaits::Observation);
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Queries {
     }
 
     /// Handles a shard's result, if `batch` belongs to a query.
-    pub(super) fn handle_sighting(
+    pub(super) fn handle_observation(
         &mut self,
         cx: &mut Cx<'_>,
         connections: &mut Connections,
@@ -143,17 +143,17 @@ impl Queries {
         let Some(mut open) = self.table.take_asking(batch) else {
             return;
         };
-        let QueryResult::Entity(sighting) = result else {
+        let QueryResult::Entity(observation) = result else {
             return connections.fail(cx, &open.call.waiter, &out_of_reach());
         };
-        if sighting.is_logged {
+        if observation.is_logged {
             self.diverted.push(open.call);
         } else if self.table.bytes() > MAX_BYTES {
             connections.fail(cx, &open.call.waiter, &self.overload());
         } else {
-            open.size += sighting.state.len();
+            open.size += observation.state.len();
             self.table
-                .insert(open, Awaits::Supervisor(sighting.clone()));
+                .insert(open, Awaits::Supervisor(observation.clone()));
         }
     }
 
@@ -216,20 +216,20 @@ impl Queries {
         }
         let mut passed_over = Vec::new();
         while !supervisors.are_busy_with_queries(cx)
-            && let Some((open, sighting)) = self.table.take_queued()
+            && let Some((open, observation)) = self.table.take_queued()
         {
             let handler = open.call.parse().1.invocation.handler;
             let candidates = declarations.with_query(&open.entity_type, handler);
             let able = candidates.filter(|id| supervisors.takes_queries(*id, &open.entity_type));
             let able = Vec::from_iter(able);
             match supervisors.assign_query(cx, &able) {
-                Some((client, id)) => self.run(cx, server, (client, id), open, &sighting),
+                Some((client, id)) => self.run(cx, server, (client, id), open, &observation),
                 None if able.is_empty() => connections.fail(cx, &open.call.waiter, &lost()),
-                None => passed_over.push((open, sighting)),
+                None => passed_over.push((open, observation)),
             }
         }
-        for (open, sighting) in passed_over {
-            self.table.insert(open, Awaits::Supervisor(sighting));
+        for (open, observation) in passed_over {
+            self.table.insert(open, Awaits::Supervisor(observation));
         }
     }
 
@@ -239,21 +239,22 @@ impl Queries {
         server: &impl Server,
         (client, id): (Conn, TaskId),
         mut open: Open,
-        sighting: &Sighting,
+        observation: &Observation,
     ) {
         let shard = server.local_shard(open.call.address);
-        let snapshot = match shard.filter(|shard| is_as_new(shard, open.call.address, sighting)) {
-            Some(shard) => Some((sighting.epoch, shard.entities.clone())),
-            None if sighting.handled == 0 => Some((sighting.epoch, Entities::default())),
+        let snapshot = match shard.filter(|shard| is_as_new(shard, open.call.address, observation))
+        {
+            Some(shard) => Some((observation.epoch, shard.entities.clone())),
+            None if observation.handled == 0 => Some((observation.epoch, Entities::default())),
             None => None,
         };
         // The batch's number repeats after a restart, but the log's time does not.
-        open.id += &format!("-{:x}", sighting.now);
+        open.id += &format!("-{:x}", observation.now);
         let state = match &snapshot {
             Some((_, entities)) => entities.state(open.call.parse().0),
-            None => &sighting.state,
+            None => &observation.state,
         };
-        let mut task = open.task(sighting.now / 1_000, state);
+        let mut task = open.task(observation.now / 1_000, state);
         let trace = trace_of(task.id, task.lineage.trace);
         task.lineage.trace = &trace;
         send(cx, client, Assignment { id, task }.to_string().into());
@@ -359,7 +360,7 @@ impl Queries {
 /// Returns why a query fails at this age, if it does.
 fn expiry(awaits: &Awaits, sweeps: u32) -> Option<Failure> {
     match awaits {
-        Awaits::Sighting => (sweeps >= MAX_WAIT).then(out_of_reach),
+        Awaits::Observation => (sweeps >= MAX_WAIT).then(out_of_reach),
         Awaits::Supervisor(_) => (sweeps >= MAX_WAIT).then(no_room),
         Awaits::Report(..) => (sweeps >= MAX_LIFE).then(too_slow),
         Awaits::Retry { .. } => None,
@@ -383,12 +384,12 @@ fn out_of_reach() -> Failure {
     Failure::new(Code::Unavailable, reason)
 }
 
-/// Returns whether the local replica has applied all that a sighting has seen.
-fn is_as_new(shard: &Shard<'_>, address: BucketAddress, sighting: &Sighting) -> bool {
+/// Returns whether the local replica has applied all that an observation has seen.
+fn is_as_new(shard: &Shard<'_>, address: BucketAddress, observation: &Observation) -> bool {
     let bucket = &shard.state.buckets[&address.bucket];
     shard.state.takes_queries()
-        && bucket.epoch == sighting.epoch
-        && bucket.handled >= sighting.handled
+        && bucket.epoch == observation.epoch
+        && bucket.handled >= observation.handled
 }
 
 /// Returns what a query's client gets for a report, or why that is invalid.

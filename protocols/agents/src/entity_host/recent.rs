@@ -33,7 +33,7 @@ pub(super) struct RecentRuns {
     bytes: usize,
     /// The runs whose reports are on their way through the log, by request number.
     logging: BTreeMap<u64, Vec<Ended>>,
-    /// When each attempt of a job was first held through this server, and when last.
+    /// When each attempt of a background task was first held through this server, and when last.
     attempts: BTreeMap<(BucketAddress, Ticket), (Instant, Instant)>,
     /// A supervisor's date, and when it has told it.
     date: Option<(u64, Instant)>,
@@ -175,8 +175,8 @@ impl RecentRuns {
         self.date = Some((date, now));
     }
 
-    /// Follows the attempts of jobs through the logged request `number`. Only a server with a replica
-    /// of their shard can tell what they are.
+    /// Follows the attempts of background tasks through the logged request `number`. Only a server
+    /// with a replica of their shard can tell what they are.
     pub(super) fn note_request(
         &mut self,
         now: Instant,
@@ -195,7 +195,8 @@ impl RecentRuns {
             && let Some(Shard {
                 agent, entities, ..
             }) = server.local_shard(address)
-            && let Some(task) = entities.job_task(&agent.name, request.key, lease.ticket)
+            && let Some(task) =
+                entities.background_task_task(&agent.name, request.key, lease.ticket)
         {
             let run = Ended::new(&task, began, now, Verdict::of_ending(ending));
             self.begin_logging(number, [run].into());

@@ -19,7 +19,7 @@ use chatroom_entity_protocol::{
 };
 
 /// Why a report is not logged as it is.
-enum Objection {
+enum Rejection {
     /// Running the handler again would not help, so the call fails.
     Invalid(Failure),
     /// A message has no route yet, or an effect is too new for some server. The call waits for the
@@ -29,7 +29,7 @@ enum Objection {
     NoRoom(String),
 }
 
-impl From<Failure> for Objection {
+impl From<Failure> for Rejection {
     fn from(failure: Failure) -> Self {
         Self::Invalid(failure)
     }
@@ -83,7 +83,7 @@ impl Checker<'_> {
             growth: 0,
             runs: first_run(Verdict::of_report(report)),
         };
-        let checked = report.map_err(Objection::Invalid).and_then(|report| {
+        let checked = report.map_err(Rejection::Invalid).and_then(|report| {
             let Report::Done { effects } = report else {
                 return Ok(plain(report));
             };
@@ -117,18 +117,18 @@ impl Checker<'_> {
                 runs,
             })
         });
-        checked.unwrap_or_else(|objection| match objection {
-            Objection::Invalid(failure) => {
+        checked.unwrap_or_else(|rejection| match rejection {
+            Rejection::Invalid(failure) => {
                 self.warn(cx, "failed", &failure.reason);
                 let reason = failure.plain_reason();
                 let effects = Effect::Return(Outcome::Error(Code::Failed, &reason)).to_string();
                 plain(Report::Done { effects: &effects })
             }
-            Objection::NotYet(Failure { ref reason, .. }) => {
+            Rejection::NotYet(Failure { ref reason, .. }) => {
                 self.warn(cx, "waits", reason);
                 plain(Report::Again { reason })
             }
-            Objection::NoRoom(ref reason) => Entry {
+            Rejection::NoRoom(ref reason) => Entry {
                 command: Command::NoRoom {
                     key,
                     ticket,
@@ -143,7 +143,7 @@ impl Checker<'_> {
 
     /// Checks the effects of a call that has no ticket, whose text has `size` bytes, and which follows
     /// `earlier` bytes of growth. Returns a bound on its own growth, or `None` if there is any doubt.
-    /// The call then runs again with a ticket, and is judged exactly.
+    /// The call then runs again with a ticket, and is checked exactly.
     pub(super) fn check_tentative(
         &self,
         effects: &[Effect<'_>],
@@ -171,21 +171,21 @@ impl Checker<'_> {
     }
 
     /// Returns by how many bytes the effects grow the shard.
-    fn check_effects(&self, effects: &[Effect<'_>]) -> Result<usize, Objection> {
+    fn check_effects(&self, effects: &[Effect<'_>]) -> Result<usize, Rejection> {
         let syntax = self.shard.state.format.into();
         if let Some(new) = effects.iter().find(|effect| effect.kind().since() > syntax) {
             let reason = format!(
                 "the effect `{}` needs version 0.1.1 or later on all servers",
                 new.kind()
             );
-            return Err(Objection::NotYet(Failure::new(Code::Unavailable, reason)));
+            return Err(Rejection::NotYet(Failure::new(Code::Unavailable, reason)));
         }
         self.shard.entities.check_limits(&self.run.key, effects)?;
         self.check_routes(effects)?;
         self.check_room(effects)
     }
 
-    fn check_routes(&self, effects: &[Effect<'_>]) -> Result<(), Objection> {
+    fn check_routes(&self, effects: &[Effect<'_>]) -> Result<(), Rejection> {
         for effect in effects {
             match *effect {
                 Effect::Send { route, .. } | Effect::Post { route, .. } => {
@@ -212,8 +212,8 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks that the grid has the type that keeps the jobs of a function.
-    fn check_function(&self, function: &str) -> Result<(), Objection> {
+    /// Checks that the grid has the type that keeps the background tasks of a function.
+    fn check_function(&self, function: &str) -> Result<(), Rejection> {
         let route = [JOB_TYPE_PREFIX, function].concat();
         if !is_type_name(&route) {
             let most = MAX_TYPE_NAME - JOB_TYPE_PREFIX.len();
@@ -222,15 +222,15 @@ impl Checker<'_> {
         }
         // The function's name comes from the code, so it is not misspelt.
         self.check_route(&route, Receiver::Entity)
-            .map_err(|objection| match objection {
-                Objection::Invalid(failure) => Objection::NotYet(failure),
-                Objection::NotYet(_) | Objection::NoRoom(_) => objection,
+            .map_err(|rejection| match rejection {
+                Rejection::Invalid(failure) => Rejection::NotYet(failure),
+                Rejection::NotYet(_) | Rejection::NoRoom(_) => rejection,
             })
     }
 
     /// Checks that a route leads to the right kind of receiver. The sender's other effects rely on
     /// the delivery, so the table must have the route and the shard must have logged it.
-    fn check_route(&self, route: &str, receiver: Receiver) -> Result<(), Objection> {
+    fn check_route(&self, route: &str, receiver: Receiver) -> Result<(), Rejection> {
         let Shard {
             agent,
             state,
@@ -248,7 +248,7 @@ impl Checker<'_> {
             {
                 return Ok(());
             }
-            return Err(Objection::Invalid(wrong_route(agent, route, receiver)));
+            return Err(Rejection::Invalid(wrong_route(agent, route, receiver)));
         }
         // Only a client can be told of a misspelt name. It waits too if the name is right.
         let may_come = !entities.serves_client(&self.run.key)
@@ -256,13 +256,13 @@ impl Checker<'_> {
             || targets.is_some();
         let failure = wrong_route(agent, route, receiver);
         Err(if may_come {
-            Objection::NotYet(failure)
+            Rejection::NotYet(failure)
         } else {
-            Objection::Invalid(failure)
+            Rejection::Invalid(failure)
         })
     }
 
-    fn check_room(&self, effects: &[Effect<'_>]) -> Result<usize, Objection> {
+    fn check_room(&self, effects: &[Effect<'_>]) -> Result<usize, Rejection> {
         let Shard {
             agent,
             state,
@@ -279,19 +279,19 @@ impl Checker<'_> {
         let used = state.used() + state.backlog.outboxes + self.coming;
         let admit = |growth: Growth| {
             if used / growth.limit >= quota {
-                return Err(Objection::NoRoom(no_room(used, quota)));
+                return Err(Rejection::NoRoom(no_room(used, quota)));
             }
             if let Some((held_at, bounds)) = growth.held_at.zip(state.bounds)
                 && state.backlog.pressure(bounds.high_water) >= held_at
             {
-                return Err(Objection::NoRoom(state.backlog.refusal(&agent.name)));
+                return Err(Rejection::NoRoom(state.backlog.refusal(&agent.name)));
             }
             Ok(growth.bytes)
         };
         // The mailbox may be long, so it is searched only for a call that would have to wait.
-        admit(growth).or_else(|objection| {
+        admit(growth).or_else(|rejection| {
             let inherited = entities.inherit_limits(&self.run.key, growth);
-            admit(inherited.ok_or(objection)?)
+            admit(inherited.ok_or(rejection)?)
         })
     }
 }

@@ -106,7 +106,9 @@ impl Shard<'_> {
     /// Returns whether the shard can grow by `bytes` and still take any work.
     pub(super) fn has_room_for(&self, bytes: usize) -> bool {
         let state = self.state;
-        let pressure = state.bounds.map(|it| state.backlog.pressure(it.high_water));
+        let pressure = state
+            .bounds
+            .map(|bounds| state.backlog.pressure(bounds.high_water));
         state.used() + state.backlog.outboxes + bytes < Store::quota(&state.settings.attributes)
             && pressure < Some(Backpressure::Clients)
     }

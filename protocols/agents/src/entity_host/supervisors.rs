@@ -20,7 +20,7 @@ pub(super) struct Supervisors {
     types: BTreeSet<String>,
     have_changed: bool,
     last_task: TaskId,
-    /// Selects the supervisor for the next offer of a job.
+    /// Selects the supervisor for the next offer of a background task.
     next_offer: u64,
     /// The queries of supervisors that have gone or fallen silent.
     lost_queries: Vec<TaskId>,
@@ -32,7 +32,7 @@ pub(super) struct Supervisor {
     window: usize,
     /// The tasks without a report.
     runs: BTreeMap<TaskId, Run>,
-    /// Those of them that are queries, which have no [`Run`].
+    /// The tasks that are queries, which have no [`Run`].
     queries: BTreeSet<TaskId>,
     silence: u32,
     /// The date in its last ping.
@@ -146,7 +146,8 @@ impl Supervisors {
         dates.min_by_key(|(_, date)| *date)
     }
 
-    /// Returns where to send the offer of a job, and under which id. Supervisors take turns.
+    /// Returns where to send the offer of a background task, and under which id. Supervisors take
+    /// turns.
     pub(super) fn choose_for_offer(
         &mut self,
         cx: &Cx<'_>,
@@ -195,7 +196,9 @@ impl Supervisors {
     /// Returns whether a client is a supervisor that takes a type's queries when it has room.
     pub(super) fn takes_queries(&self, client: Conn, entity_type: &str) -> bool {
         let supervisor = self.by_client.get(&client);
-        supervisor.is_some_and(|it| it.query_window() > 0 && it.types.contains(entity_type))
+        supervisor.is_some_and(|supervisor| {
+            supervisor.query_window() > 0 && supervisor.types.contains(entity_type)
+        })
     }
 
     /// Returns whether some supervisors take queries, but none has room for another.

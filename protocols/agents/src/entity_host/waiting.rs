@@ -32,9 +32,12 @@ impl Waiting {
 
     /// Adds the tickets that a bucket has issued since the last call.
     pub(super) fn collect(&mut self, place: Place, epoch: u64, entities: &Entities) {
-        let known = self.collected.get(&place).filter(|it| it.epoch == epoch);
+        let known = self
+            .collected
+            .get(&place)
+            .filter(|ticket| ticket.epoch == epoch);
         let mut last = None;
-        for (number, key) in entities.tickets_after(known.map_or(0, |it| it.number)) {
+        for (number, key) in entities.tickets_after(known.map_or(0, |ticket| ticket.number)) {
             let ticket = Ticket { epoch, number };
             self.push(place, ticket, entities, key);
             last = Some(ticket);

@@ -369,8 +369,8 @@ impl Replica {
                 } else {
                     0
                 };
-                let sighting = self.state.sight(bucket, &command, leader_time);
-                sighting.map_or(QueryResult::Declined, QueryResult::Entity)
+                let observation = self.state.sight(bucket, &command, leader_time);
+                observation.map_or(QueryResult::Declined, QueryResult::Entity)
             }
             Query::Entity { .. } => QueryResult::Declined,
         }

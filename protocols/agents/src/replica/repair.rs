@@ -263,8 +263,8 @@ impl Replica {
         let is_announced = repair
             .announced_at
             .is_some_and(|at| env.now >= at + ANNOUNCEMENT_TIME);
-        let is_hopeless = is_announced && self.stops.peers.len() >= peers;
-        if env.format >= Format::V1 && peers > 0 && !is_hopeless {
+        let is_unrepairable = is_announced && self.stops.peers.len() >= peers;
+        if env.format >= Format::V1 && peers > 0 && !is_unrepairable {
             return None;
         }
         let (name, reason) = (&env.scope.agent.name, &repair.reason);

@@ -66,7 +66,7 @@ impl Restoring {
             None => self.is_complete.then_some(&*self.input),
         };
         let Some(mut outline) = outline else {
-            return (!self.is_complete).then_some(());
+            return if self.is_complete { None } else { Some(()) };
         };
         let next = outline.number()?;
         let memberships =

@@ -1,6 +1,6 @@
 //! Passes each line or frame of a client to the part of the server that serves it.
 
-use super::denials::Asker;
+use super::denials::Requester;
 use super::operator::{MAX_TABLE, Order, Planner, TYPED_STEPS};
 use super::progress::show;
 use super::{Agents, COUNT_LINES, Command};
@@ -43,7 +43,7 @@ impl Agents {
                     let names: Vec<_> = self.groups.directory.names().take(20).collect();
                     let why = format!("{UNKNOWN_AGENT}{name:?}: expected {}", names.join(", "));
                     let (mut clients, _, denials) = self.split();
-                    denials.deny_chosen(cx, &mut clients, client, Asker::Choice, why);
+                    denials.deny_chosen(cx, &mut clients, client, Requester::Choice, why);
                 }
             }
         }
@@ -141,7 +141,7 @@ impl Agents {
                 "the agent that was chosen last does not exist"
             };
             let (mut clients, _, denials) = self.split();
-            denials.deny_chosen(cx, &mut clients, client, Asker::Message, why.into());
+            denials.deny_chosen(cx, &mut clients, client, Requester::Message, why.into());
         }
         agent
     }

@@ -38,7 +38,7 @@ pub(super) struct Denials {
 
 #[derive(Debug)]
 struct Denial {
-    asker: Asker,
+    requester: Requester,
     name: String,
     reason: String,
     /// Only queries with a higher batch number were sent after the request arrived.
@@ -48,7 +48,7 @@ struct Denial {
 
 /// The request that has named an unknown agent.
 #[derive(Debug)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     /// The command `agent NAME`, by its request number. It gets no reply if the agent exists.
     Choice(u64),
     /// A message to the chosen agent, by its request number.
@@ -57,14 +57,14 @@ pub(super) enum Asker {
 }
 
 impl Denials {
-    /// Denies a line or frame of `client` for the agent that it has chosen. `asker` is given the
+    /// Denies a line or frame of `client` for the agent that it has chosen. `requester` is given the
     /// request's number.
     pub(super) fn deny_chosen(
         &mut self,
         cx: &mut Cx<'_>,
         clients: &mut Clients<'_>,
         client: Conn,
-        asker: fn(u64) -> Asker,
+        requester: fn(u64) -> Requester,
         reason: String,
     ) {
         if !may_be_stale(cx, clients.groups) {
@@ -74,7 +74,7 @@ impl Denials {
         let request = clients.gateway.reserve(client, reason.len());
         clients.throttle(cx);
         let name = String::from(clients.gateway.agent_of(client).unwrap_or_default());
-        self.deny(cx, clients, asker(request), &name, reason);
+        self.deny(cx, clients, requester(request), &name, reason);
     }
 
     /// Denies a request that names an unknown entity type.
@@ -90,23 +90,23 @@ impl Denials {
         }: UnknownType,
     ) {
         if may_be_stale(cx, clients.groups) {
-            self.deny(cx, clients, Asker::Entities(waiter), &name, reason);
+            self.deny(cx, clients, Requester::Entities(waiter), &name, reason);
         } else {
             entities.deny(cx, &waiter, reason);
         }
     }
 
-    /// Tells `asker`, once that is certain, that there is no agent `name`.
+    /// Tells `requester`, once that is certain, that there is no agent `name`.
     fn deny(
         &mut self,
         cx: &Cx<'_>,
         clients: &mut Clients<'_>,
-        asker: Asker,
+        requester: Requester,
         name: &str,
         reason: String,
     ) {
         self.waiting.push_back(Denial {
-            asker,
+            requester,
             name: name.chars().take(MAX_NAME).collect(),
             reason,
             batch: clients.gateway.readers.next_batch(),
@@ -140,7 +140,7 @@ impl Denials {
                 "{}, but this server can't check that it knows all agents",
                 denial.reason
             );
-            ask_to_retry(cx, clients, entities, denial.asker, reason);
+            ask_to_retry(cx, clients, entities, denial.requester, reason);
         }
         if self.asks_at.take_if(|at| *at <= now).is_some()
             && !self.waiting.is_empty()
@@ -183,16 +183,19 @@ impl Denials {
     ) {
         let waiting = &mut self.waiting;
         let count = waiting.partition_point(|denial| denial.batch < batch);
-        for Denial { asker, reason, .. } in Vec::from_iter(waiting.drain(..count)) {
-            match asker {
-                Asker::Choice(request) | Asker::Message(request) => {
+        for Denial {
+            requester, reason, ..
+        } in Vec::from_iter(waiting.drain(..count))
+        {
+            match requester {
+                Requester::Choice(request) | Requester::Message(request) => {
                     clients.complete_reserved(
                         cx,
                         request,
                         Reply::Error(ErrorCode::Invalid, reason),
                     );
                 }
-                Asker::Entities(waiter) => entities.deny(cx, &waiter, reason),
+                Requester::Entities(waiter) => entities.deny(cx, &waiter, reason),
             }
         }
     }
@@ -210,13 +213,15 @@ fn refute(
     cx: &mut Cx<'_>,
     clients: &mut Clients<'_>,
     entities: &mut EntityHost,
-    Denial { asker, name, .. }: Denial,
+    Denial {
+        requester, name, ..
+    }: Denial,
 ) {
-    if let Asker::Choice(request) = asker {
+    if let Requester::Choice(request) = requester {
         clients.complete_reserved(cx, request, Reply::OneWay);
     } else {
         let reason = format!("this server has only just heard of {name}");
-        ask_to_retry(cx, clients, entities, asker, reason);
+        ask_to_retry(cx, clients, entities, requester, reason);
     }
 }
 
@@ -224,13 +229,13 @@ fn ask_to_retry(
     cx: &mut Cx<'_>,
     clients: &mut Clients<'_>,
     entities: &mut EntityHost,
-    asker: Asker,
+    requester: Requester,
     reason: String,
 ) {
-    match asker {
-        Asker::Choice(request) | Asker::Message(request) => {
+    match requester {
+        Requester::Choice(request) | Requester::Message(request) => {
             clients.complete_reserved(cx, request, Reply::Error(ErrorCode::Unavailable, reason));
         }
-        Asker::Entities(waiter) => entities.ask_to_retry(cx, &waiter, reason),
+        Requester::Entities(waiter) => entities.ask_to_retry(cx, &waiter, reason),
     }
 }

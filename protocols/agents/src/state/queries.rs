@@ -13,7 +13,7 @@ use crate::entities::{Entities, search};
 use crate::epoch::first_id;
 use crate::format::Format;
 use crate::keys::entity_buckets;
-use crate::query::{QueryResult, ReadReply, Sighting};
+use crate::query::{Observation, QueryResult, ReadReply};
 use crate::types::Store;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -232,13 +232,13 @@ impl State {
     }
 
     /// Looks at an entity for the `command` of a client's call, in a bucket that this group holds.
-    pub(crate) fn sight(&self, id: u16, command: &str, leader_time: u64) -> Option<Sighting> {
+    pub(crate) fn sight(&self, id: u16, command: &str, leader_time: u64) -> Option<Observation> {
         let (key, call) = Command::parse(command.as_bytes(), Syntax::V3)
             .ok()?
             .call()?;
         let bucket = self.buckets.get(&id);
         let entities = self.entities(id);
-        Some(Sighting {
+        Some(Observation {
             state: entities.map_or("", |entities| entities.state(key)).into(),
             is_logged: entities.is_some_and(|entities| entities.has_had(key, call)),
             epoch: bucket.map_or(self.epoch, |bucket| bucket.epoch),

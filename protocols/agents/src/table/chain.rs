@@ -75,7 +75,8 @@ impl Chain {
     /// caught up join. The last complete member is never dropped.
     fn repaired(&self, group: &Group, servers: &impl Servers) -> Vec<Member> {
         let member = |server: &u32, is_complete| {
-            let (server, disk) = (*server, servers.disk(*server)?);
+            let server = *server;
+            let disk = servers.disk(server)?;
             Some(Member {
                 server,
                 disk,

@@ -87,7 +87,9 @@ impl Register {
     /// Returns whether `message` has registered a disk that differs from its server's first one.
     fn is_replacement(&self, mut message: &[u8]) -> Option<bool> {
         let from = &mut message;
-        let (key, _, length) = (from.small()?, from.number()?, from.number()?);
+        let key = from.small()?;
+        from.number()?;
+        let length = from.number()?;
         let (first, latest) = self.drafts.get(&key)?.split_at_checked(DISK_SIZE)?;
         Some(length == ENDLESS && !latest.is_empty() && first != latest)
     }

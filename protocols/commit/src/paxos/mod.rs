@@ -202,8 +202,8 @@ impl<R: Rules> PaxosCommit<R> {
         votes.find_map(|(txn, votes)| votes.yes.contains(self.id).then_some(*txn))
     }
 
-    fn has_injected_bug(&self, defect: Defect) -> bool {
-        self.options.rules.breaks(defect)
+    fn has_injected_bug(&self, bug: Defect) -> bool {
+        self.options.rules.breaks(bug)
     }
 
     const fn server_of(&self, ballot: u64) -> u32 {

@@ -408,7 +408,10 @@ fn a_batch_has_further_calls_and_its_done_has_their_effects() {
         assert_eq!(batch.to_string(), text);
         assert_eq!(batch.first, Task::parse(&text).unwrap());
         assert_eq!(batch.is_early, is_early);
-        assert_eq!(String::from_iter(batch.further.iter().map(|it| it.id)), ids);
+        assert_eq!(
+            String::from_iter(batch.further.iter().map(|call| call.id)),
+            ids
+        );
     }
     // A value may look like the word between two calls.
     let done =

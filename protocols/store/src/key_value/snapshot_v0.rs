@@ -102,9 +102,9 @@ impl KeyValue {
         while (self.pairs.len() as u64) < count {
             let (key, value) = (next_word(rest)?, next_word(rest)?);
             self.size += self.rules.pair_size(&key, &value);
-            self.pairs
-                .insert(Pair::new(&key, &value, 0))
-                .then_some(())?;
+            if !self.pairs.insert(Pair::new(&key, &value, 0)) {
+                return None;
+            }
             if snapshot.len() - rest.len() >= end && !rest.is_empty() {
                 return Some(snapshot.len() - rest.len());
             }
@@ -121,7 +121,9 @@ impl KeyValue {
         for _ in 0..number(rest)? {
             let mut lease = Lease::new(counter(rest)?, counter(rest)?);
             lease.timer = counter(rest)?;
-            self.restore_lease(lease).then_some(())?;
+            if !self.restore_lease(lease) {
+                return None;
+            }
         }
         read_table(rest, |key, id| {
             split_numbered(id).is_some_and(|(id, _)| self.restore_holder(key, id))

@@ -97,8 +97,8 @@ pub(super) fn receive_state(
         .filter(|index| history.deliveries[**index].task.origin == Origin::Client);
     let owed = owed.count()..=entity.deferred.len();
     let expected = [entity.timers.len(), entity.events.len()];
-    let of_jobs = history.attempts.iter().map(|attempt| attempt.events.len());
-    let events = entity.events.len()..=entity.events.len() + of_jobs.sum::<usize>();
+    let of_background_tasks = history.attempts.iter().map(|attempt| attempt.events.len());
+    let events = entity.events.len()..=entity.events.len() + of_background_tasks.sum::<usize>();
     let agrees = timers.parse() == Ok(entity.timers.len())
         && last.parse().is_ok_and(|last| events.contains(&last))
         && deferred.parse().is_ok_and(|count| owed.contains(&count));

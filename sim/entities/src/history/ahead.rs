@@ -150,10 +150,11 @@ impl History {
             let mut timers = self.entities[task.entity()].timers.iter();
             return !timers.any(|(name, timer)| timer_tag(name) == tag && timer.set_by < first);
         }
-        let mut errands = self.errands.iter();
+        let mut pending_requests = self.pending_requests.iter();
         matches!(task.origin, Origin::Callback(_))
-            && errands.any(|begun| {
-                Some(begun.tag) == task.errand && begun.cancelled.is_some_and(|(by, _)| by >= first)
+            && pending_requests.any(|begun| {
+                Some(begun.tag) == task.pending_request
+                    && begun.cancelled.is_some_and(|(by, _)| by >= first)
             })
     }
 
@@ -195,7 +196,7 @@ impl History {
     /// Returns the early runs that may have committed unseen, each with whether only a look at its
     /// entity is missing to rule that out for now. Otherwise its client still waits.
     pub(crate) fn doubts(&self) -> impl Iterator<Item = (&Task, bool)> {
-        let open = self.ahead.iter().filter(|it| it.may_yet_change_state());
+        let open = self.ahead.iter().filter(|run| run.may_yet_change_state());
         open.filter_map(|Ahead { task, run, .. }| {
             let entity = &self.entities[task.entity()];
             if entity.current.is_some() || entity.state != run.state {

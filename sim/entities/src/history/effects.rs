@@ -46,7 +46,7 @@ impl History {
             self.counts.hit("cancelled a timer that was due");
         }
         if !matches!(effect, Effect::Timer { due, .. } if due.is_unnamed()) {
-            self.cancel_errand(address, name, index);
+            self.cancel_request(address, name, index);
         }
     }
 
@@ -86,7 +86,7 @@ impl History {
                 Origin::Timer { .. } | Origin::Callback(_) => {
                     entity.unheard.extend([(index, None)])
                 }
-                Origin::Client | Origin::Entity | Origin::Query | Origin::Job(_) => {
+                Origin::Client | Origin::Entity | Origin::Query | Origin::BackgroundTask(_) => {
                     entity.deferred.extend([index]);
                 }
             },
@@ -117,7 +117,9 @@ impl History {
                 self.in_flight += i64::from(!callback.is_empty());
             }
             Effect::Ask { callback, .. } => self.in_flight += i64::from(!callback.is_empty()),
-            Effect::Errand(errand) => self.begin_errand(index, position, errand, ran_at),
+            Effect::PendingRequest(pending_request) => {
+                self.begin_request(index, position, pending_request, ran_at)
+            }
             Effect::Event(event) => entity.events.push(event),
             Effect::State(_)
             | Effect::Map { .. }

@@ -32,8 +32,9 @@ impl Entity {
         self.retention.deletion.map(|(_, last)| last)
     }
 
-    /// Appends events of a job that the delivery `starter` has started. If the job has outlived its
-    /// owner, they are the deleted entity's until the key has a state again.
+    /// Appends events of a background task that the delivery `starter` has started. If the
+    /// background task has outlived its owner, they are the deleted entity's until the key has a
+    /// state again.
     #[cfg(unix)]
     pub(crate) fn add_progress(&mut self, starter: usize, events: Vec<String>) {
         self.events.extend(events);

@@ -55,12 +55,12 @@ impl Timer {
 }
 
 impl Entity {
-    /// Returns whether `effect` is an errand that shares its name with an unnamed schedule.
+    /// Returns whether `effect` is a pending request that shares its name with an unnamed schedule.
     pub(crate) fn spares_timer(&self, effect: &Effect) -> bool {
-        let Effect::Errand(errand) = effect else {
+        let Effect::PendingRequest(pending_request) = effect else {
             return false;
         };
-        let timer = self.timers.get(&errand.name);
+        let timer = self.timers.get(&pending_request.name);
         timer.is_some_and(|timer| timer.due.is_unnamed())
     }
 }

@@ -23,7 +23,7 @@
 //! `WAITER` is `TYPE KEY CALLBACK CONTEXT NAME TIMEOUT` if an entity waits for the result, and is
 //! otherwise left out. Calls to an entity without any line are withheld.
 
-use crate::effect::{Answer, Effect, Errand, UNNAMED, millis};
+use crate::effect::{Answer, Effect, PendingRequest, UNNAMED, millis};
 use crate::history::Version;
 use crate::message::{Address, Call, Reply, fields};
 use crate::read::Maps;
@@ -46,8 +46,8 @@ pub(crate) struct Saved {
 pub(super) enum Item {
     /// A timer or a delayed send, with the time that is left.
     Planned(Effect),
-    Job {
-        errand: Errand,
+    BackgroundTask {
+        pending_request: PendingRequest,
         id: String,
         failures: u64,
     },
@@ -133,11 +133,13 @@ impl Item {
             }
             "unnamed" => Self::Planned(parse_effect(&format!("cancel\t{UNNAMED}\tevery\t{text}"))?),
             "start" => {
-                let Effect::Errand(errand) = parse_effect(&format!("start\t{rest}"))? else {
+                let Effect::PendingRequest(pending_request) =
+                    parse_effect(&format!("start\t{rest}"))?
+                else {
                     return None;
                 };
-                Self::Job {
-                    errand,
+                Self::BackgroundTask {
+                    pending_request,
                     id: first.into(),
                     failures: second.parse::<u32>().ok()?.into(),
                 }

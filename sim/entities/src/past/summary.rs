@@ -22,11 +22,13 @@ fn describe(item: &Item, date: u64) -> String {
             Due::At(due) => format!("timer {handler} in {}", span(due.saturating_sub(date))),
             Due::Every(_) => format!("schedule {handler}"),
         },
-        Item::Planned(Effect::Errand(send)) => {
+        Item::Planned(Effect::PendingRequest(send)) => {
             format!("send {} in {}", send.call.target.handler, span(send.delay))
         }
         Item::Planned(_) => "work".into(),
-        Item::Job { errand, .. } => format!("task {}", errand.call.target.handler),
+        Item::BackgroundTask {
+            pending_request, ..
+        } => format!("task {}", pending_request.call.target.handler),
         Item::Client(call) | Item::Sent(call, _) | Item::Fired { call, .. } => {
             format!("call {}", call.target.handler)
         }

@@ -9,7 +9,7 @@ use super::oracle::Oracle;
 use super::quota::Quota;
 use crate::application::Application;
 use crate::directive::{ClientCall, Directive};
-use crate::effect::{Answer, Due, Effect, JOB_TYPE};
+use crate::effect::{Answer, BACKGROUND_TASK_TYPE, Due, Effect};
 use crate::feed;
 use crate::grid::{HISTORY, QUOTA};
 use crate::history::{Attempt, History};
@@ -25,7 +25,7 @@ pub(super) const KINDS: [&str; 2] = ["Left", "Right"];
 /// The name of a `kv` agent, and of the route to it.
 pub(super) const STORE: &str = "store";
 const KEYS: [&str; 3] = ["ann", "bob b", "zoë"];
-/// The names that timers and errands take from each other.
+/// The names that timers and pending requests take from each other.
 pub(super) const NAMES: [&str; 2] = ["first", "second"];
 /// The query, which returns the [`digest`] of its state.
 pub(super) const PEEK: &str = "peek";
@@ -41,7 +41,7 @@ pub(super) struct Exerciser {
     quota: Quota,
     has_quota: bool,
     features: Features,
-    /// Whether jobs have events. Only a subscriber that misses none can tell their order.
+    /// Whether background tasks have events. Only a subscriber that misses none can tell their order.
     emits: bool,
     audit: Audit,
     /// Which of the [`FIELDS`] have an index by now.
@@ -57,8 +57,13 @@ pub(super) struct Exerciser {
 
 /// Returns the entity types of a plan, except for the feed.
 pub(super) fn kinds(plan: &Plan) -> Result<Vec<String>, PlanError> {
-    let jobs = (Features::of(plan)?.jobs).map(|_| format!("{JOB_TYPE}{FUNCTION}"));
-    Ok(KINDS.map(String::from).into_iter().chain(jobs).collect())
+    let background_tasks =
+        (Features::of(plan)?.background_tasks).map(|_| format!("{BACKGROUND_TASK_TYPE}{FUNCTION}"));
+    Ok(KINDS
+        .map(String::from)
+        .into_iter()
+        .chain(background_tasks)
+        .collect())
 }
 
 /// Draws at least `least` calls.
@@ -410,11 +415,19 @@ impl Application for Exerciser {
         task.origin == Origin::Client && task.call.target.handler == "step" && !self.has_quota
     }
 
-    fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {
+    fn run_background_task(
+        &mut self,
+        attempt: &Attempt,
+        history: &History,
+    ) -> Checked<(Vec<String>, Reply)> {
         let earlier = history.attempts.iter();
         let earlier =
             earlier.filter(|other| other.task.id == attempt.task.id && other.answer.is_some());
-        Ok(extras::run_job(attempt, earlier.count(), self.emits))
+        Ok(extras::run_background_task(
+            attempt,
+            earlier.count(),
+            self.emits,
+        ))
     }
 
     fn improvise(&mut self, history: &History, is_at_rest: bool) -> Vec<Directive> {

@@ -3,14 +3,14 @@
 use super::exerciser::{IGNORE, NAMES, any_call, arguments, call, id, unheard_handler};
 use super::features::{Features, any_trace};
 use crate::calendar::Schedule;
-use crate::effect::{Due, Edit, Effect, Errand, ErrandKind, Policy, job_call};
+use crate::effect::{Due, Edit, Effect, PendingRequest, Policy, RequestKind, background_task_call};
 use crate::history::Attempt;
 use crate::message::{Origin, Reply, Task};
 use crate::read::Read;
 use crate::{MS, SECOND};
 use chatroom_sim::random::Choice;
 
-/// The function of all jobs.
+/// The function of all background tasks.
 pub(super) const FUNCTION: &str = "work";
 /// Where the id of the trace ends in a `traceparent`.
 const TRACE_ID_END: usize = 35;
@@ -41,10 +41,13 @@ pub(super) fn effects(
     if features.posts && choice.on("posts").chance(600) {
         effects.push(any_post(choice.on("post"), depth));
     }
-    if let Some(concurrency) = features.jobs {
-        let jobs = 0..pick(choice.on("jobs"), [0, 0, 1, 1, 2]);
-        effects.extend(jobs.map(|index| any_job(choice.on("job").at(index), concurrency)));
-        if let Some(Effect::Errand(last)) = effects.last()
+    if let Some(concurrency) = features.background_tasks {
+        let background_tasks = 0..pick(choice.on("jobs"), [0, 0, 1, 1, 2]);
+        effects.extend(
+            background_tasks
+                .map(|index| any_background_task(choice.on("job").at(index), concurrency)),
+        );
+        if let Some(Effect::PendingRequest(last)) = effects.last()
             && choice.on("replaces").chance(200)
         {
             effects.push(quick_successor(choice.on("successor"), &last.name));
@@ -84,14 +87,14 @@ fn any_time(choice: Choice) -> u64 {
     }
 }
 
-/// Draws the parts that posts and jobs share, for a job's call.
-fn any_errand(choice: Choice, kind: ErrandKind) -> Errand {
+/// Draws the parts that posts and background tasks share, for a background task's call.
+fn any_request(choice: Choice, kind: RequestKind) -> PendingRequest {
     let has_callback = choice.on("callback").chance(750);
-    Errand {
+    PendingRequest {
         name: pick(choice.on("name"), ["", NAMES[0], NAMES[1]]).into(),
         delay: pick(choice.on("delayed"), [0, any_time(choice.on("delay"))]),
         kind,
-        call: job_call(FUNCTION, &arguments(choice.on("work"), 0)),
+        call: background_task_call(FUNCTION, &arguments(choice.on("work"), 0)),
         callback: if has_callback {
             unheard_handler(choice)
         } else {
@@ -102,37 +105,37 @@ fn any_errand(choice: Choice, kind: ErrandKind) -> Errand {
 }
 
 fn any_post(choice: Choice, depth: u64) -> Effect {
-    let mut post = any_errand(choice, ErrandKind::Post { timeout: None });
+    let mut post = any_request(choice, RequestKind::Post { timeout: None });
     post.call = any_call(choice, choice, depth);
     if !post.callback.is_empty() && choice.on("times out").chance(600) {
         let timeout = Some(any_time(choice.on("timeout")));
-        post.kind = ErrandKind::Post { timeout };
+        post.kind = RequestKind::Post { timeout };
         if choice.on("ignored").chance(150) {
             post.call = call(IGNORE, 0, choice);
         }
     }
-    Effect::Errand(post)
+    Effect::PendingRequest(post)
 }
 
-/// Returns a post that may time out before the errand that had its name has stopped.
+/// Returns a post that may time out before the pending request that had its name has stopped.
 fn quick_successor(choice: Choice, name: &str) -> Effect {
-    Effect::Errand(Errand {
+    Effect::PendingRequest(PendingRequest {
         name: name.into(),
         delay: 0,
         call: call("step", 0, choice),
         callback: unheard_handler(choice),
-        ..any_errand(choice, ErrandKind::Post { timeout: Some(MS) })
+        ..any_request(choice, RequestKind::Post { timeout: Some(MS) })
     })
 }
 
-fn any_job(choice: Choice, concurrency: u64) -> Effect {
+fn any_background_task(choice: Choice, concurrency: u64) -> Effect {
     let policy = Policy {
         attempts: choice.on("attempts").between(1, 3),
         timeout: pick(choice.on("timeout"), [300 * MS, 300 * MS, 20 * SECOND]),
         backoff: choice.on("backoff").below(200) * MS,
         concurrency,
     };
-    Effect::Errand(any_errand(choice, ErrandKind::Job(policy)))
+    Effect::PendingRequest(any_request(choice, RequestKind::BackgroundTask(policy)))
 }
 
 fn any_date(task: &Task, choice: Choice, date: u64) -> Effect {
@@ -178,9 +181,9 @@ pub(super) fn reads(features: Features, task: &Task, choice: Choice) -> Vec<Read
             limit: choice.on("limit").below(5) as usize,
         });
     }
-    // This shows which events of a job have come before its result.
-    let is_result = task.errand.is_some() && matches!(task.origin, Origin::Callback(_));
-    let is_due = (features.jobs.is_some() && is_result)
+    // This shows which events of a background task have come before its result.
+    let is_result = task.pending_request.is_some() && matches!(task.origin, Origin::Callback(_));
+    let is_due = (features.background_tasks.is_some() && is_result)
         || (features.maps && choice.on("events").chance(400));
     if features.events && is_due {
         reads.push(Read::Events {
@@ -191,8 +194,13 @@ pub(super) fn reads(features: Features, task: &Task, choice: Choice) -> Vec<Read
     reads
 }
 
-/// Draws the events and the answer of an attempt. `index` counts the earlier runs of its job.
-pub(super) fn run_job(attempt: &Attempt, index: usize, emits: bool) -> (Vec<String>, Reply) {
+/// Draws the events and the answer of an attempt. `index` counts the earlier runs of its background
+/// task.
+pub(super) fn run_background_task(
+    attempt: &Attempt,
+    index: usize,
+    emits: bool,
+) -> (Vec<String>, Reply) {
     let choice = Choice::seed(0).on(&attempt.task.call.arguments);
     let choice = choice.at(index as u64);
     let count = if emits {

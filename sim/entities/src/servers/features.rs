@@ -4,9 +4,9 @@
 //! Three plans in four draw features, and about one in five has a given one:
 //!
 //! - posts: Sends with names, delays and timeouts. They take their names from each other, from
-//!   timers and from jobs.
-//! - jobs: Attempts that emit events, fail, ask for retries, crash, time out and are lost with
-//!   their supervisor. Their type is resharded like any other.
+//!   timers and from background tasks.
+//! - background tasks: Attempts that emit events, fail, ask for retries, crash, time out and are
+//!   lost with their supervisor. Their type is resharded like any other.
 //! - dates: Dated timers and schedules. Supervisors' clocks step by up to 3 s, and all servers may
 //!   be down for two minutes before a date.
 //! - maps: Changes and reads of two maps, and reads of events. The feed has a map too, which must
@@ -32,8 +32,8 @@ use chatroom_sim::plan::{Change, CrashMode, Plan, PlanError};
 use chatroom_sim::random::Choice;
 
 const POSTS: Note = Note::new("posts", 0..=1, 0);
-/// How many jobs may run at a time, or 0 for a plan without any.
-const JOBS: Note = Note::new("jobs", 0..=64, 0);
+/// How many background tasks may run at a time, or 0 for a plan without any.
+const BACKGROUND_TASKS: Note = Note::new("jobs", 0..=64, 0);
 const DATES: Note = Note::new("dates", 0..=1, 0);
 const MAPS: Note = Note::new("maps", 0..=1, 0);
 const QUERIES: Note = Note::new("queries", 0..=1, 0);
@@ -45,8 +45,8 @@ const OUTAGE: u64 = 120 * SECOND;
 #[derive(Clone, Copy)]
 pub(super) struct Features {
     pub(super) posts: bool,
-    /// The concurrency of jobs, if there are any.
-    pub(super) jobs: Option<u64>,
+    /// The concurrency of background tasks, if there are any.
+    pub(super) background_tasks: Option<u64>,
     pub(super) dates: bool,
     pub(super) maps: bool,
     pub(super) queries: bool,
@@ -59,7 +59,8 @@ impl Features {
     pub(super) fn of(plan: &Plan) -> Result<Self, PlanError> {
         Ok(Self {
             posts: POSTS.get(plan)? == 1,
-            jobs: Some(JOBS.get(plan)?.into()).filter(|concurrency| *concurrency > 0),
+            background_tasks: Some(BACKGROUND_TASKS.get(plan)?.into())
+                .filter(|concurrency| *concurrency > 0),
             dates: DATES.get(plan)? == 1,
             maps: MAPS.get(plan)? == 1,
             queries: QUERIES.get(plan)? == 1,
@@ -78,8 +79,8 @@ pub(super) fn add_features(plan: &mut Plan, calls: &mut Vec<ClientCall>, choice:
             note.set(plan, 1);
         }
     }
-    if has(JOBS.name) {
-        JOBS.set(plan, choice.on("concurrency").between(1, 2));
+    if has(BACKGROUND_TASKS.name) {
+        BACKGROUND_TASKS.set(plan, choice.on("concurrency").between(1, 2));
     }
     if has(DATES.name) {
         add_clock_faults(plan, choice.on("clocks"));

@@ -2,7 +2,7 @@
 //! every call has arguments of its own.
 
 mod ahead;
-mod jobs;
+mod background_tasks;
 mod lineage;
 mod posts;
 mod reads;
@@ -12,7 +12,7 @@ mod tolerance;
 use super::exerciser::PEEK;
 use super::extras::is_progress;
 use super::quota::EVENT_OVERHEAD;
-use crate::effect::{Effect, Errand};
+use crate::effect::{Effect, PendingRequest};
 use crate::feed;
 use crate::grid::HISTORY;
 use crate::history::{DeadLetter, Delivery, Entity, History};
@@ -45,7 +45,8 @@ impl Oracle {
     }
 
     pub(super) fn awaits_dead_letter(&self, history: &History) -> bool {
-        jobs::all(history, self.tolerance).any(|job| job.lacks_dead_letter())
+        background_tasks::all(history, self.tolerance)
+            .any(|background_task| background_task.lacks_dead_letter())
     }
 
     pub(super) fn check(&mut self, history: &History) -> Checked {
@@ -56,7 +57,7 @@ impl Oracle {
             if is_void || history.may_lose(&call.target.entity) {
                 continue;
             }
-            let is_tagged = delivery.timer.is_some() || delivery.task.errand.is_some();
+            let is_tagged = delivery.timer.is_some() || delivery.task.pending_request.is_some();
             if !is_tagged && unexplained.insert(call, index).is_some() {
                 return violated("exactly-once", format!("{call} took effect twice"));
             }
@@ -67,7 +68,7 @@ impl Oracle {
         ahead::check(history, &mut self.counts)?;
         timers::check(history, self.tolerance, &mut self.counts)?;
         posts::check(history, self.tolerance, &mut self.counts)?;
-        jobs::check(history, self.tolerance, &mut self.counts)?;
+        background_tasks::check(history, self.tolerance, &mut self.counts)?;
         self.check_requests(history, &mut unexplained)?;
         check_messages(history, &mut unexplained)?;
         if let Some(call) = unexplained.keys().next() {
@@ -112,7 +113,7 @@ impl Oracle {
             {
                 // It has ended without a delivery.
             } else if call.target.handler == PEEK && code == "ok" {
-                // It may have run without the log, so its reply is judged among the reads.
+                // It may have run without the log, so its reply is checked among the reads.
                 unexplained.remove(call);
             } else {
                 let delivery = &history.deliveries[explain(unexplained, call)?];
@@ -128,7 +129,7 @@ impl Oracle {
         let mut one_way = BTreeSet::new();
         for effect in effects {
             if let Effect::Send { call, callback, .. }
-            | Effect::Errand(Errand { call, callback, .. }) = effect
+            | Effect::PendingRequest(PendingRequest { call, callback, .. }) = effect
                 && callback.is_empty()
             {
                 one_way.insert(call);
@@ -141,7 +142,9 @@ impl Oracle {
                 Origin::Entity if one_way.contains(call) => "entity",
                 Origin::Timer { .. } => "timer",
                 Origin::Callback(_) => "callback",
-                Origin::Client | Origin::Entity | Origin::Query | Origin::Job(_) => continue,
+                Origin::Client | Origin::Entity | Origin::Query | Origin::BackgroundTask(_) => {
+                    continue;
+                }
             };
             if let Some(reply) = history.error_of(index) {
                 expected.push(DeadLetter {
@@ -187,8 +190,8 @@ impl Oracle {
                 .filter(|(_, event)| !is_progress(event));
             for (number, event) in own {
                 let earlier = entity.received.range(..number);
-                let of_jobs = earlier.filter(|(_, event)| is_progress(event)).count();
-                let published = entity.events.get(number - 1 - of_jobs);
+                let of_background_tasks = earlier.filter(|(_, event)| is_progress(event)).count();
+                let published = entity.events.get(number - 1 - of_background_tasks);
                 if published != Some(event) {
                     return violated(
                         "no-gap",
@@ -223,7 +226,8 @@ impl Oracle {
     }
 }
 
-/// Checks that the events of an entity's jobs have arrived once, and those of an attempt in order.
+/// Checks that the events of an entity's background tasks have arrived once, and those of an
+/// attempt in order.
 fn check_progress(history: &History, address: &Address, entity: &Entity) -> Checked {
     let mut rest = Vec::from_iter(entity.received.values().filter(|event| is_progress(event)));
     for attempt in &history.attempts {
@@ -317,12 +321,14 @@ fn callback_result<'a>(
         .origin
     {
         Origin::Callback(reply) => Ok(Some(reply)),
-        Origin::Client | Origin::Entity | Origin::Timer { .. } | Origin::Query | Origin::Job(_) => {
-            violated(
-                "true-reply",
-                format!("the callback {callback} got no result"),
-            )
-        }
+        Origin::Client
+        | Origin::Entity
+        | Origin::Timer { .. }
+        | Origin::Query
+        | Origin::BackgroundTask(_) => violated(
+            "true-reply",
+            format!("the callback {callback} got no result"),
+        ),
     }
 }
 

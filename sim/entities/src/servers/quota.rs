@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 /// The most that servers may count for a retained event, beyond its bytes.
 pub(super) const EVENT_OVERHEAD: usize = 64;
-/// The most that they may count for a state, an item, an index's entry, a timer, an errand, a deferred
-/// reply, a dead letter or a client's call, beyond the application's bytes.
+/// The most that they may count for a state, an item, an index's entry, a timer, a pending request,
+/// a deferred reply, a dead letter or a client's call, beyond the application's bytes.
 const RECORD_OVERHEAD: usize = 300;
 /// The multiple of the quota at which no call may grow a shard any more.
 const OVERDRAFT: usize = 3;
@@ -99,8 +99,9 @@ fn upper_bound(history: &History, kind: &str) -> usize {
     };
     let requests = history.requests.iter();
     let requests = requests.filter(|request| request.made.call.target.entity.kind == kind);
-    let errands = history.open_errands();
-    let errands = errands.filter(|errand| history.owner(errand).kind == kind);
-    let records = requests.count() + errands.count();
+    let pending_requests = history.open_requests();
+    let pending_requests =
+        pending_requests.filter(|pending_request| history.owner(pending_request).kind == kind);
+    let records = requests.count() + pending_requests.count();
     entities(history, kind).map(size).sum::<usize>() + records * RECORD_OVERHEAD
 }

@@ -3,23 +3,23 @@
 use super::Simulation;
 use crate::directive::Directive;
 use crate::network::Network;
-use crate::past::STAGEHAND;
+use crate::past::SETUP_CLIENT;
 use crate::{Checked, SECOND, waits};
 
 impl Simulation<'_> {
     /// Puts the plan off until the past is in place.
-    pub(super) fn stage_past(&mut self, network: &mut Network) -> Checked {
+    pub(super) fn load_past(&mut self, network: &mut Network) -> Checked {
         let now = self.history.now;
-        let Some(stage) = &mut self.supervisors.stage else {
+        let Some(loader) = &mut self.supervisors.loader else {
             return Ok(());
         };
-        if now > stage.opens_at(now) {
+        if now > loader.setup_ends_at(now) {
             return Ok(());
         }
-        let calls = stage.advance(network, &mut self.history)?;
-        self.script.begin_at(stage.opens_at(now));
+        let calls = loader.advance(network, &mut self.history)?;
+        self.script.begin_at(loader.setup_ends_at(now));
         let mut calls = calls.into_iter().map(Directive::Call);
-        calls.try_for_each(|call| self.follow(network, STAGEHAND.host, call))
+        calls.try_for_each(|call| self.follow(network, SETUP_CLIENT.host, call))
     }
 
     /// Returns whether only deferred replies are pending, in a run that begins with real entities.

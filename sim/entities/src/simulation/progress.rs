@@ -82,8 +82,8 @@ impl Simulation<'_> {
         if let Some(request) = history.unanswered().next() {
             return Some(Pending::Reply(&request.made.call));
         }
-        if let Some(begun) = history.open_errands().next() {
-            return Some(Pending::Reply(&begun.errand.call));
+        if let Some(begun) = history.open_requests().next() {
+            return Some(Pending::Reply(&begun.pending_request.call));
         }
         let mut searches = history.searches.iter();
         if searches.any(|search| search.ended_at.is_none()) {

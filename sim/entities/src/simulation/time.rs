@@ -46,7 +46,7 @@ impl Simulation<'_> {
         }
     }
 
-    /// Moves on to whatever comes next. No handler or job may be running.
+    /// Moves on to whatever comes next. No handler or background task may be running.
     pub(super) fn let_time_pass(&mut self, network: &mut Network) {
         if self.sessions.are_busy(self.history.now) {
             return;

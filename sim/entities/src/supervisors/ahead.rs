@@ -32,8 +32,8 @@ pub(super) fn followers(
         // Only a traceable state would show whether an earlier call of the batch has cancelled it.
         let may_be_cancelled = match task.origin {
             Origin::Timer { .. } => true,
-            Origin::Callback(_) => task.errand.is_some(),
-            Origin::Client | Origin::Entity | Origin::Query | Origin::Job(_) => false,
+            Origin::Callback(_) => task.pending_request.is_some(),
+            Origin::Client | Origin::Entity | Origin::Query | Origin::BackgroundTask(_) => false,
         };
         is_current && !history.is_delivered(&task.id) && (is_traceable || !may_be_cancelled)
     };

@@ -209,7 +209,7 @@ impl Backup {
             drop(merger);
             progress(done, self.count);
             if let Some(mut findings) = sum {
-                let samples = Samples::choose(std::mem::take(&mut findings.census));
+                let samples = Samples::choose(std::mem::take(&mut findings.feature_counts));
                 surveyor.try_workload(&samples, &mut findings)?;
                 let _ = self.survey.set(Ok(Survey {
                     suspects: findings.take_suspects(self.count),

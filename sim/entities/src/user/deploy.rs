@@ -3,7 +3,7 @@
 //! With `--old`, nine seeds in ten have a deploy at a random moment, with an overlap of nothing, up
 //! to 1.5 s, or a minute. During the overlap the versions take turns at each call's runs. After a
 //! violation, the same plan runs with the old code and its own invariants throughout. If that
-//! *control* fails in the same way, the deploy is not to blame, and the plan is judged with the new
+//! *control* fails in the same way, the deploy is not to blame, and the plan is checked with the new
 //! code alone.
 
 use super::worker::{INVARIANT, NO_EXCEPTION, NO_NETWORK, SERVABLE};

@@ -6,7 +6,7 @@
 //!
 //! So a call that waits for room holds up its key's clients, unlike on real servers.
 
-use crate::effect::{Answer, Effect, Errand};
+use crate::effect::{Answer, Effect, PendingRequest};
 use crate::grid::Note;
 use crate::history::{Entity, History, maps_after};
 use crate::message::{Origin, Reply, Task};
@@ -126,7 +126,7 @@ impl Limits {
             return answer;
         };
         let share = match task.origin {
-            Origin::Client | Origin::Query | Origin::Job(_) => 1,
+            Origin::Client | Origin::Query | Origin::BackgroundTask(_) => 1,
             Origin::Timer { .. } => 2,
             Origin::Entity | Origin::Callback(_) => 3,
         };
@@ -190,7 +190,7 @@ fn has_listener(task: &Task, history: &History) -> bool {
     runs.flat_map(|run| run.answer.effects()).any(|effect| {
         matches!(
             effect,
-            Effect::Send { call, callback, .. } | Effect::Errand(Errand { call, callback, .. })
+            Effect::Send { call, callback, .. } | Effect::PendingRequest(PendingRequest { call, callback, .. })
                 if *call == task.call && !callback.is_empty()
         )
     })

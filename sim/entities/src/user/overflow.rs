@@ -19,7 +19,7 @@ use crate::message::Origin;
 use crate::rollout::Code;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
-use probe::{Lead, Overflow, Verdict};
+use probe::{Candidate, Overflow, Verdict};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -93,13 +93,13 @@ impl Growth {
 /// An index that has no bound.
 struct Index {
     seed: u64,
-    lead: Lead,
+    candidate: Candidate,
     overflow: Overflow,
 }
 
 impl Index {
     fn name(&self) -> String {
-        format!("{}.{}", self.lead.index.kind, self.lead.field())
+        format!("{}.{}", self.candidate.index.kind, self.candidate.field())
     }
 
     fn advice(&self) -> String {
@@ -109,7 +109,7 @@ impl Index {
         format!(
             "{} gains an item for each {}, and about {} of them fill a real state: make it a Map",
             self.name(),
-            self.lead.source.kind,
+            self.candidate.source.kind,
             (capacity + unit / 2) / unit * unit
         )
     }
@@ -123,7 +123,7 @@ impl Index {
         plan.notes.insert(PROTOCOL.0.into(), PROTOCOL.1.into());
         plan.notes.insert(INDEX.into(), self.name());
         STATE_LIMIT.set(&mut plan, self.overflow.small_limit as u64);
-        let calls = (0..rounds).flat_map(|round| self.lead.round(round));
+        let calls = (0..rounds).flat_map(|round| self.candidate.round(round));
         for (turn, call) in (5..).zip(calls) {
             Directive::Call(call).add_to(&mut plan, turn * 100 * MS, Host(0));
         }
@@ -203,18 +203,18 @@ impl ApplicationTest {
 
     fn find_index(&mut self, code: Code, field: &Field, samples: &Samples) -> Option<Index> {
         for (&seed, calls) in samples {
-            for lead in probe::leads(&mut self.worker, code, seed, calls) {
-                let is_exempt = lead.is_history && code == Code::New;
-                if is_exempt || (&lead.index.kind, lead.field()) != (&field.0, &field.1) {
+            for candidate in probe::candidates(&mut self.worker, code, seed, calls) {
+                let is_exempt = candidate.is_history && code == Code::New;
+                if is_exempt || (&candidate.index.kind, candidate.field()) != (&field.0, &field.1) {
                     continue;
                 }
-                match lead.probe(&mut self.worker, code, seed) {
+                match candidate.probe(&mut self.worker, code, seed) {
                     Verdict::Unclear => {}
-                    Verdict::Bounded => return None,
+                    Verdict::Bounded | Verdict::Aborted => return None,
                     Verdict::Overflows(overflow) => {
                         return Some(Index {
                             seed,
-                            lead,
+                            candidate,
                             overflow,
                         });
                     }

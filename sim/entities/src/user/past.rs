@@ -141,7 +141,7 @@ impl ApplicationTest {
     /// Lets a generated plan begin with its seed's sample, if there is a backup.
     pub(super) fn add_past(&self, plan: &mut Plan) {
         let choice = Choice::seed(plan.seed).on("past");
-        // Only a run that begins empty can judge the invariants that know no past.
+        // Only a run that begins empty can check the invariants that know no past.
         let begins_empty = self.worker.has_old() && plan.seed % 4 == 3;
         let Some(backup) = self.backup.as_ref().filter(|_| !begins_empty) else {
             return;

@@ -43,9 +43,9 @@
 //! - It has read the calls of a type, and one that has succeeded can be decoded only by the other
 //!   version.
 //!
-//! After an attempt of a job has failed or timed out, the simulator sends `check - - {}`. The
-//! answer may be `holds JSON`, an object whose `mocks` is `failed` if a mock has failed in that
-//! attempt, or else `ok`, and whose optional `place` is that of the exception. Without it, the
+//! After an attempt of a background task has failed or timed out, the simulator sends `check - -
+//! {}`. The answer may be `holds JSON`, an object whose `mocks` is `failed` if a mock has failed in
+//! that attempt, or else `ok`, and whose optional `place` is that of the exception. Without it, the
 //! failure counts as a mock's.
 //!
 //! The answer to `rest` may be `holds JSON`, from which the summary is made. The object has

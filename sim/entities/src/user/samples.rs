@@ -54,7 +54,7 @@ impl Classes {
 }
 
 #[derive(Default)]
-struct TypeCensus {
+struct TypeCounts {
     features: Classes,
     combinations: Classes,
     lots: Classes,
@@ -62,9 +62,9 @@ struct TypeCensus {
 
 /// Counts the entities that have each feature, by type.
 #[derive(Default)]
-pub(super) struct Census(BTreeMap<String, TypeCensus>);
+pub(super) struct FeatureCounts(BTreeMap<String, TypeCounts>);
 
-impl Census {
+impl FeatureCounts {
     pub(super) fn add(&mut self, kind: &str, key: &str, shape: &Shape) {
         let features = shape.features();
         let member = LazyCell::new(|| {
@@ -75,26 +75,32 @@ impl Census {
             })
         });
         let member = || Arc::clone(&member);
-        let census = self.0.entry(kind.into()).or_default();
+        let feature_counts = self.0.entry(kind.into()).or_default();
         for feature in &features {
-            census.features.add(*feature, 1, member);
+            feature_counts.features.add(*feature, 1, member);
         }
-        census.combinations.add(shape.combination(), 1, member);
+        feature_counts
+            .combinations
+            .add(shape.combination(), 1, member);
         let lot = Choice::seed(0).on(key).below(LOTS);
-        census.lots.add(lot, 1, member);
+        feature_counts.lots.add(lot, 1, member);
     }
 
     pub(super) fn merge(&mut self, later: Self) {
         for (kind, later) in later.0 {
-            let census = self.0.entry(kind).or_default();
-            census.features.merge(later.features);
-            census.combinations.merge(later.combinations);
-            census.lots.merge(later.lots);
+            let feature_counts = self.0.entry(kind).or_default();
+            feature_counts.features.merge(later.features);
+            feature_counts.combinations.merge(later.combinations);
+            feature_counts.lots.merge(later.lots);
         }
     }
 
-    fn rarest_first(&self, classes: impl Fn(&TypeCensus) -> &Classes) -> Vec<(u64, &Member)> {
-        let mut all = Vec::from_iter(self.0.values().flat_map(|census| &classes(census).0));
+    fn rarest_first(&self, classes: impl Fn(&TypeCounts) -> &Classes) -> Vec<(u64, &Member)> {
+        let mut all = Vec::from_iter(
+            self.0
+                .values()
+                .flat_map(|feature_counts| &classes(feature_counts).0),
+        );
         all.sort_by_key(|(id, class)| (class.count, **id));
         Vec::from_iter(all.into_iter().map(|(id, class)| (*id, &*class.first)))
     }
@@ -109,24 +115,28 @@ pub(super) struct Samples {
 }
 
 impl Samples {
-    pub(super) fn choose(census: Census) -> Self {
+    pub(super) fn choose(feature_counts: FeatureCounts) -> Self {
         let mut representatives = Vec::new();
         let mut covered = BTreeSet::<u64>::new();
-        for (feature, member) in census.rarest_first(|census| &census.features) {
+        for (feature, member) in
+            feature_counts.rarest_first(|feature_counts| &feature_counts.features)
+        {
             if !covered.contains(&feature) {
                 covered.extend(&member.features);
                 representatives.push(member.address.clone());
             }
         }
         let needed = representatives.len();
-        for (_, member) in census.rarest_first(|census| &census.combinations) {
+        for (_, member) in
+            feature_counts.rarest_first(|feature_counts| &feature_counts.combinations)
+        {
             let has_room = representatives.len() < SEEDS * MAX_PER_SEED;
             if has_room && !representatives.contains(&member.address) {
                 representatives.push(member.address.clone());
             }
         }
-        let lots = census.0.values().map(|census| {
-            let lots = census.lots.0.values();
+        let lots = feature_counts.0.values().map(|feature_counts| {
+            let lots = feature_counts.lots.0.values();
             lots.map(|lot| lot.first.address.clone()).collect()
         });
         Self {
@@ -198,21 +208,21 @@ mod tests {
     use super::*;
 
     /// Entity `n` has the feature `n / 10`, and entity 777 has one of its own.
-    fn census(keys: Range<u64>) -> Census {
-        let mut census = Census::default();
+    fn feature_counts(keys: Range<u64>) -> FeatureCounts {
+        let mut feature_counts = FeatureCounts::default();
         for key in keys {
             let mut shape = Shape::default();
             shape.add(Choice::seed(key / 10));
             shape.add(Choice::seed(0).on("rare").at((key == 777).into()));
-            census.add("T", &key.to_string(), &shape);
+            feature_counts.add("T", &key.to_string(), &shape);
         }
-        census
+        feature_counts
     }
 
     #[test]
     fn seeds_reach_each_feature_and_begin_with_the_rarest() {
-        let mut whole = census(0..500);
-        whole.merge(census(500..3_000));
+        let mut whole = feature_counts(0..500);
+        whole.merge(feature_counts(500..3_000));
         let samples = Samples::choose(whole);
         assert_eq!(samples.of(0)[0].key, "777");
         let sampled = (0..100).flat_map(|seed| samples.of(seed));
@@ -226,7 +236,7 @@ mod tests {
 
     #[test]
     fn nothing_is_sampled_if_every_entity_has_failed() {
-        let samples = Samples::choose(Census::default());
+        let samples = Samples::choose(FeatureCounts::default());
         assert!(samples.of(3).is_empty() && samples.shortfall(0..1).is_none());
     }
 }

@@ -77,7 +77,7 @@ fn classes(text: &str) -> u64 {
         '\u{80}'.. => 4,
         _ => PUNCTUATION.find(character).map_or(5, |index| 6 + index),
     };
-    text.chars().fold(0, |bits, it| bits | 1 << class(it))
+    text.chars().fold(0, |bits, c| bits | 1 << class(c))
 }
 
 /// What is usual at one place in the JSON.
@@ -306,9 +306,11 @@ impl Outline {
             shape.add_size(kind.on("the deferred calls"), work.deferred.len());
             shape.add_size(kind.on("the awaited calls"), work.awaits.len());
         }
-        for job in &work.jobs {
-            let at = kind.on("the failures").on(job.invocation.handler);
-            shape.add_size(at, job.failures as usize);
+        for background_task in &work.jobs {
+            let at = kind
+                .on("the failures")
+                .on(background_task.invocation.handler);
+            shape.add_size(at, background_task.failures as usize);
         }
         shape
     }
@@ -327,7 +329,10 @@ fn invocations<'a>(work: &'a Work<'a>) -> impl Iterator<Item = (&'static str, In
     let calls = work.calls.iter().map(|call| ("call", call.invocation));
     let timers = work.timers.iter().map(|timer| ("timer", timer.invocation));
     let sends = work.sends.iter().map(|send| ("send", send.invocation));
-    let jobs = work.jobs.iter().map(|job| ("job", job.invocation));
+    let background_tasks = work
+        .jobs
+        .iter()
+        .map(|background_task| ("job", background_task.invocation));
     let waiters = (work.calls.iter().map(|call| call.waiter))
         .chain(work.deferred.iter().map(|deferred| deferred.waiter))
         .filter_map(|waiter| {
@@ -337,14 +342,18 @@ fn invocations<'a>(work: &'a Work<'a>) -> impl Iterator<Item = (&'static str, In
             Some(("waiter", callback.invocation))
         });
     let callbacks = (work.sends.iter().filter_map(|send| send.callback))
-        .chain(work.jobs.iter().filter_map(|job| job.callback))
+        .chain(
+            work.jobs
+                .iter()
+                .filter_map(|background_task| background_task.callback),
+        )
         .chain(
             work.asks
                 .iter()
                 .filter_map(|ask| Some(ask.callback?.invocation)),
         )
         .map(|callback| ("callback", callback));
-    let own = calls.chain(timers).chain(sends).chain(jobs);
+    let own = calls.chain(timers).chain(sends).chain(background_tasks);
     own.chain(waiters).chain(callbacks)
 }
 

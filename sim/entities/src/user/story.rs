@@ -130,7 +130,7 @@ const fn cause(task: &Task) -> &'static str {
         Origin::Timer { .. } if task.date.is_some() => "date",
         Origin::Timer { .. } => "timer",
         Origin::Query => "query",
-        Origin::Job(_) => "task",
+        Origin::BackgroundTask(_) => "task",
         Origin::Callback(_) => "callback",
     }
 }

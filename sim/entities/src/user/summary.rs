@@ -443,7 +443,7 @@ impl Summary {
 
 fn name(task: &Task) -> String {
     let handler = &task.call.target.handler;
-    if matches!(task.origin, Origin::Job(_)) {
+    if matches!(task.origin, Origin::BackgroundTask(_)) {
         format!("task {handler}")
     } else {
         format!("{}.{handler}", task.entity().kind)

@@ -34,8 +34,7 @@ const PIPELINE: usize = 1 << 20;
 pub(super) struct Surveyor<'a> {
     worker: &'a mut Worker,
     backup: &'a Backup,
-    /// In milliseconds.
-    horizon: u64,
+    horizon: Duration,
     /// A type that the deploy adds, and to which a stored one may have been renamed.
     added_type: Option<String>,
     findings: Findings,
@@ -59,8 +58,14 @@ fn why_stuck(work: &Work<'_>) -> Option<String> {
     if matches!(work.status, Status::Retrying | Status::Parked) {
         return Some(work.reason.clone());
     }
-    let job = work.jobs.iter().find(|job| job.is_stuck)?;
-    Some(format!("its task {} waits", job.invocation.handler))
+    let background_task = work
+        .jobs
+        .iter()
+        .find(|background_task| background_task.is_stuck)?;
+    Some(format!(
+        "its task {} waits",
+        background_task.invocation.handler
+    ))
 }
 
 /// Parses the answer to `check`.
@@ -99,7 +104,7 @@ impl<'a> Surveyor<'a> {
                 .cloned(),
             worker,
             backup,
-            horizon: horizon.as_millis().try_into().unwrap_or(u64::MAX),
+            horizon,
             findings: Findings::default(),
         }
     }
@@ -111,7 +116,7 @@ impl<'a> Surveyor<'a> {
         let failed = entities
             .iter()
             .zip(&failures)
-            .filter(|(_, it)| it.is_some());
+            .filter(|(_, value)| value.is_some());
         let failed = Vec::from_iter(failed.map(|(entity, _)| *entity));
         let mut old_failures = self.check_states(Code::Old, &failed)?.into_iter();
         for (&entity, failure) in entities.iter().zip(failures) {
@@ -145,7 +150,7 @@ impl<'a> Surveyor<'a> {
         kinds.iter().any(|own| own == kind)
     }
 
-    /// Judges an entity whose type the new code lacks. One at rest may be given up on purpose.
+    /// Checks an entity whose type the new code lacks. One at rest may be given up on purpose.
     fn examine_homeless(&mut self, entity: SavedEntity<'_>, work: &Work<'_>) {
         let SavedEntity { kind, .. } = entity;
         let is_old = self.worker.has_old() && !self.has_type(Code::Old, kind);
@@ -193,7 +198,9 @@ impl<'a> Surveyor<'a> {
         let mut shape = self.backup.outline().shape(entity, work);
         self.try_work(entity, work, &mut shape)?;
         if !self.findings.is_excused(entity.kind, entity.key) {
-            self.findings.census.add(entity.kind, entity.key, &shape);
+            self.findings
+                .feature_counts
+                .add(entity.kind, entity.key, &shape);
         }
         Ok(())
     }

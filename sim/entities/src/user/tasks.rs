@@ -8,7 +8,7 @@
 
 use super::ApplicationTest;
 use super::worker::{CHECK_NOTHING, INVARIANT, NO_EXCEPTION, Worker};
-use crate::effect::{Effect, ErrandKind};
+use crate::effect::{Effect, RequestKind};
 use crate::history::{Attempt, History};
 use crate::message::{Reply, Task, fields};
 use crate::read::Read;
@@ -211,9 +211,9 @@ impl Worker {
 }
 
 impl ApplicationTest {
-    /// Judges the tasks that have failed in the last run, which has come to its end. Returns whether it has
-    /// found a further one broken.
-    pub(super) fn judge_tasks(&mut self, plan: &Plan, history: &History) -> io::Result<bool> {
+    /// Checks the tasks that have failed in the last run, which has come to its end. Returns
+    /// whether it has found a further one broken.
+    pub(super) fn check_tasks(&mut self, plan: &Plan, history: &History) -> io::Result<bool> {
         let mut failed = std::mem::take(&mut self.worker.run.failed_attempts);
         failed.retain(|(code, call), failed| {
             let attempts = history.attempts_with(&failed.task.id);
@@ -276,8 +276,11 @@ impl ApplicationTest {
         history: &History,
         seed: u64,
     ) -> io::Result<bool> {
-        let job = (history.errands.iter()).find(|begun| begun.id == failed.task.id);
-        let Some(ErrandKind::Job(policy)) = job.map(|begun| &begun.errand.kind) else {
+        let background_task =
+            (history.pending_requests.iter()).find(|begun| begun.id == failed.task.id);
+        let Some(RequestKind::BackgroundTask(policy)) =
+            background_task.map(|begun| &begun.pending_request.kind)
+        else {
             return Ok(false);
         };
         let last = policy.attempts.min(failed.number + TRIES as u64);

@@ -32,7 +32,8 @@ pub(super) const SERVABLE: &str = "servable";
 /// A `check` of no type, which tells only whether a handler has raised an exception.
 pub(super) const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
 
-/// How many events an attempt of a job may have, so that one which emits for ever is noticed.
+/// How many events an attempt of a background task may have, so that one which emits for ever is
+/// noticed.
 const MAX_EVENTS: usize = 100_000;
 /// An entity of a backup with more items is checked once in a run, and not after each call.
 const MAX_CHECKED_ITEMS: usize = 5_000;
@@ -50,7 +51,7 @@ enum Home {
 #[derive(Default)]
 pub(super) struct Run {
     /// The version whose invariants hold, or `None` before the deploy.
-    pub(super) judge: Option<Code>,
+    pub(super) checked_version: Option<Code>,
     /// Whether the old version runs throughout, to show what it does by itself.
     is_control: bool,
     /// Whether the new version has checked it at rest.
@@ -161,7 +162,7 @@ impl Worker {
         &mut self.process
     }
 
-    /// Returns the entity types of both versions, with those for their jobs.
+    /// Returns the entity types of both versions, with those for their background tasks.
     pub(super) fn all_kinds(&self) -> Vec<String> {
         let mut kinds = Vec::new();
         for version in [Code::New, Code::Old].map(|code| self.greeting(code)) {
@@ -225,7 +226,7 @@ impl Worker {
     /// Sets the version with which the run begins. In a control, it stays.
     pub(super) fn begin_with(&mut self, code: Code, is_control: bool) {
         self.run = Run {
-            judge: (code == Code::New || is_control).then_some(code),
+            checked_version: (code == Code::New || is_control).then_some(code),
             is_control,
             ..Run::default()
         };
@@ -234,7 +235,7 @@ impl Worker {
 
     /// Returns whether only the old version has run so far.
     pub(super) const fn is_before_deploy(&self) -> bool {
-        self.run.judge.is_none()
+        self.run.checked_version.is_none()
     }
 
     fn serve(&mut self, code: Code) {
@@ -298,9 +299,9 @@ impl Worker {
 
     fn note_failure(&mut self, task: &Task, answer: &Answer) -> Checked {
         let Target { entity, handler } = &task.call.target;
-        let is_job = matches!(task.origin, Origin::Job(_));
+        let is_background_task = matches!(task.origin, Origin::BackgroundTask(_));
         if let [Effect::Return(reply)] = answer.effects()
-            && (reply.code == "failed" || is_job && has_raised(reply))
+            && (reply.code == "failed" || is_background_task && has_raised(reply))
         {
             let name = format!("{}.{handler}", entity.kind);
             if self.may_fail()
@@ -456,7 +457,11 @@ impl Application for Worker {
         Ok(Some(self.limits.apply(task, 0, answer, history)))
     }
 
-    fn run_job(&mut self, attempt: &Attempt, history: &History) -> Checked<(Vec<String>, Reply)> {
+    fn run_background_task(
+        &mut self,
+        attempt: &Attempt,
+        history: &History,
+    ) -> Checked<(Vec<String>, Reply)> {
         let (events, answer) = self.perform(&attempt.task, history)?;
         match (&answer, answer.effects()) {
             (Answer::Again(reason), _) => Ok((events, Reply::new("again", reason))),
@@ -473,7 +478,8 @@ impl Application for Worker {
     }
 
     fn is_unservable(&mut self, reason: &str) -> Checked<bool> {
-        // Only another version can have started such a job, and the old one may wait for the new.
+        // Only another version can have started such a background task, and the old one may wait
+        // for the new.
         if self.run.running == Code::Old || !self.has_old() && self.backup.is_none() {
             return Ok(false);
         }
@@ -495,14 +501,19 @@ impl Application for Worker {
             history.unplaced.push((index, events));
             return Ok(());
         };
-        let mut cancelled = history.errands.iter().filter(|job| job.cancelled.is_some());
-        if cancelled.any(|job| job.id == attempt.task.id && job.set_by == starter) {
+        let mut cancelled = history
+            .pending_requests
+            .iter()
+            .filter(|background_task| background_task.cancelled.is_some());
+        if cancelled.any(|background_task| {
+            background_task.id == attempt.task.id && background_task.set_by == starter
+        }) {
             return Ok(());
         }
         let events = attempt.events[events].to_vec();
         let delivery = &history.deliveries[starter];
         let owner = delivery.task.entity().clone();
-        // The call that has started the job has committed, so its own events come first.
+        // The call that has started the background task has committed, so its own events come first.
         if history.entities[&owner].current == Some(starter)
             && let Some(run) = delivery.runs.iter().find(|run| run.may_commit())
         {
@@ -565,8 +576,8 @@ impl Application for Worker {
         let rollout = &history.rollout;
         self.serve(rollout.target);
         // The old invariants can't know what the new code writes while it still runs.
-        let judge = rollout.overlap_until.map_or(rollout.target, |_| Code::New);
-        if self.run.judge.replace(judge) == Some(judge) {
+        let checked_version = rollout.overlap_until.map_or(rollout.target, |_| Code::New);
+        if self.run.checked_version.replace(checked_version) == Some(checked_version) {
             return Ok(());
         }
         let mut entities = history.entities.iter();
@@ -577,7 +588,7 @@ impl Application for Worker {
     }
 
     fn check_state(&mut self, entity: &Address, version: &Version) -> Checked {
-        let Some(code) = self.run.judge else {
+        let Some(code) = self.run.checked_version else {
             return Ok(());
         };
         self.check_names(code, entity, version)?;
@@ -594,7 +605,7 @@ impl Application for Worker {
     }
 
     fn check_at_rest(&mut self, history: &History) -> Checked {
-        let code = self.run.judge.unwrap_or_default();
+        let code = self.run.checked_version.unwrap_or_default();
         self.run.has_rested = code == Code::New;
         self.check_world(code, history)
     }

@@ -23,7 +23,7 @@ pub(super) const UNKNOWN_WORKLOAD: &str = "workload";
 pub(super) struct Begun {
     /// The version whose workload it runs.
     code: Code,
-    /// Whether it can't judge its results, since the other version has run a handler meanwhile, or
+    /// Whether it can't check its results, since the other version has run a handler meanwhile, or
     /// the entities have a past.
     is_mixed: bool,
 }
@@ -79,8 +79,8 @@ impl Worker {
         let Begun { code, is_mixed } = self.run.sessions[session];
         match (fields(answer), parse_steps(answer)) {
             (_, Some(steps)) => Ok(steps),
-            (["violated", name, _], _) if is_mixed || self.run.judge != Some(code) => {
-                // In a deploy, some seeds begin empty and judge it.
+            (["violated", name, _], _) if is_mixed || self.run.checked_version != Some(code) => {
+                // In a deploy, some seeds begin empty and check it.
                 if !self.has_old() {
                     self.warnings.insert(format!(
                         "the session {name} failed and was set aside, since the backup's entities have a past: also test without --from"

@@ -37,7 +37,7 @@ const MINUTE: u64 = 60_000_000_000;
 struct Grid {
     composition: Composition,
     wall_clock: u64,
-    defect: Option<Defect>,
+    bug: Option<Defect>,
 }
 
 impl World for Grid {
@@ -55,8 +55,8 @@ impl World for Grid {
             flaw: None,
         };
         let node = Node::<Flawed>::new(config).expect("the values are within their bounds");
-        match self.defect {
-            Some(defect) => node.with_injected_bug(|server| server.inject(defect)),
+        match self.bug {
+            Some(bug) => node.with_injected_bug(|server| server.inject(bug)),
             None => node,
         }
     }
@@ -77,7 +77,7 @@ impl Subject for Backups {
         let grid = Grid {
             composition: agents::composition(generate::variant(plan), plan.hosts, 0),
             wall_clock: WALL_CLOCK,
-            defect: self.0,
+            bug: self.0,
         };
         Ok((grid, Checker::new(plan, self.0)))
     }
@@ -97,12 +97,12 @@ pub struct WithBackups<S> {
 }
 
 impl<S: AnySubject> WithBackups<S> {
-    /// Adds the scenario to `others`. `defect` is the bug to inject into the scenario's servers,
+    /// Adds the scenario to `others`. `bug` is the bug to inject into the scenario's servers,
     /// which should be the one that the servers of `others` have.
-    pub const fn new(others: S, defect: Option<Defect>) -> Self {
+    pub const fn new(others: S, bug: Option<Defect>) -> Self {
         Self {
             others,
-            backups: Backups(defect),
+            backups: Backups(bug),
         }
     }
 

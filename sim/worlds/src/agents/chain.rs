@@ -300,7 +300,8 @@ pub fn chain(variant: u64, hosts: u16) -> Composition {
 #[must_use]
 pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
     let choice = Choice::seed(variant).on("change").at(number);
-    let (mut chain, other) = (chain(variant, hosts), chain(variant + number, hosts));
+    let other = chain(variant + number, hosts);
+    let mut chain = chain(variant, hosts);
     chain.has_table = true;
     chain.types.retain(|kind| kind.name != "stock");
     chain.types.extend([

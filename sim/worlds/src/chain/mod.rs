@@ -45,7 +45,7 @@ impl Subject for ChainServers {
     }
 
     fn options(&self) -> String {
-        let broken = self.0.map(|defect| format!(" --broken {defect}"));
+        let broken = self.0.map(|bug| format!(" --broken {bug}"));
         format!(" --protocol chain{}", broken.unwrap_or_default())
     }
 

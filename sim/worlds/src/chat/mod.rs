@@ -119,22 +119,22 @@ pub struct ChatServers<F> {
     /// Creates a server.
     pub make: F,
     /// The bug injected into the servers, if any.
-    defect: Option<Defect>,
+    bug: Option<Defect>,
 }
 
 impl<F> ChatServers<F> {
     /// Creates a subject whose servers are created by `make`.
     pub const fn new(make: F) -> Self {
-        Self { make, defect: None }
+        Self { make, bug: None }
     }
 }
 
-/// Returns chat servers with the injected bug `defect`.
+/// Returns chat servers with the injected bug `bug`.
 #[must_use]
-pub fn broken_servers(defect: Defect) -> ChatServers<impl Fn(Config) -> Broken + Copy + Sync> {
+pub fn broken_servers(bug: Defect) -> ChatServers<impl Fn(Config) -> Broken + Copy + Sync> {
     ChatServers {
-        make: move |config| Broken::new(config, defect),
-        defect: Some(defect),
+        make: move |config| Broken::new(config, bug),
+        bug: Some(bug),
     }
 }
 
@@ -148,13 +148,13 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
 
     fn prepare(&self, plan: &Plan) -> Result<(Grid<F>, Judge), PlanError> {
         let setup = Setup::of(plan)?;
-        let judge = Judge::new(plan, setup.clone());
-        Ok((Grid::new(setup, self.make.clone()), judge))
+        let checker = Judge::new(plan, setup.clone());
+        Ok((Grid::new(setup, self.make.clone()), checker))
     }
 
     fn options(&self) -> String {
-        self.defect
-            .map_or_else(String::new, |defect| format!(" --broken {defect}"))
+        self.bug
+            .map_or_else(String::new, |bug| format!(" --broken {bug}"))
     }
 
     fn advice(plan: &Plan) -> Vec<String> {
@@ -162,8 +162,8 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
         unfinished_lines(plan).into_iter().chain(refused).collect()
     }
 
-    fn sometimes(judge: Judge) -> Sometimes {
-        judge.into_sometimes()
+    fn sometimes(checker: Judge) -> Sometimes {
+        checker.into_sometimes()
     }
 
     fn log(record: &Record) -> Option<String> {

@@ -22,10 +22,8 @@ pub struct Explored {
 impl Explored {
     /// Creates a model of servers, with or without an injected bug.
     #[must_use]
-    pub const fn new(defect: Option<Defect>) -> Self {
-        Self {
-            rules: Broken(defect),
-        }
+    pub const fn new(bug: Option<Defect>) -> Self {
+        Self { rules: Broken(bug) }
     }
 }
 

@@ -51,10 +51,10 @@ pub fn servers() -> Playlists<Commit<Broken>> {
     playlists(None, None)
 }
 
-/// Returns servers that run three-phase commit with the injected bug `defect`.
+/// Returns servers that run three-phase commit with the injected bug `bug`.
 #[must_use]
-pub fn broken_servers(defect: Defect) -> Playlists<Commit<Broken>> {
-    playlists(None, Some(defect))
+pub fn broken_servers(bug: Defect) -> Playlists<Commit<Broken>> {
+    playlists(None, Some(bug))
 }
 
 /// Returns servers with Paxos Commit that tolerate `faults` failed acceptors, or as many as
@@ -64,17 +64,17 @@ pub fn paxos_servers(faults: Option<u32>) -> Playlists<PaxosCommit<Broken>> {
     playlists(faults, None)
 }
 
-/// Returns servers that run Paxos Commit with the injected bug `defect`.
+/// Returns servers that run Paxos Commit with the injected bug `bug`.
 #[must_use]
-pub fn broken_paxos_servers(defect: Defect) -> Playlists<PaxosCommit<Broken>> {
-    playlists(None, Some(defect))
+pub fn broken_paxos_servers(bug: Defect) -> Playlists<PaxosCommit<Broken>> {
+    playlists(None, Some(bug))
 }
 
-fn playlists<P>(faults: Option<u32>, defect: Option<Defect>) -> Playlists<P> {
+fn playlists<P>(faults: Option<u32>, bug: Option<Defect>) -> Playlists<P> {
     Playlists {
         options: Options {
             faults,
-            rules: Broken(defect),
+            rules: Broken(bug),
             ..Options::default()
         },
         times: Times::default(),
@@ -144,7 +144,7 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
     fn options(&self) -> String {
         let algorithm = self.algorithm().map(|name| format!(" --commit {name}"));
         let mode = algorithm.unwrap_or_default();
-        let broken = |defect| format!(" --broken {defect}");
+        let broken = |bug| format!(" --broken {bug}");
         let broken = self.options.rules.0.map_or_else(String::new, broken);
         format!(" --protocol commit{mode}{broken}")
     }

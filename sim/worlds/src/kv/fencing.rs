@@ -11,7 +11,7 @@ pub const FENCING: &str = "fencing";
 
 /// A version of the key, as one reply showed it.
 #[derive(Clone, Debug)]
-struct Sighting {
+struct Observation {
     sent: Instant,
     received: Instant,
     /// 0 if the key was absent.
@@ -21,7 +21,7 @@ struct Sighting {
     expected: Option<u64>,
 }
 
-impl Sighting {
+impl Observation {
     fn of(exchange: &Exchange<'_>) -> Option<Self> {
         let [request, reply] =
             [exchange.request, exchange.reply].map(|line| Vec::from_iter(line.split(' ')));
@@ -62,7 +62,7 @@ impl Sighting {
 /// What the clients of one history have seen of the key `fence`. A history lasts until all servers
 /// have lost their state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fencing(Vec<Sighting>);
+pub(super) struct Fencing(Vec<Observation>);
 
 impl Fencing {
     pub(super) fn check(
@@ -73,7 +73,7 @@ impl Fencing {
         if exchange.request.starts_with("commit rev ") && exchange.reply == "differs" {
             sometimes.hit("refused a stale revision");
         }
-        let Some(new) = Sighting::of(exchange) else {
+        let Some(new) = Observation::of(exchange) else {
             return Ok(());
         };
         if new.expected.is_some() {

@@ -50,7 +50,7 @@ impl Service for Store {
         Judge::new(plan)
     }
 
-    fn sometimes(judge: &mut Judge) -> Sometimes {
-        judge.sometimes()
+    fn sometimes(checker: &mut Judge) -> Sometimes {
+        checker.sometimes()
     }
 }

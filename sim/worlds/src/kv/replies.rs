@@ -115,7 +115,7 @@ impl Replies {
         if let Some(watch) = connection
             .pending
             .front_mut()
-            .and_then(|it| it.advance(reply))
+            .and_then(|pending| pending.advance(reply))
         {
             return Ok(watch);
         }

@@ -85,8 +85,8 @@ macro_rules! services {
                 Judge::new($chat, plan)
             }
 
-            fn sometimes(judge: &mut Judge) -> Sometimes {
-                judge.sometimes()
+            fn sometimes(checker: &mut Judge) -> Sometimes {
+                checker.sometimes()
             }
         }
     )*};

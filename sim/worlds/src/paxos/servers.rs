@@ -33,7 +33,7 @@ pub trait Service: StateMachine + 'static {
     fn judge(plan: &Plan) -> Self::Judge;
 
     /// Takes the checker's coverage counters, which say how often each interesting case occurred.
-    fn sometimes(judge: &mut Self::Judge) -> Sometimes;
+    fn sometimes(checker: &mut Self::Judge) -> Sometimes;
 }
 
 /// The system under test for the replicated service `S`. All servers have the same injected bug, or
@@ -48,11 +48,11 @@ pub struct Servers<S> {
 }
 
 impl<S> Servers<S> {
-    /// Creates the system under test, with the injected bug `defect` if one is given.
+    /// Creates the system under test, with the injected bug `bug` if one is given.
     #[must_use]
-    pub fn new(defect: Option<Defect>) -> Self {
+    pub fn new(bug: Option<Defect>) -> Self {
         Self {
-            rules: Broken(defect),
+            rules: Broken(bug),
             group: Group::default(),
             is_wan: false,
             service: PhantomData,
@@ -132,7 +132,7 @@ impl<S: Service> Subject for Servers<S> {
     }
 
     fn options(&self) -> String {
-        let broken = |defect| format!(" --broken {defect}");
+        let broken = |bug| format!(" --broken {bug}");
         S::OPTIONS.to_owned() + &self.rules.0.map_or_else(String::new, broken)
     }
 
@@ -140,8 +140,8 @@ impl<S: Service> Subject for Servers<S> {
         refused::<Paxos<S, Broken>>(plan).into_iter().collect()
     }
 
-    fn sometimes(mut judge: ByLine<S::Judge>) -> Sometimes {
-        S::sometimes(judge.observer())
+    fn sometimes(mut checker: ByLine<S::Judge>) -> Sometimes {
+        S::sometimes(checker.observer())
     }
 
     fn log(record: &Record) -> Option<String> {

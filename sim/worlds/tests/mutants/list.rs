@@ -107,11 +107,11 @@ const fn altered(
 
 const fn teaching(
     description: &'static str,
-    defect: Defect,
+    bug: Defect,
     profile: Profile,
     checker: &'static str,
 ) -> Mutant {
-    let server = ServerKind::Teaching(defect);
+    let server = ServerKind::Teaching(bug);
     Mutant {
         description,
         server,

@@ -75,7 +75,7 @@ fn violation(mutant: &Mutant, seed: u64) -> Option<Violation> {
             run(make, &plan)
         }
         ServerKind::Altered(alteration) => run(Altered::make(alteration), &plan),
-        ServerKind::Teaching(defect) => run(|config| Teaching::new(config, defect), &plan),
+        ServerKind::Teaching(bug) => run(|config| Teaching::new(config, bug), &plan),
         ServerKind::Broken(fault) => run(|config| Broken::new(config, fault), &plan),
     };
     verdict.violation

@@ -63,8 +63,12 @@ fn measure(title: &str, clients: usize, handlers: usize, writes: bool) -> Result
 
     let began = Instant::now();
     let load = play(1, move |call| {
-        dialled.iter_mut().try_for_each(|it| it.write_all(call))?;
-        dialled.iter_mut().try_for_each(|it| it.read_exact(call))
+        dialled
+            .iter_mut()
+            .try_for_each(|stream| stream.write_all(call))?;
+        dialled
+            .iter_mut()
+            .try_for_each(|stream| stream.read_exact(call))
     });
     let gateway = play(clients, move |batch| {
         for (client, call) in accepted.iter_mut().zip(batch.chunks_mut(CALL)) {

@@ -1,7 +1,8 @@
-//! The timers, sends and jobs that an entity in a harness waits for, under a server's rules.
+//! The timers, sends and background tasks that an entity in a harness waits for, under a server's
+//! rules.
 
+use crate::background_task::Function;
 use crate::call::{Call, RESULT};
-use crate::job::Function;
 use crate::json::Json;
 use crate::{Error, ErrorKind, Result};
 use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_JOB_BACKOFF, MIN_BACKOFF};
@@ -14,8 +15,8 @@ pub(super) struct Agenda {
     entries: Vec<Entry>,
     /// How many of them were due when the present commit began.
     earlier: usize,
-    /// The callbacks of the queued jobs that it has cancelled.
-    cancelled_jobs: Vec<Entry>,
+    /// The callbacks of the queued background tasks that it has cancelled.
+    cancelled_background_tasks: Vec<Entry>,
 }
 
 #[derive(Clone)]
@@ -36,7 +37,7 @@ pub(super) enum Work {
     Send(Send),
     /// A send that has left, and times out when it is due.
     Reply,
-    Job(Job),
+    BackgroundTask(BackgroundTask),
     /// The result for the callback.
     Ended(Result<Json>),
 }
@@ -59,25 +60,25 @@ pub(super) struct Send {
 }
 
 #[derive(Clone)]
-pub(super) struct Job {
+pub(super) struct BackgroundTask {
     pub(super) id: String,
     pub(super) function: Function,
     pub(super) call: Call,
     /// Its place in the queue, which it gets after its delay, and anew after each pause.
     pub(super) place: Option<u64>,
-    /// How often its entity had been deleted when it started the job.
+    /// How often its entity had been deleted when it started the background task.
     pub(super) deletions: u64,
     /// The attempts that have failed.
     pub(super) failures: u32,
-    /// Those that have asked for a retry.
+    /// The attempts that have asked for a retry.
     pub(super) retries: u32,
     /// Whether an attempt is held. It times out when it is due.
     pub(super) is_running: bool,
 }
 
-impl Job {
+impl BackgroundTask {
     /// Counts an attempt that has ended in an error, and returns the pause before the next one.
-    /// Fails with the job's own error if there is none.
+    /// Fails with the background task's own error if there is none.
     pub(super) fn back_off(&mut self, error: Error) -> Result<Duration> {
         let doubled =
             |first: Duration, count: u32| first.saturating_mul(2_u32.saturating_pow(count - 1));
@@ -117,11 +118,11 @@ impl Entry {
         Some(timer)
     }
 
-    pub(super) fn job(&self) -> Option<&Job> {
-        let Work::Job(job) = &self.work else {
+    pub(super) fn background_task(&self) -> Option<&BackgroundTask> {
+        let Work::BackgroundTask(background_task) = &self.work else {
             return None;
         };
-        Some(job)
+        Some(background_task)
     }
 }
 
@@ -134,7 +135,7 @@ impl Agenda {
         let order = |entry: &Entry| (entry.due.is_none(), entry.due);
         let position = self
             .entries
-            .partition_point(|it| order(it) <= order(&entry));
+            .partition_point(|other| order(other) <= order(&entry));
         self.entries.insert(position, entry);
     }
 
@@ -166,9 +167,9 @@ impl Agenda {
     }
 
     /// Orders what the commit has made due as it would reach the mailbox on servers: the callbacks
-    /// of what was cancelled, with those of queued jobs last, then dates, then the rest.
+    /// of what was cancelled, with those of queued background tasks last, then dates, then the rest.
     pub(super) fn end_commit(&mut self, now: Duration) {
-        for entry in mem::take(&mut self.cancelled_jobs) {
+        for entry in mem::take(&mut self.cancelled_background_tasks) {
             self.add(entry);
         }
         let new = self.earlier..self.count_due(now);
@@ -188,20 +189,24 @@ impl Agenda {
         let reason = match &entry.work {
             Work::Timer(_) => return,
             Work::Send(_) => "before it began".to_owned(),
-            Work::Job(job) if !job.is_running && job.failures + job.retries == 0 => {
+            Work::BackgroundTask(background_task)
+                if !background_task.is_running
+                    && background_task.failures + background_task.retries == 0 =>
+            {
                 "before it began".to_owned()
             }
-            Work::Reply | Work::Job(_) => {
+            Work::Reply | Work::BackgroundTask(_) => {
                 "after it had begun, so it may have had its effect".to_owned()
             }
             Work::Ended(Ok(_)) => "after it had ended with ok".to_owned(),
             Work::Ended(Err(error)) => format!("after it had ended with {}", error.kind().name()),
         };
-        self.wake_jobs(now);
+        self.wake_background_tasks(now);
         if entry.callback.is_some() {
-            let is_queued = entry
-                .job()
-                .is_some_and(|job| job.place.is_some() || job.failures + job.retries > 0);
+            let is_queued = entry.background_task().is_some_and(|background_task| {
+                background_task.place.is_some()
+                    || background_task.failures + background_task.retries > 0
+            });
             let callback = Entry {
                 name: String::new(),
                 due: Some(now),
@@ -212,7 +217,7 @@ impl Agenda {
                 ..entry
             };
             if is_queued {
-                self.cancelled_jobs.push(callback);
+                self.cancelled_background_tasks.push(callback);
             } else {
                 self.add(callback);
             }
@@ -247,42 +252,51 @@ impl Agenda {
         )
     }
 
-    /// Returns whether the jobs ahead of one that is not in the agenda leave it room to run.
-    pub(super) fn has_room_for(&self, job: &Job) -> bool {
+    /// Returns whether the background tasks ahead of one that is not in the agenda leave it room to
+    /// run.
+    pub(super) fn has_room_for(&self, background_task: &BackgroundTask) -> bool {
         let ahead = self
             .entries()
-            .filter_map(Entry::job)
-            .filter(|other| other.function.id == job.function.id)
-            .filter(|other| other.is_running || other.place.is_some() && other.place < job.place);
-        (ahead.count() as u64) < job.function.policy.concurrency
+            .filter_map(Entry::background_task)
+            .filter(|other| other.function.id == background_task.function.id)
+            .filter(|other| {
+                other.is_running || other.place.is_some() && other.place < background_task.place
+            });
+        (ahead.count() as u64) < background_task.function.policy.concurrency
     }
 
-    /// Lets the jobs that wait for room try again.
-    pub(super) fn wake_jobs(&mut self, now: Duration) {
-        self.make_due(now, |entry| entry.due.is_none() && entry.job().is_some());
+    /// Lets the background tasks that wait for room try again.
+    pub(super) fn wake_background_tasks(&mut self, now: Duration) {
+        self.make_due(now, |entry| {
+            entry.due.is_none() && entry.background_task().is_some()
+        });
     }
 
     /// Lets the held attempts run.
-    pub(super) fn release_jobs(&mut self, now: Duration) {
-        self.make_due(now, |entry| entry.job().is_some_and(|job| job.is_running));
+    pub(super) fn release_background_tasks(&mut self, now: Duration) {
+        self.make_due(now, |entry| {
+            entry
+                .background_task()
+                .is_some_and(|background_task| background_task.is_running)
+        });
     }
 
     fn make_due(&mut self, now: Duration, is_chosen: impl Fn(&Entry) -> bool) {
-        let mut jobs: Vec<_> = self
+        let mut background_tasks: Vec<_> = self
             .entries
             .extract_if(.., |entry| is_chosen(entry))
             .collect();
         // Attempts keep the order in which they began.
-        jobs.sort_by_key(|entry| {
+        background_tasks.sort_by_key(|entry| {
             entry
-                .job()
-                .filter(|job| !job.is_running)
-                .map(|job| job.place)
+                .background_task()
+                .filter(|background_task| !background_task.is_running)
+                .map(|background_task| background_task.place)
         });
-        for mut entry in jobs {
+        for mut entry in background_tasks {
             entry.due = Some(now);
-            if let Work::Job(job) = &mut entry.work {
-                job.is_running = false;
+            if let Work::BackgroundTask(background_task) = &mut entry.work {
+                background_task.is_running = false;
             }
             self.add(entry);
         }

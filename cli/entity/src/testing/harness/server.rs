@@ -1,11 +1,12 @@
-//! Does for one entity what servers do: runs its calls and jobs, and commits their effects.
+//! Does for one entity what servers do: runs its calls and background tasks, and commits their
+//! effects.
 
-use super::agenda::{Agenda, Entry, Job, Send, Timer, Work};
+use super::agenda::{Agenda, BackgroundTask, Entry, Send, Timer, Work};
 use super::store::Store;
+use crate::background_task::Supervisor;
 use crate::call::Call;
 use crate::effect::Effects;
 use crate::error::from_outcome;
-use crate::job::Supervisor;
 use crate::json::Json;
 use crate::reader::Reader;
 use crate::task::{Attempt, Registry, Type};
@@ -36,14 +37,14 @@ pub(super) struct Server {
     /// The date at time zero.
     pub(super) first_date: u64,
     finished_calls: u64,
-    queued_jobs: u64,
+    queued_background_tasks: u64,
     deletions: u64,
     pub(super) mocks: Mocks,
     pub(super) agenda: Agenda,
-    pub(super) holds_jobs: bool,
+    pub(super) holds_background_tasks: bool,
     /// The tokens of the calls that wait for a reply.
     deferred: Vec<String>,
-    /// Those of them for which no client waits. They have no limit, but the oldest are forgotten.
+    /// The deferred calls for which no client waits. They have no limit, but the oldest are forgotten.
     unheard: Vec<String>,
     pub(super) replies: Vec<Result<Value>>,
     pub(super) sends: Vec<Send>,
@@ -128,7 +129,7 @@ impl Server {
                 let reason = "no result came in time, so the call may have had its effect";
                 self.end(entry, Err(Error::new(ErrorKind::Timeout, reason)));
             }
-            (Work::Job(job), _) => self.attempt(entry, job),
+            (Work::BackgroundTask(background_task), _) => self.attempt(entry, background_task),
             (Work::Ended(result), Some(callback)) => {
                 let value = result.as_ref().map(Json::to_string);
                 let outcome = match &value {
@@ -196,68 +197,72 @@ impl Server {
     }
 
     fn next_place(&mut self) -> u64 {
-        self.queued_jobs += 1;
-        self.queued_jobs
+        self.queued_background_tasks += 1;
+        self.queued_background_tasks
     }
 
-    fn attempt(&mut self, entry: Entry, mut job: Job) {
-        job.place = job.place.or_else(|| Some(self.next_place()));
-        let timeout = Duration::from_millis(job.function.policy.timeout);
-        let result = if std::mem::take(&mut job.is_running) {
+    fn attempt(&mut self, entry: Entry, mut background_task: BackgroundTask) {
+        background_task.place = background_task.place.or_else(|| Some(self.next_place()));
+        let timeout = Duration::from_millis(background_task.function.policy.timeout);
+        let result = if std::mem::take(&mut background_task.is_running) {
             Err(Error::new(
                 ErrorKind::Timeout,
                 format!("it took more than {timeout:?}"),
             ))
-        } else if !self.agenda.has_room_for(&job) {
+        } else if !self.agenda.has_room_for(&background_task) {
             return self.agenda.add(Entry {
                 due: None,
-                work: Work::Job(job),
+                work: Work::BackgroundTask(background_task),
                 ..entry
             });
-        } else if self.holds_jobs {
-            job.is_running = true;
+        } else if self.holds_background_tasks {
+            background_task.is_running = true;
             return self.agenda.add(Entry {
                 due: self.after(timeout),
-                work: Work::Job(job),
+                work: Work::BackgroundTask(background_task),
                 ..entry
             });
         } else {
-            self.run_job(&job, &entry.caller)
+            self.run_background_task(&background_task, &entry.caller)
         };
-        self.agenda.wake_jobs(self.now);
-        match result.map_err(|error| job.back_off(error)) {
+        self.agenda.wake_background_tasks(self.now);
+        match result.map_err(|error| background_task.back_off(error)) {
             Ok(value) => self.end(entry, Ok(value)),
             Err(Err(error)) => self.end(entry, Err(error)),
             Err(Ok(pause)) => {
                 self.agenda.add(Entry {
                     due: self.after(pause),
-                    work: Work::Job(job),
+                    work: Work::BackgroundTask(background_task),
                     ..entry
                 });
             }
         }
     }
 
-    fn run_job(&mut self, job: &Job, caller: &str) -> Result<Json> {
+    fn run_background_task(
+        &mut self,
+        background_task: &BackgroundTask,
+        caller: &str,
+    ) -> Result<Json> {
         let attempt = job::Attempt {
             ticket: Ticket {
                 epoch: 0,
                 number: 0,
             },
-            number: u64::from(job.failures) + 1,
-            timeout: job.function.policy.timeout,
+            number: u64::from(background_task.failures) + 1,
+            timeout: background_task.function.policy.timeout,
             owner: &self.key,
         };
         let task = Task {
-            entity_type: &format!("{JOB_TYPE_PREFIX}{}", job.call.handler),
-            key: &job.call.handler,
-            id: &job.id,
+            entity_type: &format!("{JOB_TYPE_PREFIX}{}", background_task.call.handler),
+            key: &background_task.call.handler,
+            id: &background_task.id,
             time: self.millis(),
             crashes: 0,
             origin: Origin::Job(attempt),
             invocation: Invocation {
-                handler: &job.call.handler,
-                arguments: &job.call.arguments.to_string(),
+                handler: &background_task.call.handler,
+                arguments: &background_task.call.arguments.to_string(),
             },
             state: "",
             lineage: Lineage { caller, trace: "" },
@@ -265,11 +270,12 @@ impl Server {
         };
         let emitted = Emitted::default();
         let mocks = Some(&mut self.mocks);
-        let result = (job.function.run)(&mut TaskContext::new(&task, attempt, &emitted, mocks));
+        let result =
+            (background_task.function.run)(&mut TaskContext::new(&task, attempt, &emitted, mocks));
         let events = &mut Arc::make_mut(&mut self.store).events;
         for event in emitted.0.take() {
             events.publish(vec![event]);
-            if job.deletions < self.deletions && self.state.is_empty() {
+            if background_task.deletions < self.deletions && self.state.is_empty() {
                 events.close();
             }
         }
@@ -455,7 +461,7 @@ impl Server {
                     ..
                 } => {
                     let (function, number) = functions.next().expect("each job has one");
-                    let job = Job {
+                    let background_task = BackgroundTask {
                         id: format!("{id}.{number}"),
                         function,
                         call: Call::parse(invocation)?,
@@ -466,7 +472,12 @@ impl Server {
                         is_running: false,
                     };
                     let due = self.after(Duration::from_millis(delay));
-                    self.replace(entry(name, due, callback, Work::Job(job))?);
+                    self.replace(entry(
+                        name,
+                        due,
+                        callback,
+                        Work::BackgroundTask(background_task),
+                    )?);
                 }
                 Effect::Timer {
                     name, invocation, ..

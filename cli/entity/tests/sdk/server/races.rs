@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 enum Source {
     Timers(u64),
     Dates(u64),
-    Jobs(u64),
+    BackgroundTasks(u64),
     /// With the number of the effect.
     Send(u64, usize),
 }
@@ -66,7 +66,8 @@ impl Races {
         }
     }
 
-    /// Attempts that go on at one time have an order only if one call has started their jobs.
+    /// Attempts that go on at one time have an order only if one call has started their background
+    /// tasks.
     pub(super) fn note_release<'a>(&mut self, ids: impl Iterator<Item = &'a str>) {
         let calls: BTreeSet<_> = ids.map(|id| id.split('.').next()).collect();
         self.are_seen |= calls.len() > 1;
@@ -99,7 +100,7 @@ impl Races {
                     .insert((name.to_owned(), schedule.to_string()));
                 schedules += 1;
             } else if let Effect::Start { delay, .. } = *effect {
-                self.note_due(time + delay, Source::Jobs(commit));
+                self.note_due(time + delay, Source::BackgroundTasks(commit));
             } else if let Effect::Post { delay, timeout, .. } = *effect {
                 let delays = [Some(delay), timeout.map(|timeout| delay + timeout)];
                 for delay in delays.into_iter().flatten().filter(|delay| *delay > 0) {

@@ -130,7 +130,7 @@ class Checks(enum.Enum):
     """What a codec applies of the rest of an `Annotated`."""
 
     NONE = enum.auto()
-    # Those that hold for every value that validation yields, so that repeating them changes nothing.
+    # Constraints that hold for every value that validation yields, so that repeating them changes nothing.
     CONSTRAINTS = enum.auto()
     ALL = enum.auto()
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 from .adapters import adapter_for, checking, is_pydantic_type, pydantic, schema_of
 from .base import Codec, Schema, Schemas, Unknown
 
-# Those of a schema that `Annotated` can add.
+# The keywords of a schema that `Annotated` can add.
 _KEYWORDS = (
     "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength", "pattern",
     "minItems", "maxItems", "minProperties", "maxProperties", "description", "examples",

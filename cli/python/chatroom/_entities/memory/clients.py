@@ -22,7 +22,7 @@ from ..finding import Condition, Query, checking
 from ..proxy import Invocation, type_name
 from ..requests import Requester
 from .events import Events
-from .reception import Reception
+from .frontend import Frontend
 from .search import search
 
 # The default of the real clients, in seconds.
@@ -38,55 +38,55 @@ def _no_link() -> Link:
 class _Requester(Requester):
     """Answers each request itself."""
 
-    def __init__(self, reception: Reception, timeout: float) -> None:
+    def __init__(self, frontend: Frontend, timeout: float) -> None:
         if not timeout >= 0:
             raise InvalidError(f"timeout {timeout}: expected a number of seconds, at least 0")
-        self._reception, self._timeout = reception, timeout
+        self._frontend, self._timeout = frontend, timeout
 
     def _ask(self, message: Message, timeout: float | None = None) -> Steps[str]:
-        reception = self._reception
+        frontend = self._frontend
         if message.verb in ("keys", "find"):
-            with reception.agenda.turn():
+            with frontend.agenda.turn():
                 return self._keys(*message.fields) if message.verb == "keys" else self._find(*message.fields)
         if message.verb == "result":
             name, key, call_id, _, caller = message.fields
-            reply = reception.earlier((name, key), caller, call_id)
+            reply = frontend.earlier((name, key), caller, call_id)
         else:
-            reply = reception.admit(message, protocol.CLIENT)
+            reply = frontend.admit(message, protocol.CLIENT)
         if message.verb == "submit":
             return ""
         timeout = (timeout or self._timeout) if message.waits else 0
-        yield from reception.wait(reply.done, timeout)
+        yield from frontend.wait(reply.done, timeout)
         if not reply.done():
             raise UncertainError(f"no result within {timeout:g} s: the call is deferred or awaits a retry")
         return reply.result()
 
     def _keys(self, name: str, _filter: str, after: str) -> str:
-        states = self._reception.servers.states(self._reception.kind(name).name)
+        states = self._frontend.servers.states(self._frontend.kind(name).name)
         return "\t".join(f"{key}\t" for key in sorted(states) if key > after)
 
     def _find(self, name: str, order: str, direction: str, limit: str, after: str, *fields: str) -> str:
         conditions = tuple(map(Condition, fields[::3], fields[1::3], fields[2::3]))
-        query = Query(name, self._reception.kind(name), conditions, order=order, is_descending=direction == "desc")
+        query = Query(name, self._frontend.kind(name), conditions, order=order, is_descending=direction == "desc")
         with checking():
             for field in filter(None, (order, *fields[::3])):
                 query.codec(field)
-        page = search(self._reception.servers.states(name), query, int(limit), after)
+        page = search(self._frontend.servers.states(name), query, int(limit), after)
         return "\t".join([page.next or "", *page.keys])
 
 
 class _Events(SubscriptionCore):
-    def __init__(self, reception: Reception, entity: type[Any] | str, key: str, after: int | str | None) -> None:
+    def __init__(self, frontend: Frontend, entity: type[Any] | str, key: str, after: int | str | None) -> None:
         super().__init__(_no_link(), entity, key, after)
-        self._reception, self._address = reception, (type_name(entity), key)
+        self._frontend, self._address = frontend, (type_name(entity), key)
         self._history = self._history or _HISTORY
         if after is None:
             self._after = self._events().newest
 
     def _events(self) -> Events:
-        self._reception.kind(self._address[0])
-        with self._reception.agenda.turn():
-            return self._reception.servers.entities[self._address].events
+        self._frontend.kind(self._address[0])
+        with self._frontend.agenda.turn():
+            return self._frontend.servers.entities[self._address].events
 
     def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
         if self._received:
@@ -96,7 +96,7 @@ class _Events(SubscriptionCore):
         if self._history != _HISTORY or (self.last() and not events.trimmed <= after <= events.newest):
             retained = f"the events {events.trimmed + 1} to {events.newest}" if events.newest else "no events"
             raise ExpiredError(f"the position {self.position()} is not in this history, which has {retained}")
-        yield from self._reception.wait(lambda: events.newest > after, self.held)
+        yield from self._frontend.wait(lambda: events.newest > after, self.held)
         if new := events.published[after:]:
             self._received.extend(EntityEvent(number, json.loads(text)) for number, text in enumerate(new, after + 1))
             self._after = after + len(new)
@@ -105,31 +105,31 @@ class _Events(SubscriptionCore):
 class Client(_blocking.Entities):
     """`Harness.client`."""
 
-    def __init__(self, reception: Reception) -> None:
+    def __init__(self, frontend: Frontend) -> None:
         _blocking._Client.__init__(self, Calls(_no_link()), _TIMEOUT)
-        self._reception = reception
+        self._frontend = frontend
 
     def _request(self, steps: Callable[..., Steps[T]], *args: Any, **kwargs: Any) -> T:
-        return ThreadDriver().run(steps(_Requester(self._reception, self.timeout), *args, **kwargs))
+        return ThreadDriver().run(steps(_Requester(self._frontend, self.timeout), *args, **kwargs))
 
     def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> _blocking.Subscription:
-        return _blocking.Subscription(_Events(self._reception, entity, key, after), self.timeout)
+        return _blocking.Subscription(_Events(self._frontend, entity, key, after), self.timeout)
 
 
 class AsyncClient(aio.Entities):
     """`Harness.aio`."""
 
-    def __init__(self, reception: Reception) -> None:
+    def __init__(self, frontend: Frontend) -> None:
         aio._Client.__init__(self, Calls(_no_link()), _TIMEOUT)
-        self._reception = reception
+        self._frontend = frontend
 
     async def _request(self, steps: Callable[..., Steps[T]], *args: Any, **kwargs: Any) -> T:
         # A real request lets the other tasks run, on which a loop that polls relies.
         await asyncio.sleep(0)
-        return await TaskDriver().run(steps(_Requester(self._reception, self.timeout), *args, **kwargs))
+        return await TaskDriver().run(steps(_Requester(self._frontend, self.timeout), *args, **kwargs))
 
     async def events(self, entity: type[Any] | str, key: str, after: int | str | None = 0) -> aio.Subscription:
-        return aio.Subscription(_Events(self._reception, entity, key, after), self.timeout)
+        return aio.Subscription(_Events(self._frontend, entity, key, after), self.timeout)
 
 
 class _NoResultError(UncertainError, futures.TimeoutError):

@@ -12,8 +12,8 @@ from ..clocks import REAL
 from ..protocol import BLOCKED_TIMEOUT, CALL_TIMEOUT
 
 # In seconds: the shortest sleep that a task skips, and the real wait after which it skips all.
-_LONG_SLEEP_OF_JOB = 1
-_PATIENCE_OF_JOB = 10
+_LONG_SLEEP_OF_BACKGROUND_TASK = 1
+_BACKGROUND_TASK_WAIT = 10
 # After this many readings, each advances a fixed date by a tick in nanoseconds, so that a loop that waits for it ends.
 _EXACT_READINGS = 1000
 _TICK = 10_000
@@ -61,12 +61,12 @@ class Stopwatch:
     would outlast a call. A task may sleep for hours, and only its short sleeps are real.
     """
 
-    def __init__(self, clock: Clock, limit: float, *, is_job: bool) -> None:
+    def __init__(self, clock: Clock, limit: float, *, is_background_task: bool) -> None:
         self.clock = clock
         self.limit = limit
-        self.is_job = is_job
+        self.is_background_task = is_background_task
         # The shortest sleep that may be skipped from the start.
-        self.long_sleep = _LONG_SLEEP_OF_JOB if is_job else min(limit, CALL_TIMEOUT)
+        self.long_sleep = _LONG_SLEEP_OF_BACKGROUND_TASK if is_background_task else min(limit, CALL_TIMEOUT)
         self.overdue: Overdue | None = None
         self._given_up = threading.Event()
         self._waited = self._skipped = 0.0
@@ -79,13 +79,13 @@ class Stopwatch:
         return self.limit - self._waited - self._skipped
 
     @property
-    def is_impatient(self) -> bool:
+    def has_waited_enough(self) -> bool:
         """Whether it has waited for so long that nothing real is likely to come."""
-        return self._waited >= (_PATIENCE_OF_JOB if self.is_job else CALL_TIMEOUT)
+        return self._waited >= (_BACKGROUND_TASK_WAIT if self.is_background_task else CALL_TIMEOUT)
 
     def may_skip(self, seconds: float) -> bool:
         """Whether a sleep of this length need take no real time."""
-        return seconds >= self.long_sleep or (self.is_job and self.is_impatient and seconds > 0)
+        return seconds >= self.long_sleep or (self.is_background_task and self.has_waited_enough and seconds > 0)
 
     @contextlib.contextmanager
     def timing(self) -> Iterator[None]:
@@ -103,7 +103,7 @@ class Stopwatch:
 
     def turn_loop(self) -> None:
         """Notes that the event loop has control."""
-        self._blocked = None if self.is_job else 0.0
+        self._blocked = None if self.is_background_task else 0.0
 
     def count(self, seconds: float) -> None:
         """Notes a real wait."""

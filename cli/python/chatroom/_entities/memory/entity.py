@@ -41,15 +41,15 @@ class Timer:
     effect: protocol.Timer | protocol.At | protocol.Every
     # The call that has set it.
     cause: protocol.Task
-    # Whether it is a schedule whose name an errand may have too.
+    # Whether it is a schedule whose name a pending request may have too.
     is_unnamed: bool
     stop: Action = nothing
     call: Call | None = None
 
 
 @dataclass(eq=False)
-class Errand:
-    """A send or a job, until its callback has ended."""
+class PendingRequest:
+    """A send or a background task, until its callback has ended."""
 
     name: str
     callback: str
@@ -58,7 +58,7 @@ class Errand:
     cause: protocol.Task
     has_begun: bool = False
     has_result: bool = False
-    # Whether it is a job whose delay is over.
+    # Whether it is a background task whose delay is over.
     is_queued: bool = False
     # Ends whatever could bring about a further result.
     stop: Action = nothing
@@ -100,8 +100,8 @@ class Entity:
     events: Events = field(default_factory=Events)
     deletions: int = 0
     timers: dict[str, Timer] = field(default_factory=dict)
-    # Those that have a name.
-    errands: dict[str, Errand] = field(default_factory=dict)
+    # The pending requests that have a name.
+    pending_requests: dict[str, PendingRequest] = field(default_factory=dict)
 
     def read(self, request: Sequence[str]) -> list[str]:
         """Returns the data for the fields of a `read`."""
@@ -145,8 +145,8 @@ class Entity:
         """Returns whether a handler has a schedule that was given no name."""
         return handler in self.timers and self.timers[handler].is_unnamed
 
-    def release(self, name: str, holder: Timer | Errand) -> None:
+    def release(self, name: str, holder: Timer | PendingRequest) -> None:
         """Frees a name, unless it has a new holder."""
-        names = self.timers if isinstance(holder, Timer) else self.errands
+        names = self.timers if isinstance(holder, Timer) else self.pending_requests
         if names.get(name) is holder:
             del names[name]

@@ -20,7 +20,7 @@ class _Selector(selectors.DefaultSelector):
         super().__init__()
         # The future of each `asyncio.sleep` with its seconds, and those of the functions in other threads.
         self.sleeps: dict[asyncio.Future[Any], float] = {}
-        self.jobs: set[asyncio.Future[Any]] = set()
+        self.futures: set[asyncio.Future[Any]] = set()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if run := current():
@@ -31,7 +31,7 @@ class _Selector(selectors.DefaultSelector):
             if not (ready := super().select(0)):
                 run.skip(timeout)
             return ready
-        # The run may lose its patience meanwhile.
+        # The run may reach its limit on waiting meanwhile.
         timeout = min(run.long_sleep, run.left, math.inf if timeout is None else timeout)
         begin = REAL["monotonic"]()
         ready = super().select(timeout)
@@ -42,15 +42,15 @@ class _Selector(selectors.DefaultSelector):
         """Any timer but that of a sleep may be the timeout of something real, which must have its chance."""
         if not self.sleeps:
             return False
-        if run.is_job:
+        if run.is_background_task:
             sleep = max(self.sleeps.values())
             # The loop has one socket of its own.
-            is_idle = not self.jobs and len(self.get_map()) == 1
+            is_idle = not self.futures and len(self.get_map()) == 1
         else:
             # A long sleep, such as a watchdog's, must not hurry what the handler awaits beside it.
             sleep = min(self.sleeps.values())
             is_idle = len(self.sleeps) == len(asyncio.all_tasks())
-        return run.may_skip(sleep) and (is_idle or run.is_impatient)
+        return run.may_skip(sleep) and (is_idle or run.has_waited_enough)
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -70,10 +70,10 @@ class _Loop(asyncio.SelectorEventLoop):
         return super().call_later(delay, callback, *args, context=context)
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: object) -> asyncio.Future[Any]:
-        job = super().run_in_executor(executor, func, *args)
-        self._waits.jobs.add(job)
-        job.add_done_callback(self._waits.jobs.discard)
-        return job
+        future = super().run_in_executor(executor, func, *args)
+        self._waits.futures.add(future)
+        future.add_done_callback(self._waits.futures.discard)
+        return future
 
 
 # Loops are used again, since an application's objects may remember theirs.

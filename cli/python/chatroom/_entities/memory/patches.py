@@ -46,7 +46,7 @@ class Patches:
                 for record in kind.records:
                     self._search_class(record)
                 functions = (inspect.unwrap(getattr(kind.cls, name)) for name in kind.handlers)
-                for namespace in {id(it.__globals__): it.__globals__ for it in functions}.values():
+                for namespace in {id(function.__globals__): function.__globals__ for function in functions}.values():
                     self._search(namespace)
 
     @contextlib.contextmanager

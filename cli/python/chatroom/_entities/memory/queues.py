@@ -1,4 +1,4 @@
-"""The jobs of one function: their attempts, pauses and concurrency."""
+"""The background tasks of one function: their attempts, pauses and concurrency."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from dataclasses import dataclass
 
 from .. import protocol
 from .agenda import Action, Agenda
-from .entity import Errand, Listener, nothing
+from .entity import Listener, PendingRequest, nothing
 
 # How an attempt ends that does not count. It is no code of a result.
 AGAIN = "again"
 
 
 @dataclass(eq=False)
-class Job:
+class BackgroundTask:
     id: str
     start: protocol.Start
-    errand: Errand
+    request: PendingRequest
     listener: Listener
     attempt: int = 1
     # After an `AGAIN`.
@@ -29,72 +29,72 @@ class Job:
 
 
 class Queue:
-    """`run` runs a job's attempt, and returns its code and text."""
+    """`run` runs a background task's attempt, and returns its code and text."""
 
-    def __init__(self, agenda: Agenda, run: Callable[[Job], tuple[str, str]]) -> None:
+    def __init__(self, agenda: Agenda, run: Callable[[BackgroundTask], tuple[str, str]]) -> None:
         self._agenda, self._run = agenda, run
         self._concurrency = 1
-        self._waiting: OrderedDict[Job, None] = OrderedDict()
-        # Each attempt's own token tells it from a later one of its job.
-        self.running: dict[Job, object] = {}
+        self._waiting: OrderedDict[BackgroundTask, None] = OrderedDict()
+        # Each attempt's own token tells it from a later one of its background task.
+        self.running: dict[BackgroundTask, object] = {}
         # Whether the test ends the attempts, in place of their function.
         self.is_held = False
 
-    def add(self, job: Job) -> None:
-        self._concurrency = int(job.start.concurrency)
-        self._wait(job, int(job.start.delay))
+    def add(self, task: BackgroundTask) -> None:
+        self._concurrency = int(task.start.concurrency)
+        self._wait(task, int(task.start.delay))
 
-    def remove(self, job: Job) -> None:
-        job.stop_alarm()
-        self._waiting.pop(job, None)
-        self.running.pop(job, None)
+    def remove(self, task: BackgroundTask) -> None:
+        task.stop_alarm()
+        self._waiting.pop(task, None)
+        self.running.pop(task, None)
         self._admit()
 
     def release(self) -> None:
         """Lets the function run, also for the attempts that were held."""
         self.is_held = False
-        for job, token in self.running.items():
-            self._agenda.run(job.id, functools.partial(self._attempt, job, token))
+        for task, token in self.running.items():
+            self._agenda.run(task.id, functools.partial(self._attempt, task, token))
 
-    def end(self, job: Job, code: str, text: str) -> None:
-        """Ends a job's attempt."""
-        self.remove(job)
+    def end(self, task: BackgroundTask, code: str, text: str) -> None:
+        """Ends a background task's attempt."""
+        self.remove(task)
         if code == AGAIN:
-            self._wait(job, job.pause)
-            job.pause = min(2 * job.pause, protocol.MAX_BACKOFF)
+            self._wait(task, task.pause)
+            task.pause = min(2 * task.pause, protocol.MAX_BACKOFF)
         elif code == protocol.INVALID:
-            job.listener(protocol.FAILED, f"the task has had its effect: {text}")
+            task.listener(protocol.FAILED, f"the task has had its effect: {text}")
         elif code not in (protocol.FAILED, protocol.TIMEOUT):
-            job.listener(code, text)
-        elif job.attempt < int(job.start.attempts):
-            first = int(job.start.backoff)
-            pause = min(first << (job.attempt - 1), max(first, protocol.MAX_JOB_BACKOFF))
-            job.attempt += 1
-            self._wait(job, pause)
+            task.listener(code, text)
+        elif task.attempt < int(task.start.attempts):
+            first = int(task.start.backoff)
+            pause = min(first << (task.attempt - 1), max(first, protocol.MAX_BACKGROUND_TASK_BACKOFF))
+            task.attempt += 1
+            self._wait(task, pause)
         else:
-            job.listener(code, f"attempt {job.attempt} of {job.attempt} may have had its effect: {text}")
+            task.listener(code, f"attempt {task.attempt} of {task.attempt} may have had its effect: {text}")
 
-    def _wait(self, job: Job, delay: int) -> None:
+    def _wait(self, task: BackgroundTask, delay: int) -> None:
         if delay > 0:
-            job.stop_alarm = self._agenda.after(delay, lambda: self._wait(job, 0))
+            task.stop_alarm = self._agenda.after(delay, lambda: self._wait(task, 0))
         else:
-            job.errand.is_queued = True
-            self._waiting[job] = None
+            task.request.is_queued = True
+            self._waiting[task] = None
             self._admit()
 
     def _admit(self) -> None:
         while self._waiting and len(self.running) < self._concurrency:
-            job, _ = self._waiting.popitem(last=False)
-            token = self.running[job] = object()
-            time_out = functools.partial(self.end, job, protocol.TIMEOUT, f"no result within {job.start.timeout} ms")
-            job.stop_alarm = self._agenda.after(int(job.start.timeout), time_out)
-            self._agenda.run(job.id, functools.partial(self._attempt, job, token))
+            task, _ = self._waiting.popitem(last=False)
+            token = self.running[task] = object()
+            time_out = functools.partial(self.end, task, protocol.TIMEOUT, f"no result within {task.start.timeout} ms")
+            task.stop_alarm = self._agenda.after(int(task.start.timeout), time_out)
+            self._agenda.run(task.id, functools.partial(self._attempt, task, token))
 
-    def _attempt(self, job: Job, token: object) -> None:
-        if self.running.get(job) is token:
-            job.errand.has_begun = True
+    def _attempt(self, task: BackgroundTask, token: object) -> None:
+        if self.running.get(task) is token:
+            task.request.has_begun = True
             if not self.is_held:
-                outcome = self._run(job)
+                outcome = self._run(task)
                 # An attempt that acts as a client can be overtaken by its own timeout or cancellation.
-                if self.running.get(job) is token:
-                    self.end(job, *outcome)
+                if self.running.get(task) is token:
+                    self.end(task, *outcome)

@@ -10,18 +10,18 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from .. import no_io, protocol, schedule
+from ..background_tasks import TaskFunction, count_defined
 from ..host import Code, Host
-from ..jobs import TaskFunction, count_defined
 from ..protocol import Task
 from ..run import again, failure
 from ..task import start
 from ..wire import Mismatch
 from .agenda import Action, Agenda
 from .clock import Overdue, Stopwatch, current
-from .entity import Address, Call, Entity, Errand, Listener, Timer, nothing
+from .entity import Address, Call, Entity, Listener, PendingRequest, Timer, nothing
 from .loop import complete
 from .patches import PATCHES, warn_of_models
-from .queues import AGAIN, Job, Queue
+from .queues import AGAIN, BackgroundTask, Queue
 
 # The numbers of the tasks that were defined while a handler or task ran, in any `Harness`.
 _LATE: set[int] = set()
@@ -33,7 +33,7 @@ _GRACE = 2_000
 
 
 class Servers(Host):
-    """`send_out` gets each message to an agent or an unknown type, and `bury` each error that nobody receives.
+    """`send_out` gets each message to an agent or an unknown type, and `add_dead_letter` each unreceived error.
 
     `call_timeout` is in milliseconds.
     """
@@ -45,19 +45,20 @@ class Servers(Host):
         code: Code,
         agenda: Agenda,
         send_out: Callable[[protocol.Send | protocol.Ask, Listener], None],
-        bury: Callable[[Task, str, str], None],
+        add_dead_letter: Callable[[Task, str, str], None],
         call_timeout: int,
     ) -> None:
         super().__init__(code)
         self.entities: defaultdict[Address, Entity] = defaultdict(Entity)
         # By the name of their function.
-        self.queues: defaultdict[str, Queue] = defaultdict(lambda: Queue(agenda, self._run_job))
-        self._agenda, self._send_out, self._bury = agenda, send_out, bury
+        self.queues: defaultdict[str, Queue] = defaultdict(lambda: Queue(agenda, self._run_background_task))
+        self._agenda, self._send_out, self._add_dead_letter = agenda, send_out, add_dead_letter
         self._numbers = itertools.count(1)
         self._call_timeout = call_timeout
-        # By the id of each job: its entity, and how often that had been deleted when it started the job.
+        # By the id of each background task: its entity, and how often that had been deleted when it started the
+        # background task.
         self._owners: dict[str, tuple[Entity, int]] = {}
-        # Servers learn from a job's queue that it is cancelled, and so after the commit.
+        # Servers learn from a background task's queue that it is cancelled, and so after the commit.
         self._after_commit: list[Action] = []
         # How many tasks were defined when the latest run began.
         self._defined = 0
@@ -114,15 +115,16 @@ class Servers(Host):
     def _answer(self, task: Task) -> str:
         state = entity.state if (entity := self.entities.get((task.type, task.key))) else ""
         task = task._replace(state=state, date=task.date or str(self._agenda.date))
-        is_job = task.origin == protocol.JOB
-        run = Stopwatch(self._agenda, int(task.timeout or self._call_timeout) / 1000, is_job=is_job)
+        is_background_task = task.origin == protocol.BACKGROUND_TASK
+        seconds = int(task.timeout or self._call_timeout) / 1000
+        run = Stopwatch(self._agenda, seconds, is_background_task=is_background_task)
         defined = self._defined = count_defined()
         with contextlib.suppress(Overdue):
             answer = self._perform(task, run)
         _LATE.update(range(defined, count_defined()))
         if not run.overdue:
             return answer
-        if is_job:
+        if is_background_task:
             return failure(task, protocol.TIMEOUT, f"no result within {task.timeout} ms")
         error = TimeoutError(f"{task.type}({task.key!r}).{task.handler} {run.overdue}")
         self.report(task, error.with_traceback(run.overdue.__traceback__))
@@ -178,12 +180,12 @@ class Servers(Host):
                 # It takes effect after all others, and a worker writes it last.
                 self._delete(entity)
             elif isinstance(effect, (protocol.Send, protocol.Ask)):
-                self._send(entity, self._errand(entity, "", effect, cause), effect)
+                self._send(entity, self._add_request(entity, "", effect, cause), effect)
             elif isinstance(effect, protocol.Post):
-                self._post(entity, self._errand(entity, effect.name, effect, cause), effect)
+                self._post(entity, self._add_request(entity, effect.name, effect, cause), effect)
             elif isinstance(effect, protocol.Start):
-                errand = self._errand(entity, effect.name, effect, cause)
-                self._start(entity, errand, effect, f"{cause.id}.{next(starts)}")
+                request = self._add_request(entity, effect.name, effect, cause)
+                self._start(entity, request, effect, f"{cause.id}.{next(starts)}")
             elif isinstance(effect, (protocol.Timer, protocol.At, protocol.Every)):
                 is_unnamed = isinstance(previous, protocol.Cancel) and previous.name == protocol.UNNAMED
                 self._set_timer(entity, Timer(effect, cause, is_unnamed))
@@ -200,7 +202,7 @@ class Servers(Host):
 
     def _unheard(self, task: Task) -> Listener:
         """Returns the listener of a call whose result nobody awaits."""
-        return lambda code, error: None if code == protocol.OK else self._bury(task, code, error)
+        return lambda code, error: None if code == protocol.OK else self._add_dead_letter(task, code, error)
 
     def _enqueue_unheard(self, task: Task, then: Action = nothing) -> Call:
         return self.enqueue(Call(task, self._unheard(task), then, is_heard=False))
@@ -208,79 +210,84 @@ class Servers(Host):
     def _follow_up(self, cause: Task, origin: str, handler: str, arguments: str) -> Task:
         return self.task((cause.type, cause.key), origin, handler, arguments, cause.caller, cause.trace)
 
-    def _errand(
+    def _add_request(
         self,
         entity: Entity,
         name: str,
         effect: protocol.Send | protocol.Ask | protocol.Post | protocol.Start,
         cause: Task,
-    ) -> Errand:
-        errand = Errand(name, effect.callback, effect.context, cause)
+    ) -> PendingRequest:
+        request = PendingRequest(name, effect.callback, effect.context, cause)
         if name:
             if not entity.has_unnamed(name):
                 self._cancel_timer(entity, name)
-            self._cancel_errand(entity, name)
-            entity.errands[name] = errand
-        return errand
+            self._cancel_request(entity, name)
+            entity.pending_requests[name] = request
+        return request
 
-    def _finish(self, entity: Entity, errand: Errand, code: str, result: str) -> None:
-        """Takes the first result of a send or job, and drops the others."""
-        if errand.has_result:
+    def _finish(self, entity: Entity, request: PendingRequest, code: str, result: str) -> None:
+        """Takes the first result of a send or background task, and drops the others."""
+        if request.has_result:
             return
-        errand.has_result = True
-        errand.stop()
-        release = functools.partial(entity.release, errand.name, errand)
-        if not errand.callback:
+        request.has_result = True
+        request.stop()
+        release = functools.partial(entity.release, request.name, request)
+        if not request.callback:
             release()
             return
-        task = self._follow_up(errand.cause, protocol.CALLBACK, errand.callback, errand.context)
-        errand.call = self._enqueue_unheard(task._replace(code=code, result=result), release)
+        task = self._follow_up(request.cause, protocol.CALLBACK, request.callback, request.context)
+        request.call = self._enqueue_unheard(task._replace(code=code, result=result), release)
 
-    def _post(self, entity: Entity, errand: Errand, post: protocol.Post) -> None:
+    def _post(self, entity: Entity, request: PendingRequest, post: protocol.Post) -> None:
         def leave() -> None:
             if post.timeout:
                 reason = f"no result within {post.timeout} ms, so it may have had its effect"
-                time_out = functools.partial(self._finish, entity, errand, protocol.TIMEOUT, reason)
-                errand.stop = self._agenda.after(int(post.timeout), time_out)
-            self._send(entity, errand, protocol.Send(*post[3:]))
+                time_out = functools.partial(self._finish, entity, request, protocol.TIMEOUT, reason)
+                request.stop = self._agenda.after(int(post.timeout), time_out)
+            self._send(entity, request, protocol.Send(*post[3:]))
 
         if int(post.delay) > 0:
-            errand.stop = self._agenda.after(int(post.delay), leave)
+            request.stop = self._agenda.after(int(post.delay), leave)
         else:
             leave()
 
-    def _send(self, entity: Entity, errand: Errand, message: protocol.Send | protocol.Ask) -> None:
-        errand.has_begun = True
-        listener: Listener = functools.partial(self._finish, entity, errand)
-        if not errand.callback:
-            entity.release(errand.name, errand)
+    def _send(self, entity: Entity, request: PendingRequest, message: protocol.Send | protocol.Ask) -> None:
+        request.has_begun = True
+        listener: Listener = functools.partial(self._finish, entity, request)
+        if not request.callback:
+            entity.release(request.name, request)
         if isinstance(message, protocol.Ask) or message.route not in self.code.types:
             self._send_out(message, listener)
             return
-        address, cause = (message.route, message.key), errand.cause
+        address, cause = (message.route, message.key), request.cause
         task = self.task(address, protocol.ENTITY, message.handler, message.arguments, cause.caller, cause.trace)
-        if errand.callback:
+        if request.callback:
             self.enqueue(Call(task, listener))
         else:
             self._enqueue_unheard(task)
 
-    def _start(self, entity: Entity, errand: Errand, effect: protocol.Start, job_id: str) -> None:
+    def _start(self, entity: Entity, request: PendingRequest, effect: protocol.Start, task_id: str) -> None:
         def finish(code: str, result: str) -> None:
-            if not errand.callback:
-                letter = errand.cause._replace(origin=protocol.JOB, handler=effect.function, arguments=effect.arguments)
+            if not request.callback:
+                letter = request.cause._replace(
+                    origin=protocol.BACKGROUND_TASK, handler=effect.function, arguments=effect.arguments
+                )
                 self._unheard(letter)(code, result)
-            self._finish(entity, errand, code, result)
+            self._finish(entity, request, code, result)
 
-        job, queue = Job(job_id, effect, errand, finish), self.queues[effect.function]
-        self._owners[job_id] = entity, entity.deletions
-        errand.stop = lambda: queue.remove(job)
-        queue.add(job)
+        started, queue = BackgroundTask(task_id, effect, request, finish), self.queues[effect.function]
+        self._owners[task_id] = entity, entity.deletions
+        request.stop = lambda: queue.remove(started)
+        queue.add(started)
 
-    def _run_job(self, job: Job) -> tuple[str, str]:
-        cause, function = job.errand.cause, job.start.function
-        address = protocol.JOB_TYPE_PREFIX + function, function
-        task = self.task(address, protocol.JOB, function, job.start.arguments, cause.caller, cause.trace)
-        task = task._replace(id=job.id, attempt=str(job.attempt), timeout=job.start.timeout, owner=cause.key)
+    def _run_background_task(self, started: BackgroundTask) -> tuple[str, str]:
+        cause = started.request.cause
+        function, arguments = started.start.function, started.start.arguments
+        address = protocol.BACKGROUND_TASK_TYPE_PREFIX + function, function
+        task = self.task(address, protocol.BACKGROUND_TASK, function, arguments, cause.caller, cause.trace)
+        task = task._replace(
+            id=started.id, attempt=str(started.attempt), timeout=started.start.timeout, owner=cause.key
+        )
         return self.query(task)
 
     def _set_timer(self, entity: Entity, timer: Timer) -> None:
@@ -295,7 +302,7 @@ class Servers(Host):
             return
         self._cancel_timer(entity, effect.name)
         if not timer.is_unnamed:
-            self._cancel_errand(entity, effect.name)
+            self._cancel_request(entity, effect.name)
         entity.timers[effect.name] = timer
         if isinstance(effect, protocol.Every):
             # Each run of a schedule begins a trace.
@@ -327,7 +334,7 @@ class Servers(Host):
 
     def _cancel(self, entity: Entity, name: str) -> None:
         self._cancel_timer(entity, name)
-        self._cancel_errand(entity, name)
+        self._cancel_request(entity, name)
 
     def _cancel_timer(self, entity: Entity, name: str) -> None:
         if timer := entity.timers.pop(name, None):
@@ -336,8 +343,8 @@ class Servers(Host):
             if timer.call is not None and timer.call is not entity.mailbox[0]:
                 entity.mailbox.remove(timer.call)
 
-    def _cancel_errand(self, entity: Entity, name: str) -> None:
-        holder = entity.errands.pop(name, None)
+    def _cancel_request(self, entity: Entity, name: str) -> None:
+        holder = entity.pending_requests.pop(name, None)
         if holder is not None and holder.call is not None:
             reason = f"cancelled after it had ended with {holder.call.task.code}"
             holder.call.task = holder.call.task._replace(code=protocol.CANCELLED, result=reason)

@@ -4,10 +4,10 @@
 use super::{SavedBucket, SavedEntities};
 use crate::agent::{Address, Agent, BucketAddress, Origin, Output, Turn};
 use crate::entities::events::HISTORY;
+use crate::entities::pending_requests::{HAD_BEGUN, LOST};
 use crate::entities::ports::{OnReply, Port, Receipt};
-use crate::entities::post_record::{Post, Stage, Target};
-use crate::entities::posts::{HAD_BEGUN, LOST};
 use crate::entities::records::{Kind, number_of, owner_of};
+use crate::entities::request_record::{PendingRequest, RequestState, Target};
 use crate::format::Format;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -89,23 +89,24 @@ impl SavedEntities {
         undelivered
     }
 
-    /// Gives each job that is cancelled or lost the result that it would soon get.
-    pub(super) fn end_hopeless_jobs(&mut self) {
+    /// Gives each background task that is cancelled or lost the result that it would soon get.
+    pub(super) fn end_cancelled_and_lost_background_tasks(&mut self) {
         let mut endings = VecDeque::new();
         for (&address, bucket) in &self.buckets {
-            let posts = (bucket.entities.records).with_prefix([Kind::Post as u8].into());
-            for record in posts {
-                let post = Post::decode(record.value);
-                let Some(result) = self.certain_result(&post) else {
+            let pending_requests =
+                (bucket.entities.records).with_prefix([Kind::PendingRequest as u8].into());
+            for record in pending_requests {
+                let request = PendingRequest::decode(record.value);
+                let Some(result) = self.certain_result(&request) else {
                     continue;
                 };
                 let receipt = Receipt {
                     number: number_of(record.key),
-                    epoch: post.history.epoch,
+                    epoch: request.history.epoch,
                 };
                 let port = Port {
-                    route: post.route,
-                    on_reply: OnReply::Post(owner_of(record.key), receipt),
+                    route: request.route,
+                    on_reply: OnReply::PendingRequest(owner_of(record.key), receipt),
                 };
                 endings.push_back(Message {
                     from: address,
@@ -119,15 +120,15 @@ impl SavedEntities {
         self.deliver(endings);
     }
 
-    fn certain_result(&self, post: &Post<'_>) -> Option<Outcome<'static>> {
-        let Target::Job { id, .. } = post.target else {
+    fn certain_result(&self, request: &PendingRequest<'_>) -> Option<Outcome<'static>> {
+        let Target::BackgroundTask { id, .. } = request.target else {
             return None;
         };
-        if post.history.is_cancelled {
+        if request.history.is_cancelled {
             return Some(Outcome::Error(Code::Cancelled, HAD_BEGUN));
         }
-        let is_kept = post.history.stage == Stage::Delayed
-            || (self.find_job(post.route, post.invocation.handler, id)).is_some();
+        let is_kept = request.history.state == RequestState::Delayed
+            || (self.find_background_task(request.route, request.invocation.handler, id)).is_some();
         (!is_kept).then_some(Outcome::Error(Code::Failed, LOST))
     }
 }

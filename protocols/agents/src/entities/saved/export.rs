@@ -1,9 +1,9 @@
 //! Lists all that the entities of a backup store, without keeping it in memory.
 //!
 //! A message in flight changes no state, item, event, timer or dead letter that exists. So these are
-//! listed as soon as their bucket is read, and then freed. Only the records of messages and jobs
-//! stay, since they refer to other buckets. They are listed at the end, with the events and dead
-//! letters that the [delivery](super::delivery) has added.
+//! listed as soon as their bucket is read, and then freed. Only the records of messages and
+//! background tasks stay, since they refer to other buckets. They are listed at the end, with the
+//! events and dead letters that the [delivery](super::delivery) has added.
 
 use super::reader::{ReadStreams, entity_types};
 use super::{SavedBucket, SavedEntities, Timer, Work};
@@ -15,18 +15,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::reply::DeadLetter;
 
-/// The records of messages and jobs.
+/// The records of messages and background tasks.
 const WORK: [Kind; 17] = [
     Kind::Call,
     Kind::Head,
     Kind::Stuck,
     Kind::Ready,
-    Kind::Post,
+    Kind::PendingRequest,
     Kind::Name,
     Kind::Stopping,
     Kind::Orphans,
-    Kind::Job,
-    Kind::JobId,
+    Kind::BackgroundTask,
+    Kind::BackgroundTaskId,
     Kind::Queued,
     Kind::Slot,
     Kind::Offer,
@@ -140,10 +140,10 @@ impl SavedBucket {
         let work = WORK
             .iter()
             .flat_map(|kind| all.with_prefix([*kind as u8].into()));
-        // The events of a job continue the numbers of its owner's.
+        // The events of a background task continue the numbers of its owner's.
         let streams = all
-            .first_of_each(Kind::Post as u8, &[])
-            .filter_map(|post| all.first(&Kind::Stream.key(owner_of(post.key))));
+            .first_of_each(Kind::PendingRequest as u8, &[])
+            .filter_map(|request| all.first(&Kind::Stream.key(owner_of(request.key))));
         for record in work.chain(streams) {
             self.entities
                 .records

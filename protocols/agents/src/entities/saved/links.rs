@@ -5,10 +5,10 @@ use super::delivery::Message;
 use super::{Callback, SavedBucket, SavedEntities, Waiter};
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::entities::mailbox::{Call, Caller};
+use crate::entities::pending_requests::REQUEST_MARK;
 use crate::entities::ports::{self, OnReply, Port, Receipt, Receiver};
-use crate::entities::post_record::{Post, Stage, Target};
-use crate::entities::posts::POST_MARK;
 use crate::entities::records::{Kind, name_of, number_of, owner_of, text};
+use crate::entities::request_record::{PendingRequest, RequestState, Target};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -53,17 +53,17 @@ impl SavedBucket {
                 };
                 Some((waiting.key, callback))
             }
-            OnReply::Post(key, receipt) => {
-                let record = Kind::Post.numbered(key, receipt.number);
-                let post = Post::decode(records.get(&record)?);
-                let is_awaited = post.history.epoch == receipt.epoch
-                    && post.history.stage == Stage::Sent
-                    && matches!(post.target, Target::Entity { .. });
+            OnReply::PendingRequest(key, receipt) => {
+                let record = Kind::PendingRequest.numbered(key, receipt.number);
+                let request = PendingRequest::decode(records.get(&record)?);
+                let is_awaited = request.history.epoch == receipt.epoch
+                    && request.history.state == RequestState::Sent
+                    && matches!(request.target, Target::Entity { .. });
                 let callback = Callback {
-                    invocation: post.callback.filter(|_| is_awaited)?,
-                    name: post.name,
+                    invocation: request.callback.filter(|_| is_awaited)?,
+                    name: request.name,
                     timeout: records.deadline(&record).map(|due| self.left(due)),
-                    lineage: post.lineage,
+                    lineage: request.lineage,
                 };
                 Some((key, callback))
             }
@@ -80,7 +80,9 @@ impl SavedBucket {
             OnReply::Call(_, callback) => self
                 .callback(&port)
                 .and(Some((callback.key, callback.receipt)))?,
-            OnReply::Post(key, receipt) => self.callback(&port).and(Some((key, Some(receipt))))?,
+            OnReply::PendingRequest(key, receipt) => {
+                self.callback(&port).and(Some((key, Some(receipt))))?
+            }
         };
         let links = &mut self.links;
         links.found.extend(receipt.map(|receipt| receipt.number));
@@ -113,11 +115,13 @@ impl SavedBucket {
         let stray = awaited.filter(|record| !self.links.found.contains(&number_of(record.key)));
         let ports = stray.filter_map(|record| {
             let number = number_of(record.key);
-            let on_reply = match text(record.value).strip_prefix(POST_MARK) {
+            let on_reply = match text(record.value).strip_prefix(REQUEST_MARK) {
                 Some(key) => {
-                    let post = Post::decode(records.get(&Kind::Post.numbered(key, number))?);
-                    let epoch = post.history.epoch;
-                    OnReply::Post(key, Receipt { number, epoch })
+                    let request = PendingRequest::decode(
+                        records.get(&Kind::PendingRequest.numbered(key, number))?,
+                    );
+                    let epoch = request.history.epoch;
+                    OnReply::PendingRequest(key, Receipt { number, epoch })
                 }
                 None => OnReply::Call(Receiver::Agent, ports::Callback::parse(text(record.value))?),
             };

@@ -5,8 +5,8 @@ use super::{
 };
 use crate::entities::mailbox::{self, Caller};
 use crate::entities::ports::Port;
-use crate::entities::post_record::{Post, Stage, Target};
 use crate::entities::records::{Kind, name_of, number_of, text};
+use crate::entities::request_record::{PendingRequest, RequestState, Target};
 use crate::entities::{dated, timers};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::job::Policy;
@@ -93,21 +93,25 @@ impl<'a> SavedEntity<'a> {
             deferred: self.deferred().collect(),
             awaits: Vec::new(),
         };
-        for record in self.records(Kind::Post) {
-            let post = Post::decode(record.value);
+        for record in self.records(Kind::PendingRequest) {
+            let request = PendingRequest::decode(record.value);
             let delay = self.bucket.left(record.tag);
-            match post.target {
-                Target::Job { id, policy } => work.jobs.push(self.job(&post, id, policy, delay)),
-                Target::Entity { key, timeout } if post.history.stage == Stage::Delayed => {
+            match request.target {
+                Target::BackgroundTask { id, policy } => work
+                    .jobs
+                    .push(self.background_task(&request, id, policy, delay)),
+                Target::Entity { key, timeout }
+                    if request.history.state == RequestState::Delayed =>
+                {
                     work.sends.push(DelayedSend {
-                        name: post.name,
+                        name: request.name,
                         delay,
                         timeout,
-                        route: post.route,
+                        route: request.route,
                         key,
-                        invocation: post.invocation,
-                        callback: post.callback,
-                        lineage: post.lineage,
+                        invocation: request.invocation,
+                        callback: request.callback,
+                        lineage: request.lineage,
                     });
                 }
                 Target::Entity { .. } => {}
@@ -154,32 +158,39 @@ impl<'a> SavedEntity<'a> {
         }
     }
 
-    fn job(self, post: &Post<'a>, id: &'a str, policy: Policy, delay: u64) -> Job<'a> {
-        let mut job = Job {
+    fn background_task(
+        self,
+        request: &PendingRequest<'a>,
+        id: &'a str,
+        policy: Policy,
+        delay: u64,
+    ) -> Job<'a> {
+        let mut background_task = Job {
             id,
-            name: post.name,
+            name: request.name,
             delay,
             policy,
             failures: 0,
             is_stuck: false,
-            invocation: post.invocation,
-            callback: post.callback,
-            lineage: post.lineage,
+            invocation: request.invocation,
+            callback: request.callback,
+            lineage: request.lineage,
         };
         // Once it has left, the type that keeps it knows more than its owner.
-        let function = post.invocation.handler;
-        if let Some((bucket, number)) = self.all.find_job(post.route, function, id)
-            && let Some(kept) = bucket.entities.job(function, number)
+        let function = request.invocation.handler;
+        if let Some((bucket, number)) = self.all.find_background_task(request.route, function, id)
+            && let Some(kept) = bucket.entities.background_task(function, number)
         {
             let records = &bucket.entities.records;
-            let pause = records.deadline(&Kind::Job.numbered(function, number));
-            job.delay = pause.map_or(0, |end| bucket.left(end));
-            job.policy = kept.policy;
-            job.failures = kept.failures;
-            job.is_stuck = (records.get(&Kind::Stuck.numbered(function, number))).is_some();
-            job.invocation.arguments = kept.arguments;
+            let pause = records.deadline(&Kind::BackgroundTask.numbered(function, number));
+            background_task.delay = pause.map_or(0, |end| bucket.left(end));
+            background_task.policy = kept.policy;
+            background_task.failures = kept.failures;
+            background_task.is_stuck =
+                (records.get(&Kind::Stuck.numbered(function, number))).is_some();
+            background_task.invocation.arguments = kept.arguments;
         }
-        job
+        background_task
     }
 
     fn deferred(self) -> impl Iterator<Item = Deferred<'a>> {
@@ -204,7 +215,7 @@ impl SavedBucket {
             None => Due::After(self.left(record.tag)),
             Some((dated, None)) => Due::At(dated.date),
             Some((dated, Some(schedule))) => {
-                let is_planned = dated.stage == dated::Stage::Planned;
+                let is_planned = dated.state == dated::ScheduleState::Planned;
                 Due::Every(schedule, is_planned.then_some(dated.date))
             }
         };

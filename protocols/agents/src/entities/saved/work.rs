@@ -23,7 +23,7 @@ pub struct Work<'a> {
     pub timers: Vec<Timer<'a>>,
     /// The sends whose delay has not ended, oldest first.
     pub sends: Vec<DelayedSend<'a>>,
-    /// The jobs that it has started, oldest first.
+    /// The background tasks that it has started, oldest first.
     pub jobs: Vec<Job<'a>>,
     /// The messages whose fate no entity of the backup decides.
     pub asks: Vec<Ask<'a>>,
@@ -162,8 +162,8 @@ pub struct DelayedSend<'a> {
     pub lineage: Lineage<'a>,
 }
 
-/// A job without a result. One that was cancelled, or that its type has lost, is a callback in its
-/// owner's mailbox instead.
+/// A background task without a result. One that was cancelled, or that its type has lost, is a
+/// callback in its owner's mailbox instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Job<'a> {

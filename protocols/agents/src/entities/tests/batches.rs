@@ -75,9 +75,9 @@ fn the_calls_of_a_batch_do_not_exceed_a_limit_together() {
 #[test]
 fn an_early_run_does_not_apply_if_its_events_were_deleted() {
     let host = &mut Alone::default();
-    super::jobs::commit(host, "event|1");
+    super::background_tasks::commit(host, "event|1");
     let early = run_early(host, 0);
-    super::jobs::commit(host, "delete");
+    super::background_tasks::commit(host, "delete");
     ask(host, "call|ann|add|{}|c|1|1");
     assert_eq!(ask(host, &early), "ok");
 }

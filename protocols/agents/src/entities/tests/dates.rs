@@ -1,6 +1,6 @@
 //! Timers for dates, and schedules.
 
-use super::jobs::commit;
+use super::background_tasks::commit;
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
 use crate::harness::Alone;
@@ -144,8 +144,8 @@ fn an_operator_cancels_a_schedule_at_any_stage() {
     for count in 0..=stages.len() {
         let host = &mut Alone::default();
         commit(host, "every|s|1000|UTC|0|tick|{}");
-        for stage in &stages[..count] {
-            stage(host);
+        for state in &stages[..count] {
+            state(host);
         }
         let ticket = host.agent.ticket_of("ann").unwrap_or(1);
         ask(host, "call|ann|next|{}|c|1|1");

@@ -3,7 +3,7 @@
 use crate::entities::Entities;
 use crate::entity_host::Waiter;
 use crate::entity_host::calls::Unlogged;
-use crate::query::Sighting;
+use crate::query::Observation;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -15,7 +15,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 /// A client's call that has no reply yet.
 #[derive(Debug)]
 pub(super) struct Open {
-    /// The number of the batch that asks for its sighting.
+    /// The number of the batch that asks for its observation.
     pub(super) number: u64,
     pub(super) call: Unlogged,
     pub(super) entity_type: Arc<str>,
@@ -56,8 +56,8 @@ pub(super) struct Running {
 /// What a query waits for.
 #[derive(Debug)]
 pub(super) enum Awaits {
-    Sighting,
-    Supervisor(Sighting),
+    Observation,
+    Supervisor(Observation),
     Report(TaskId, Running),
     Retry { at: Instant, reason: String },
 }
@@ -90,7 +90,7 @@ impl Table {
     pub(super) fn insert(&mut self, open: Open, awaits: Awaits) {
         let number = open.number;
         match awaits {
-            Awaits::Sighting => {}
+            Awaits::Observation => {}
             Awaits::Supervisor(_) => _ = self.queued.insert((open.call.waiter.client, number)),
             Awaits::Report(task, _) => _ = self.running.insert(task, number),
             Awaits::Retry { at, .. } => _ = self.paused.insert((at, number)),
@@ -106,7 +106,7 @@ impl Table {
     pub(super) fn remove(&mut self, number: u64) -> Option<(Open, Awaits)> {
         let (open, awaits) = self.by_number.remove(&number)?;
         match awaits {
-            Awaits::Sighting => {}
+            Awaits::Observation => {}
             Awaits::Supervisor(_) => _ = self.queued.remove(&(open.call.waiter.client, number)),
             Awaits::Report(task, _) => _ = self.running.remove(&task),
             Awaits::Retry { at, .. } => _ = self.paused.remove(&(at, number)),
@@ -117,26 +117,26 @@ impl Table {
         Some((open, awaits))
     }
 
-    /// Takes a query, if it still waits for its sighting.
+    /// Takes a query, if it still waits for its observation.
     pub(super) fn take_asking(&mut self, number: u64) -> Option<Open> {
-        let (_, Awaits::Sighting) = self.by_number.get(&number)? else {
+        let (_, Awaits::Observation) = self.by_number.get(&number)? else {
             return None;
         };
         self.remove(number).map(|(open, _)| open)
     }
 
     /// Takes the next client's oldest query that waits for a supervisor.
-    pub(super) fn take_queued(&mut self) -> Option<(Open, Sighting)> {
+    pub(super) fn take_queued(&mut self) -> Option<(Open, Observation)> {
         let after = self
             .last_turn
             .map_or(Unbounded, |client| Excluded((client, u64::MAX)));
         let next = self.queued.range((after, Unbounded)).next();
         let &(client, number) = next.or_else(|| self.queued.first())?;
         self.last_turn = Some(client);
-        let (open, Awaits::Supervisor(sighting)) = self.remove(number)? else {
+        let (open, Awaits::Supervisor(observation)) = self.remove(number)? else {
             unreachable!("it is queued");
         };
-        Some((open, sighting))
+        Some((open, observation))
     }
 
     pub(super) fn running_mut(&mut self, task: TaskId) -> Option<(&Open, &mut Running)> {

@@ -41,8 +41,11 @@ pub(super) fn check(history: &History) -> Checked {
 const fn caused_arguments(effect: &Effect) -> [Option<&String>; 2] {
     if let Effect::Send { call, context, .. } = effect {
         [Some(&call.arguments), Some(context)]
-    } else if let Effect::Errand(errand) = effect {
-        [Some(&errand.call.arguments), Some(&errand.context)]
+    } else if let Effect::PendingRequest(pending_request) = effect {
+        [
+            Some(&pending_request.call.arguments),
+            Some(&pending_request.context),
+        ]
     } else if let Effect::Ask { context, .. } = effect {
         [None, Some(context)]
     } else {

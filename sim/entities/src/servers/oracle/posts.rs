@@ -1,19 +1,19 @@
-//! Checks the callbacks of all errands, and the calls that posts make.
+//! Checks the callbacks of all pending requests, and the calls that posts make.
 
 use super::{Tolerance, check_reply};
-use crate::effect::ErrandKind;
+use crate::effect::RequestKind;
 use crate::history::{Begun, Delivery, History};
 use crate::message::{Origin, Reply};
 use crate::{Checked, violated};
 use chatroom_sim::sometimes::Sometimes;
 
-/// Checks that an errand's callback has run once, and with `cancelled` exactly if it was. Returns
-/// that call and its result.
+/// Checks that a pending request's callback has run once, and with `cancelled` exactly if it was.
+/// Returns that call and its result.
 pub(super) fn callback<'a>(
     history: &'a History,
     begun: &Begun,
 ) -> Checked<Option<(&'a Delivery, &'a Reply)>> {
-    let errand = &begun.errand;
+    let pending_request = &begun.pending_request;
     let callbacks = Vec::from_iter(
         begun
             .callbacks
@@ -22,9 +22,9 @@ pub(super) fn callback<'a>(
     );
     let origins = Vec::from_iter(callbacks.iter().map(|callback| &callback.task.origin));
     match (&*callbacks, &*origins) {
-        ([], _) if errand.callback.is_empty() => Ok(None),
+        ([], _) if pending_request.callback.is_empty() => Ok(None),
         ([callback], [Origin::Callback(result)])
-            if callback.task.call.arguments == errand.context
+            if callback.task.call.arguments == pending_request.context
                 && (result.code == "cancelled") == begun.cancelled.is_some() =>
         {
             Ok(Some((callback, result)))
@@ -33,7 +33,7 @@ pub(super) fn callback<'a>(
             "one-result",
             format!(
                 "the callback of {} got {origins:?}: expected one result, which is {}`cancelled`",
-                errand.call,
+                pending_request.call,
                 if begun.cancelled.is_some() {
                     ""
                 } else {
@@ -46,11 +46,14 @@ pub(super) fn callback<'a>(
 
 pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Sometimes) -> Checked {
     for (index, delivery) in history.deliveries.iter().enumerate() {
-        let (Origin::Entity, Some(tag)) = (&delivery.task.origin, delivery.task.errand) else {
+        let (Origin::Entity, Some(tag)) = (&delivery.task.origin, delivery.task.pending_request)
+        else {
             continue;
         };
         let call = &delivery.task.call;
-        if !(history.errands.iter()).any(|begun| begun.tag == tag && begun.errand.call == *call) {
+        if !(history.pending_requests.iter())
+            .any(|begun| begun.tag == tag && begun.pending_request.call == *call)
+        {
             return violated(
                 "atomic",
                 format!("{call} ran, but no committed run posted it"),
@@ -60,29 +63,29 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             return violated("exactly-once", format!("{call} took effect twice"));
         }
     }
-    for (index, begun) in history.errands.iter().enumerate() {
-        check_order(history, &history.errands[..index], begun)?;
-        if let ErrandKind::Post { timeout } = begun.errand.kind {
+    for (index, begun) in history.pending_requests.iter().enumerate() {
+        check_order(history, &history.pending_requests[..index], begun)?;
+        if let RequestKind::Post { timeout } = begun.pending_request.kind {
             check_post(history, begun, timeout, tolerance, counts)?;
         }
     }
     Ok(())
 }
 
-/// Checks that an errand's result follows the callbacks of the `earlier` holders of its name.
+/// Checks that a pending request's result follows the callbacks of the `earlier` holders of its name.
 fn check_order(history: &History, earlier: &[Begun], begun: &Begun) -> Checked {
-    let name = &begun.errand.name;
+    let name = &begun.pending_request.name;
     if name.is_empty() || begun.cancelled.is_some() || begun.callbacks.is_empty() {
         return Ok(());
     }
     for other in earlier {
-        if other.errand.name == *name
+        if other.pending_request.name == *name
             && history.owner(other) == history.owner(begun)
             && other.callbacks.first() > begun.callbacks.first()
         {
             let text = format!(
                 "{} called back after {}, which had taken its name {name:?}",
-                other.errand.call, begun.errand.call
+                other.pending_request.call, begun.pending_request.call
             );
             return violated("one-result", text);
         }
@@ -97,7 +100,7 @@ fn check_post(
     tolerance: Tolerance,
     counts: &mut Sometimes,
 ) -> Checked {
-    let (call, delay) = (&begun.errand.call, begun.errand.delay);
+    let (call, delay) = (&begun.pending_request.call, begun.pending_request.delay);
     let arrival = (history.arrivals.get(&begun.tag)).map(|index| &history.deliveries[*index]);
     let leaves_at = tolerance.earliest(begun.due, delay);
     if let Some(arrival) = arrival {

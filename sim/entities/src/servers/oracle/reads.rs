@@ -112,7 +112,7 @@ fn has_events(
         return false;
     };
     let page = Vec::from_iter(page.split_terminator('\t'));
-    // Only the subscriber knows where the events of jobs are among the entity's own.
+    // Only the subscriber knows where the events of background tasks are among the entity's own.
     let mut stream = Vec::from_iter(entity.received.values());
     if !stream.iter().any(|event| is_progress(event)) {
         stream = Vec::from_iter(&entity.events);
@@ -134,15 +134,17 @@ fn has_events(
         && (!retains_all || is_whole)
 }
 
-/// Checks that a job's callback sees all events of that job.
+/// Checks that a background task's callback sees all events of that background task.
 fn check_progress_precedes(history: &History, owner: &Entity, reading: &Reading) -> Checked {
     let Reading { task, read, data } = reading;
     let (Origin::Callback(_), Read::Events { .. }) = (&task.origin, read) else {
         return Ok(());
     };
     let [last, _] = fields(data);
-    let jobs = (history.errands.iter()).filter(|begun| Some(begun.tag) == task.errand);
-    let attempts = jobs.flat_map(|job| history.attempts_of(job));
+    let background_tasks =
+        (history.pending_requests.iter()).filter(|begun| Some(begun.tag) == task.pending_request);
+    let attempts =
+        background_tasks.flat_map(|background_task| history.attempts_of(background_task));
     let events = BTreeSet::from_iter(attempts.flat_map(|attempt| &attempt.events));
     let mut later = owner.received.range(last.parse().unwrap_or(0) + 1..);
     match later.find(|(_, event)| events.contains(event)) {

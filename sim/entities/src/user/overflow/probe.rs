@@ -18,20 +18,21 @@
 //! result.
 
 use super::collection::{self, extend, extrapolate, filter, gains, len, len_at, mentions, parse};
-use super::sandbox::{MAX_STOPS, Sandbox, Step};
+use super::sandbox::{Aborted, MAX_STOPS, Sandbox, Step};
 use crate::directive::ClientCall;
 use crate::message::{Address, Origin};
 use crate::rollout::Code;
 use crate::user::worker::Worker;
-use crate::{HOUR, SECOND};
+use crate::{DAY, SECOND};
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
+use chatroom_machine::Duration;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Long enough for code that drops old items to do so.
-const AGES: u64 = 400 * 24 * HOUR;
+const LONG_TIME: Duration = Duration::from_micros(400 * DAY);
 /// Items that a timer removes within this time don't pile up.
-const MOMENT: u64 = 600 * SECOND;
+const SHORT_TIME: Duration = Duration::from_micros(600 * SECOND);
 /// Up to this size every size is tried, and no round is skipped.
 const SMALL: usize = 128;
 /// Up to this size no round is skipped if rounds change other things too, which may be a bound.
@@ -50,13 +51,13 @@ const EDGE_LENGTH: usize = 300;
 
 /// Calls that have added an item to a collection.
 #[derive(Clone)]
-pub(super) struct Lead {
+pub(super) struct Candidate {
     pub(super) index: Address,
     pointer: String,
     pub(super) source: Address,
     calls: Vec<ClientCall>,
     /// For how long a round goes on.
-    patience: u64,
+    round_length: Duration,
     /// Whether it looks like the history of its entity, such as an account's ledger.
     pub(super) is_history: bool,
 }
@@ -65,7 +66,20 @@ pub(super) enum Verdict {
     /// The calls don't repeat their growth. Others may.
     Unclear,
     Bounded,
+    /// The collection grew until the probe was aborted, so it may or may not have a bound.
+    Aborted,
     Overflows(Overflow),
+}
+
+impl Verdict {
+    /// Returns the verdict on a collection that has got no further than `pile`.
+    fn stopped_at(pile: &Value) -> Self {
+        if len(pile) > MAX_IDLE_ROUNDS {
+            Self::Bounded
+        } else {
+            Self::Unclear
+        }
+    }
 }
 
 pub(super) struct Overflow {
@@ -76,11 +90,16 @@ pub(super) struct Overflow {
 }
 
 /// Runs `calls` once, and returns the ways in which to repeat what they add to collections.
-pub(super) fn leads(worker: &mut Worker, code: Code, seed: u64, calls: &[ClientCall]) -> Vec<Lead> {
+pub(super) fn candidates(
+    worker: &mut Worker,
+    code: Code,
+    seed: u64,
+    calls: &[ClientCall],
+) -> Vec<Candidate> {
     let sandbox = Sandbox::new(worker, code, seed);
-    let steps = sandbox.and_then(|mut sandbox| sandbox.play(calls, AGES, MAX_STOPS));
+    let steps = sandbox.and_then(|mut sandbox| sandbox.play(calls, LONG_TIME, MAX_STOPS));
     let steps = steps.unwrap_or_default();
-    let mut leads: Vec<Lead> = Vec::new();
+    let mut candidates: Vec<Candidate> = Vec::new();
     for step in steps
         .iter()
         .filter(|step| step.task.origin == Origin::Entity)
@@ -93,32 +112,35 @@ pub(super) fn leads(worker: &mut Worker, code: Code, seed: u64, calls: &[ClientC
         }
         for source in step.chain.iter().filter(|source| *source != index) {
             for pointer in gains(&before, &after, &source.key) {
-                let is_known = |lead: &Lead| {
-                    (&lead.index.kind, &lead.pointer, &lead.source.kind)
-                        == (&index.kind, &pointer, &source.kind)
+                let is_known = |candidate: &Candidate| {
+                    (
+                        &candidate.index.kind,
+                        &candidate.pointer,
+                        &candidate.source.kind,
+                    ) == (&index.kind, &pointer, &source.kind)
                 };
-                if leads.iter().any(is_known) {
+                if candidates.iter().any(is_known) {
                     continue;
                 }
-                let mut lead = Lead {
+                let mut candidate = Candidate {
                     index: index.clone(),
                     pointer,
                     source: source.clone(),
                     calls: calls[..=step.root].into(),
-                    patience: step.delay + MOMENT,
+                    round_length: step.delay + SHORT_TIME,
                     is_history: false,
                 };
-                if !lead.tidies_itself(&steps) {
-                    lead.is_history = lead.looks_like_history(&after, &steps);
-                    leads.extend(lead.variants());
+                if !candidate.tidies_itself(&steps) {
+                    candidate.is_history = candidate.looks_like_history(&after, &steps);
+                    candidates.extend(candidate.variants());
                 }
             }
         }
     }
-    leads
+    candidates
 }
 
-impl Lead {
+impl Candidate {
     pub(super) fn field(&self) -> &str {
         collection::field(&self.pointer)
     }
@@ -132,7 +154,7 @@ impl Lead {
         self.steps_of_type(steps).any(|step| {
             let is_own = step.chain.last() == Some(step.task.entity());
             (is_own || matches!(step.task.origin, Origin::Callback(_)))
-                && step.delay > 0
+                && step.delay > Duration::ZERO
                 && len_at(&step.after, &self.pointer) < len_at(&step.task.state, &self.pointer)
         })
     }
@@ -159,7 +181,8 @@ impl Lead {
         len(&filter(items, is_named)) == 0 && !is_edited && is_chosen
     }
 
-    /// Returns the lead with only its last call, with the source's calls before that, and with all.
+    /// Returns the candidate with only its last call, with the source's calls before that, and with
+    /// all.
     fn variants(self) -> Vec<Self> {
         let last = self.calls.len() - 1;
         let select = |keep: &dyn Fn(&Address) -> bool| {
@@ -203,22 +226,26 @@ impl Lead {
         let mut pile = Value::Null;
         let sandbox = Sandbox::new(worker, code, seed);
         match sandbox.and_then(|mut sandbox| self.fill(&mut sandbox, &mut pile)) {
-            Some(overflow) => Verdict::Overflows(overflow),
-            None if len(&pile) > MAX_IDLE_ROUNDS => Verdict::Bounded,
-            None => Verdict::Unclear,
+            Ok(verdict) => verdict,
+            // The calls did repeat their growth if they got far, so others would probably fail likewise.
+            Err(Aborted) if len(&pile) > MAX_IDLE_ROUNDS => Verdict::Aborted,
+            Err(Aborted) => Verdict::Unclear,
         }
     }
 
-    fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Option<Overflow> {
+    fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Result<Verdict, Aborted> {
         let (mut bytes, mut small_limit) = (0, None);
         let mut handlers = BTreeSet::new();
         let mut stops = MAX_STOPS;
         loop {
-            let added = self.next_addition(sandbox, len(pile), stops)?;
+            let Some(added) = self.next_addition(sandbox, len(pile), stops)? else {
+                return Ok(Verdict::stopped_at(pile));
+            };
             // The first round has shown that what comes later does not remove the item.
             stops = added.stops;
             let text = added.item.to_string();
-            let largest = added.steps.iter().map(|step| step.after.len()).max()?;
+            let largest = added.steps.iter().map(|step| step.after.len()).max();
+            let largest = largest.expect("a step has added the item");
             let small_limit = *small_limit.get_or_insert(largest + text.len() / 2);
             // A sender that has the bound may begin to remove items at any size.
             let known = handlers.len();
@@ -226,30 +253,32 @@ impl Lead {
             handlers.extend(calls.map(|call| call.target.handler.clone()));
             let count = len(pile);
             let is_full = largest + bytes >= FULL;
-            if count > 0 && (is_full || is_near_bound(count) || handlers.len() > known) {
-                self.adds_to(sandbox, pile, &added.steps)?;
+            let may_be_bound = is_full || is_near_bound(count) || handlers.len() > known;
+            if count > 0 && may_be_bound && !self.adds_to(sandbox, pile, &added.steps)? {
+                return Ok(Verdict::stopped_at(pile));
             }
             if is_full {
-                return Some(Overflow {
+                return Ok(Verdict::Overflows(Overflow {
                     capacity: (count + 1) * MAX_PAYLOAD / (largest + bytes),
                     small_limit,
-                });
+                }));
             }
             extend(pile, added.item);
             bytes += text.len() - 1;
             if len(pile) == count {
-                return None;
+                return Ok(Verdict::stopped_at(pile));
             }
-            if count
-                < if added.changed.is_empty() {
-                    SMALL
-                } else {
-                    MANY
-                }
-            {
+            let skips_from = if added.changed.is_empty() {
+                SMALL
+            } else {
+                MANY
+            };
+            if count < skips_from {
                 continue;
             }
-            let stem = added.key.get(..added.key.len().saturating_sub(5))?;
+            let Some(stem) = added.key.get(..added.key.len().saturating_sub(5)) else {
+                return Ok(Verdict::stopped_at(pile));
+            };
             let mut skipped = 0;
             for size in len(pile).. {
                 if is_near_bound(size) || is_near_bound(size + 1) || largest + bytes >= FULL {
@@ -271,16 +300,24 @@ impl Lead {
         }
     }
 
-    /// Repeats the index's `steps` on a state with the whole pile. Returns `None` unless that grows.
-    fn adds_to(&self, sandbox: &mut Sandbox<'_>, pile: &Value, steps: &[Step]) -> Option<()> {
-        let mut state = parse(&steps.first()?.task.state);
-        *state.pointer_mut(&self.pointer)? = pile.clone();
+    /// Repeats the index's `steps` on a state with the whole pile. Returns whether that grows.
+    fn adds_to(
+        &self,
+        sandbox: &mut Sandbox<'_>,
+        pile: &Value,
+        steps: &[Step],
+    ) -> Result<bool, Aborted> {
+        let mut state = parse(&steps[0].task.state);
+        let Some(collection) = state.pointer_mut(&self.pointer) else {
+            return Ok(false);
+        };
+        *collection = pile.clone();
         let mut state = state.to_string();
         for step in steps {
-            let answer = sandbox.repeat(step, &state, 2 * AGES)?;
+            let answer = sandbox.repeat(step, &state, LONG_TIME.times(2))?;
             state = answer.state_after(&state).into();
         }
-        (len_at(&state, &self.pointer) > len(pile)).then_some(())
+        Ok(len_at(&state, &self.pointer) > len(pile))
     }
 
     /// Plays rounds until one adds an item for a new source, and takes all items out of the state.
@@ -289,13 +326,13 @@ impl Lead {
         sandbox: &mut Sandbox<'_>,
         count: usize,
         stops: usize,
-    ) -> Option<Addition> {
+    ) -> Result<Option<Addition>, Aborted> {
         let mut own = Vec::new();
         for _ in 0..(IDLE_ROUNDS + count).min(MAX_IDLE_ROUNDS) {
             if sandbox.work > MAX_WORK {
                 break;
             }
-            let steps = sandbox.play(&self.round(sandbox.round), self.patience, stops)?;
+            let steps = sandbox.play(&self.round(sandbox.round), self.round_length, stops)?;
             let mut state = parse(sandbox.state(&self.index));
             let Some(collection) = state.pointer_mut(&self.pointer) else {
                 continue;
@@ -326,16 +363,16 @@ impl Lead {
                 .find(|(_, item, _)| len(item) > 0);
             own.extend(steps.into_iter().filter(is_own));
             if let Some((key, item, stops)) = added {
-                return Some(Addition {
+                return Ok(Some(Addition {
                     steps: own,
                     key,
                     item,
                     stops,
                     changed,
-                });
+                }));
             }
         }
-        None
+        Ok(None)
     }
 }
 

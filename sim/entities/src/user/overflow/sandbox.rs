@@ -25,6 +25,9 @@ const LEAPS: u64 = 3;
 /// would make each round slower than the last.
 const LARGE_STATE: usize = 8 << 10;
 
+/// The worker has failed, or the calls don't end.
+pub(super) struct Aborted;
+
 /// A call that has committed.
 #[derive(Clone)]
 pub(super) struct Step {
@@ -35,7 +38,7 @@ pub(super) struct Step {
     pub(super) root: usize,
     pub(super) chain: Vec<Address>,
     /// The time since the round has begun, and how often the clock has stopped in it.
-    pub(super) delay: u64,
+    pub(super) delay: Duration,
     pub(super) stops: usize,
     /// The number of the step that has caused it.
     parent: Option<usize>,
@@ -43,7 +46,7 @@ pub(super) struct Step {
 
 #[derive(Default)]
 struct Round {
-    began_at: u64,
+    began_at: Duration,
     stops: usize,
     /// The number of its first step.
     first: usize,
@@ -68,9 +71,9 @@ pub(super) struct Sandbox<'a> {
 }
 
 impl<'a> Sandbox<'a> {
-    pub(super) fn new(worker: &'a mut Worker, code: Code, seed: u64) -> Option<Self> {
-        worker.reset(seed).ok()?;
-        Some(Self {
+    pub(super) fn new(worker: &'a mut Worker, code: Code, seed: u64) -> Result<Self, Aborted> {
+        worker.reset(seed).map_err(|_| Aborted)?;
+        Ok(Self {
             worker,
             code,
             driver: Driver::new(calendar::START / MS, |schedule, after| {
@@ -92,22 +95,22 @@ impl<'a> Sandbox<'a> {
         self.driver.set_state(&entity.kind, &entity.key, state);
     }
 
-    fn now(&self) -> u64 {
-        self.driver.now().as_micros()
+    fn now(&self) -> Duration {
+        self.driver.now()
     }
 
-    /// Runs a round: these calls, and all that follows from them within `patience`. The clock stops
-    /// on time so many `stops`, and then leaps. Returns `None` if the worker fails, or the calls don't
-    /// end.
+    /// Runs a round: these calls, and all that follows from them within `round_length`. The clock
+    /// stops on time so many `stops`, and then leaps.
     pub(super) fn play(
         &mut self,
         calls: &[ClientCall],
-        patience: u64,
+        round_length: Duration,
         stops: usize,
-    ) -> Option<Vec<Step>> {
+    ) -> Result<Vec<Step>, Aborted> {
         self.round += 1;
+        let hour = self.now().as_micros().div_ceil(HOUR).max(self.round);
         let mut round = Round {
-            began_at: (self.now().next_multiple_of(HOUR)).max(self.round * HOUR),
+            began_at: Duration::from_micros(hour * HOUR),
             first: self.steps,
             ..Round::default()
         };
@@ -127,37 +130,37 @@ impl<'a> Sandbox<'a> {
             self.drain(&mut round)?;
         }
         // Timers with the same delay are microseconds apart.
-        let end = round.began_at + patience + MS;
-        while let Some(due) = self.driver.next_due().map(Duration::as_micros)
+        let end = round.began_at + round_length + Duration::from_millis(1);
+        while let Some(due) = self.driver.next_due()
             && due <= end
             && self.now() < end
         {
             let leap = if round.stops < stops {
-                0
+                Duration::ZERO
             } else {
-                patience / LEAPS
+                Duration::from_micros(round_length.as_micros() / LEAPS)
             };
             round.stops += 1;
             self.advance(due.max(self.now() + leap).min(end), &mut round)?;
         }
-        Some(round.steps)
+        Ok(round.steps)
     }
 
-    fn advance(&mut self, time: u64, round: &mut Round) -> Option<()> {
-        self.driver.advance_to(Duration::from_micros(time));
+    fn advance(&mut self, time: Duration, round: &mut Round) -> Result<(), Aborted> {
+        self.driver.advance_to(time);
         self.drain(round)
     }
 
-    fn drain(&mut self, round: &mut Round) -> Option<()> {
+    fn drain(&mut self, round: &mut Round) -> Result<(), Aborted> {
         let limit = self.steps + MAX_STEPS;
         while let Some(run) = self.driver.next_run() {
             if self.steps == limit {
-                return None;
+                return Err(Aborted);
             }
             let mut task = run.task();
             let traced = step_of(std::mem::take(&mut task.lineage.trace));
             let id = TaskId(self.steps as u64 + 1);
-            let task = Task::parse(&Assignment { id, task }.to_string())?;
+            let task = Task::parse(&Assignment { id, task }.to_string()).ok_or(Aborted)?;
             let mut schedule = None;
             if let (Origin::Timer { tag }, None) = (&task.origin, traced) {
                 schedule = self.schedules.get(&(task.entity().clone(), *tag));
@@ -176,7 +179,7 @@ impl<'a> Sandbox<'a> {
                 self.steps += 1;
             }
         }
-        Some(())
+        Ok(())
     }
 
     /// Runs a task, and commits it.
@@ -186,7 +189,7 @@ impl<'a> Sandbox<'a> {
         task: Task,
         parent: Option<usize>,
         round: &Round,
-    ) -> Option<Step> {
+    ) -> Result<Step, Aborted> {
         let entity = task.entity();
         self.born.entry(entity.clone()).or_insert(self.round);
         let mut answer = self.run(&task, self.now())?;
@@ -222,7 +225,7 @@ impl<'a> Sandbox<'a> {
             let receivers = round.steps.iter().filter(|step| step.parent == parent);
             chain.extend(receivers.map(|step| step.task.entity().clone()));
         }
-        Some(Step {
+        Ok(Step {
             after: self.state(entity).into(),
             changes_maps,
             root: cause.map_or(round.root, |cause| cause.root),
@@ -245,17 +248,22 @@ impl<'a> Sandbox<'a> {
     }
 
     /// Runs a step's handler again on `state`, at a time that is `ahead`. Nothing commits.
-    pub(super) fn repeat(&mut self, step: &Step, state: &str, ahead: u64) -> Option<Answer> {
+    pub(super) fn repeat(
+        &mut self,
+        step: &Step,
+        state: &str,
+        ahead: Duration,
+    ) -> Result<Answer, Aborted> {
         let time = self.now() + ahead;
         let mut task = step.task.clone();
-        task.show(Task::TIME, &(time / MS).to_string());
+        task.show(Task::TIME, &(time.as_micros() / MS).to_string());
         task.show(Task::STATE, state);
         task.state = state.into();
         task.date = None;
         self.run(&task, time)
     }
 
-    fn run(&mut self, task: &Task, time: u64) -> Option<Answer> {
+    fn run(&mut self, task: &Task, time: Duration) -> Result<Answer, Aborted> {
         self.work += task.state.len();
         let Address { kind, key } = task.entity();
         let data = |read: &Read| {
@@ -264,9 +272,12 @@ impl<'a> Sandbox<'a> {
             let result = read.map(|read| self.driver.read(kind, key, read));
             result.unwrap_or_default().replacen("ok\t", "", 1)
         };
-        let date = calendar::START + time;
-        let (_, answer) = self.worker.converse(self.code, task, date, &data).ok()?;
-        Some(answer)
+        let date = calendar::START + time.as_micros();
+        let (_, answer) = self
+            .worker
+            .converse(self.code, task, date, &data)
+            .map_err(|_| Aborted)?;
+        Ok(answer)
     }
 }
 

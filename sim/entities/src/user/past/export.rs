@@ -4,7 +4,8 @@ use chatroom_agents::backup::saved::{Call, Due, SavedEntity, Timer, Waiter, Work
 use chatroom_entity_protocol::dates::Schedule;
 use chatroom_entity_protocol::{Invocation, Origin};
 
-/// How many calls, timers, sends and jobs of an entity a run has, each. The latest are left out.
+/// How many calls, timers, sends and background tasks of an entity a run has, each. The latest are
+/// left out.
 const MAX_WORK: usize = 50;
 /// A line of items or events ends after this many bytes.
 const LINE: usize = 2_000;
@@ -35,7 +36,8 @@ pub(super) fn lines(entity: SavedEntity<'_>, date: u64) -> Vec<String> {
         _ => u64::MAX,
     });
     work.sends.sort_by_key(|send| send.delay);
-    work.jobs.sort_by_key(|job| job.delay);
+    work.jobs
+        .sort_by_key(|background_task| background_task.delay);
     let calls = work.calls.iter().take(MAX_WORK);
     lines.extend(calls.filter_map(|call| call_line(call, &work)));
     let timers = work.timers.iter().take(MAX_WORK);
@@ -53,17 +55,17 @@ pub(super) fn lines(entity: SavedEntity<'_>, date: u64) -> Vec<String> {
             callback(send.callback)
         ));
     }
-    for job in work.jobs.iter().take(MAX_WORK) {
+    for background_task in work.jobs.iter().take(MAX_WORK) {
         lines.push(format!(
             "start\t{}\t{}\t{}\t{}\t{}\t{}\t{}\t{}",
-            job.lineage.caller,
-            job.id,
-            job.failures,
-            job.name,
-            job.delay,
-            job.policy,
-            job.invocation,
-            callback(job.callback)
+            background_task.lineage.caller,
+            background_task.id,
+            background_task.failures,
+            background_task.name,
+            background_task.delay,
+            background_task.policy,
+            background_task.invocation,
+            callback(background_task.callback)
         ));
     }
     for deferred in &work.deferred {

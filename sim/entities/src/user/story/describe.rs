@@ -2,7 +2,7 @@
 
 use super::phrase::{Detail, Part, Phrase, Rank};
 use crate::SECOND;
-use crate::effect::{Answer, Due, Edit, Effect, ErrandKind, JOB_TYPE};
+use crate::effect::{Answer, BACKGROUND_TASK_TYPE, Due, Edit, Effect, RequestKind};
 use crate::history::{Attempt, Delivery, History, Run};
 use crate::message::{Address, Call, Origin, Reply, Task};
 use crate::past::Past;
@@ -23,9 +23,14 @@ pub(super) fn run(history: &History, index: usize, run: usize, reason: &str) -> 
         return phrase;
     }
     if run.is_some_and(Run::may_commit) {
-        let errands = history.errands.iter();
-        for begun in errands.filter(|begun| begun.cancelled.is_some_and(|(by, _)| by == index)) {
-            phrase.push(Rank::Effect, mention("cancels", &begun.errand.call));
+        let pending_requests = history.pending_requests.iter();
+        for begun in
+            pending_requests.filter(|begun| begun.cancelled.is_some_and(|(by, _)| by == index))
+        {
+            phrase.push(
+                Rank::Effect,
+                mention("cancels", &begun.pending_request.call),
+            );
         }
     }
     add_answer(&mut phrase, task, run.map(|run| &run.answer), reason);
@@ -134,7 +139,7 @@ fn with_arguments(name: &str, call: &Call, rank: Rank) -> Part {
 /// Names a call that has a line of its own if it runs.
 fn mention(verb: &str, call: &Call) -> Part {
     let (entity, handler) = (&call.target.entity, &call.target.handler);
-    let name = if entity.kind.starts_with(JOB_TYPE) {
+    let name = if entity.kind.starts_with(BACKGROUND_TASK_TYPE) {
         format!("{verb} {handler}")
     } else {
         format!("{verb} {entity}.{handler}")
@@ -203,8 +208,10 @@ fn effect(effect: &Effect, reason: &str) -> Option<(Rank, Part)> {
             )
         }
         Effect::Event(event) => (Rank::Echo, Part::value("publishes ", event, Rank::Echo)),
-        Effect::Errand(errand) if matches!(errand.kind, ErrandKind::Job(_)) => {
-            (Rank::Echo, mention("starts", &errand.call))
+        Effect::PendingRequest(pending_request)
+            if matches!(pending_request.kind, RequestKind::BackgroundTask(_)) =>
+        {
+            (Rank::Echo, mention("starts", &pending_request.call))
         }
         Effect::Timer { due, handler, .. } => match due {
             Due::After(_) => return None,
@@ -215,7 +222,7 @@ fn effect(effect: &Effect, reason: &str) -> Option<(Rank, Part)> {
             Due::Every(_) => (Rank::Effect, Part::words(format!("schedules {handler}"))),
         },
         Effect::Map { map, edit } => (Rank::Effect, map_edit(map, edit)),
-        Effect::Errand(_)
+        Effect::PendingRequest(_)
         | Effect::State(_)
         | Effect::Send { .. }
         | Effect::Cancel(_)

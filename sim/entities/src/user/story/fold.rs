@@ -25,7 +25,7 @@ pub(super) enum Passage {
 
 /// What entries must share to count as repetitions.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Likeness<'h> {
+struct GroupKey<'h> {
     /// The handler, or the kind of a fault.
     name: &'h str,
     kind: &'h str,
@@ -38,7 +38,7 @@ struct Likeness<'h> {
 /// Returns the passages for the entries at the positions `told` of the timeline.
 pub(super) fn passages(history: &History, told: &[usize]) -> Vec<Passage> {
     let entry = |index: usize| &history.timeline[told[index]].1;
-    let entries = Vec::from_iter(told.iter().map(|position| likeness(history, *position)));
+    let entries = Vec::from_iter(told.iter().map(|position| group_key(history, *position)));
     let odd = odd_ones(&entries, |index| change(history, entry(index)));
     let mut is_hidden = vec![false; entries.len()];
     // First what repeats for one entity, and then what repeats for many.
@@ -100,7 +100,7 @@ fn change(history: &History, entry: &Entry) -> Option<Change> {
 
 /// Returns the first run of each handler and entity that breaks a habit: the two runs before it have
 /// made the same change as the one after it, and it has made another.
-fn odd_ones(entries: &[Likeness<'_>], change: impl Fn(usize) -> Option<Change>) -> Vec<usize> {
+fn odd_ones(entries: &[GroupKey<'_>], change: impl Fn(usize) -> Option<Change>) -> Vec<usize> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (index, entry) in entries.iter().enumerate() {
         let run = change(index).map(|change| (index, change));
@@ -144,7 +144,7 @@ fn is_rollout(entry: &Entry) -> bool {
 }
 
 /// Hides all but the first and the last of the entries that are alike.
-fn hide_repetitions(entries: &[Likeness<'_>], ignores_subject: bool, is_hidden: &mut [bool]) {
+fn hide_repetitions(entries: &[GroupKey<'_>], ignores_subject: bool, is_hidden: &mut [bool]) {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     for position in (0..entries.len()).filter(|position| !is_hidden[*position]) {
         let mut entry = entries[position].clone();
@@ -164,7 +164,7 @@ fn hide_repetitions(entries: &[Likeness<'_>], ignores_subject: bool, is_hidden: 
     }
 }
 
-fn fold(entries: &[Likeness<'_>], is_hidden: &[bool]) -> Vec<Passage> {
+fn fold(entries: &[GroupKey<'_>], is_hidden: &[bool]) -> Vec<Passage> {
     let mut passages = Vec::new();
     let mut start = 0;
     for stretch in is_hidden.chunk_by(|one, next| *one && *next) {
@@ -177,7 +177,7 @@ fn fold(entries: &[Likeness<'_>], is_hidden: &[bool]) -> Vec<Passage> {
     passages
 }
 
-fn summarize(folded: &[Likeness<'_>]) -> String {
+fn summarize(folded: &[GroupKey<'_>]) -> String {
     let mut names = Vec::new();
     for entry in folded {
         if !names.contains(&entry.name) {
@@ -187,9 +187,9 @@ fn summarize(folded: &[Likeness<'_>]) -> String {
     format!("… {} more lines: {}", folded.len(), names.join(", "))
 }
 
-fn likeness(history: &History, position: usize) -> Likeness<'_> {
-    fn of_run<'h>(task: &'h Task, key: &str, code: Option<Code>, outcome: &'h str) -> Likeness<'h> {
-        Likeness {
+fn group_key(history: &History, position: usize) -> GroupKey<'_> {
+    fn of_run<'h>(task: &'h Task, key: &str, code: Option<Code>, outcome: &'h str) -> GroupKey<'h> {
+        GroupKey {
             name: &task.call.target.handler,
             kind: &task.entity().kind,
             subject: key.into(),
@@ -197,7 +197,7 @@ fn likeness(history: &History, position: usize) -> Likeness<'_> {
             outcome,
         }
     }
-    let of_text = |name, text: &str| Likeness {
+    let of_text = |name, text: &str| GroupKey {
         name,
         kind: "",
         subject: text.replace(|character: char| character.is_ascii_digit(), ""),
@@ -207,7 +207,7 @@ fn likeness(history: &History, position: usize) -> Likeness<'_> {
     let code = history.version_of(position);
     match &history.timeline[position].1 {
         Entry::Fault(text) => of_text("fault", text),
-        Entry::Saved(entity) => Likeness {
+        Entry::Saved(entity) => GroupKey {
             kind: &entity.kind,
             subject: entity.key.clone(),
             ..of_text("backup", "")

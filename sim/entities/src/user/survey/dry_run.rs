@@ -20,6 +20,7 @@ use chatroom_sim::random::Choice;
 use std::cell::LazyCell;
 use std::io;
 use std::mem::discriminant;
+use std::time::Duration;
 
 /// How often a run is tried that a failing mock may have spoilt.
 const TRIES: usize = 3;
@@ -27,7 +28,7 @@ const TASK: u64 = 1;
 /// Stands for a result that can't be foreseen, to show whether its callback exists.
 const UNFORESEEN: Outcome<'_> = Outcome::Error(protocol::Code::Failed, "the result is not known");
 
-/// A handler or a job's function to run.
+/// A handler or a background task's function to run.
 #[derive(Clone, Copy)]
 pub(super) struct Trial<'a> {
     pub(super) kind: &'a str,
@@ -36,13 +37,13 @@ pub(super) struct Trial<'a> {
     pub(super) origin: Origin<'a>,
     pub(super) invocation: Invocation<'a>,
     pub(super) lineage: Lineage<'a>,
-    /// The milliseconds after the backup at which it would run.
-    pub(super) delay: u64,
+    /// How long after the backup it would run.
+    pub(super) delay: Duration,
 }
 
 pub(super) enum Ending {
     Done(Answer),
-    /// A job's function has raised this exception, although no mock has failed.
+    /// A background task's function has raised this exception, although no mock has failed.
     Raised(Answer, String),
     /// The handler has asked for a retry, or the worker has not told why it must wait.
     Postponed(String),
@@ -88,12 +89,14 @@ impl Ending {
 }
 
 /// Returns what an effect does, without its data.
-fn gist(at: Choice, effect: &Effect) -> Choice {
+fn feature_of(at: Choice, effect: &Effect) -> Choice {
     match effect {
         Effect::Return(reply) => at.on("return").on(&reply.code),
         Effect::Reply { reply, .. } => at.on("reply").on(&reply.code),
         Effect::Send { call, .. } => at.on("send").on(&call.target.handler),
-        Effect::Errand(errand) => at.on("errand").on(&errand.call.target.handler),
+        Effect::PendingRequest(pending_request) => {
+            at.on("errand").on(&pending_request.call.target.handler)
+        }
         Effect::Timer { handler, .. } => at.on("timer").on(handler),
         Effect::Ask { route, .. } => at.on("ask").on(route),
         Effect::Map { map, .. } => at.on("map").on(map),
@@ -150,7 +153,7 @@ impl Surveyor<'_> {
             Some(Trial {
                 kind,
                 key,
-                ..callback(waiting.invocation, waiting.lineage, 0)
+                ..callback(waiting.invocation, waiting.lineage, Duration::ZERO)
             })
         };
         // Each run, if it can be foreseen, with the callback that gets its result.
@@ -158,17 +161,17 @@ impl Surveyor<'_> {
         for call in &work.calls {
             let trial = Trial {
                 id: call.id,
-                ..own(call.origin, call.invocation, call.lineage, 0)
+                ..own(call.origin, call.invocation, call.lineage, Duration::ZERO)
             };
             pairs.push((Some(trial), of_waiter(call.waiter)));
         }
         for timer in &work.timers {
             let delay = match timer.due {
-                Due::After(delay) => delay,
+                Due::After(delay) => Duration::from_millis(delay),
                 Due::At(date) | Due::Every(_, Some(date)) => {
-                    date.saturating_sub(self.backup.date())
+                    Duration::from_millis(date.saturating_sub(self.backup.date()))
                 }
-                Due::Every(_, None) | _ => 0,
+                Due::Every(_, None) | _ => Duration::ZERO,
             };
             pairs.push((
                 Some(own(Origin::Timer, timer.invocation, timer.lineage, delay)),
@@ -176,10 +179,11 @@ impl Surveyor<'_> {
             ));
         }
         for send in &work.sends {
+            let delay = Duration::from_millis(send.delay);
             let trial = Trial {
                 kind: send.route,
                 key: send.key,
-                ..own(Origin::Entity, send.invocation, send.lineage, send.delay)
+                ..own(Origin::Entity, send.invocation, send.lineage, delay)
             };
             let is_to_type = self
                 .backup
@@ -188,30 +192,43 @@ impl Surveyor<'_> {
                 .any(|kind| kind == send.route);
             let then = send
                 .callback
-                .map(|it| callback(it, send.lineage, send.delay));
+                .map(|then| callback(then, send.lineage, delay));
             pairs.push((is_to_type.then_some(trial), then));
         }
-        for job in &work.jobs {
+        for background_task in &work.jobs {
+            let delay = Duration::from_millis(background_task.delay);
             let attempt = Attempt {
                 ticket: Ticket {
                     epoch: 0,
                     number: TASK,
                 },
-                number: job.failures + 1,
-                timeout: job.policy.timeout,
+                number: background_task.failures + 1,
+                timeout: background_task.policy.timeout,
                 owner: owner.key,
             };
             let trial = Trial {
-                id: job.id,
-                ..own(Origin::Job(attempt), job.invocation, job.lineage, job.delay)
+                id: background_task.id,
+                ..own(
+                    Origin::Job(attempt),
+                    background_task.invocation,
+                    background_task.lineage,
+                    delay,
+                )
             };
             pairs.push((
                 Some(trial),
-                job.callback.map(|it| callback(it, job.lineage, job.delay)),
+                background_task
+                    .callback
+                    .map(|then| callback(then, background_task.lineage, delay)),
             ));
         }
         let asked = work.asks.iter().filter_map(|ask| ask.callback);
-        pairs.extend(asked.map(|it| (None, Some(callback(it.invocation, it.lineage, 0)))));
+        pairs.extend(asked.map(|then| {
+            (
+                None,
+                Some(callback(then.invocation, then.lineage, Duration::ZERO)),
+            )
+        }));
         pairs.extend(
             work.deferred
                 .iter()
@@ -222,21 +239,21 @@ impl Surveyor<'_> {
                 break;
             }
             let ending = first
-                .map(|trial| self.judge(owner, trial, shape))
+                .map(|trial| self.check_trial(owner, trial, shape))
                 .transpose()?;
             let reply = ending.as_ref().and_then(Ending::reply);
             let result = reply.map(|Reply { code, value }| format!("{code}\t{value}"));
             if let Some(mut trial) = then {
                 let result = result.as_deref().and_then(|text| Outcome::parse(text).ok());
                 trial.origin = Origin::Callback(result.unwrap_or(UNFORESEEN));
-                self.judge(owner, trial, shape)?;
+                self.check_trial(owner, trial, shape)?;
             }
         }
         Ok(())
     }
 
     /// Runs a trial in both versions, and records against `owner` what goes wrong in the new one.
-    fn judge(
+    fn check_trial(
         &mut self,
         owner: SavedEntity<'_>,
         trial: Trial<'_>,
@@ -247,7 +264,7 @@ impl Surveyor<'_> {
         let new = self.dry_run(Code::New, trial, entity)?;
         let at = Choice::seed(0).on(owner.kind).on("has run").on(handler);
         for effect in new.effects() {
-            shape.add(gist(at, effect));
+            shape.add(feature_of(at, effect));
         }
         if let Some(state) = new.state() {
             self.backup
@@ -262,16 +279,16 @@ impl Surveyor<'_> {
             for effect in new
                 .effects()
                 .iter()
-                .filter(|it| !old.effects().contains(it))
+                .filter(|effect| !old.effects().contains(effect))
             {
-                shape.add(gist(at.on("only new"), effect));
+                shape.add(feature_of(at.on("only new"), effect));
             }
             for effect in old
                 .effects()
                 .iter()
-                .filter(|it| !new.effects().contains(it))
+                .filter(|effect| !new.effects().contains(effect))
             {
-                shape.add(gist(at.on("only old"), effect));
+                shape.add(feature_of(at.on("only old"), effect));
             }
         }
         let failure = match &new {
@@ -310,9 +327,10 @@ impl Surveyor<'_> {
     ) -> io::Result<Ending> {
         let mut ending = self.try_once(code, trial, entity);
         for _ in 1..TRIES {
-            let is_job = matches!(trial.origin, Origin::Job(_));
-            let is_setback = |reply: &Reply| is_job && !reply.is_ok() && reply.code != "refused";
-            if !matches!(ending, Ending::Postponed(_)) && !ending.reply().is_some_and(is_setback) {
+            let is_background_task = matches!(trial.origin, Origin::Job(_));
+            let is_retried =
+                |reply: &Reply| is_background_task && !reply.is_ok() && reply.code != "refused";
+            if !matches!(ending, Ending::Postponed(_)) && !ending.reply().is_some_and(is_retried) {
                 break;
             }
             ending = self.try_once(code, trial, entity);
@@ -333,6 +351,7 @@ impl Surveyor<'_> {
         trial: Trial<'_>,
         entity: Option<SavedEntity<'_>>,
     ) -> Ending {
+        let delay_millis = u64::try_from(trial.delay.as_millis()).unwrap_or(u64::MAX);
         let log_time =
             entity.map_or_else(|| self.backup.entities().log_time(), SavedEntity::log_time);
         // The simulation's parser expects a timer's arguments as the simulation stores them.
@@ -344,7 +363,7 @@ impl Surveyor<'_> {
             entity_type: trial.kind,
             key: trial.key,
             id: trial.id,
-            time: log_time.saturating_add(trial.delay),
+            time: log_time.saturating_add(delay_millis),
             crashes: 0,
             origin: trial.origin,
             invocation: Invocation {
@@ -355,10 +374,11 @@ impl Surveyor<'_> {
             lineage: trial.lineage,
             date: None,
         };
-        let job_type;
+        let background_task_type;
         if let Origin::Job(_) = trial.origin {
-            job_type = [JOB_TYPE_PREFIX, trial.invocation.handler].concat();
-            (task.entity_type, task.key, task.state) = (&job_type, trial.invocation.handler, "");
+            background_task_type = [JOB_TYPE_PREFIX, trial.invocation.handler].concat();
+            (task.entity_type, task.key, task.state) =
+                (&background_task_type, trial.invocation.handler, "");
         }
         let line = Assignment {
             id: TaskId(TASK),
@@ -366,7 +386,7 @@ impl Surveyor<'_> {
         }
         .to_string();
         let task = Task::parse(&line).expect("servers send such tasks");
-        let date = (self.backup.date().saturating_add(trial.delay)).saturating_mul(MS);
+        let date = (self.backup.date().saturating_add(delay_millis)).saturating_mul(MS);
         let stored = LazyCell::new(|| {
             let events = entity
                 .into_iter()
@@ -383,13 +403,15 @@ impl Surveyor<'_> {
             Err(violation) => return Ending::Failed(violation.into()),
         };
         self.findings.runs.count(code, &task, &answer);
-        let is_job = matches!(trial.origin, Origin::Job(_));
+        let is_background_task = matches!(trial.origin, Origin::Job(_));
         let request = match (version_after(entity, &answer), answer.effects()) {
             (Some(version), _) => self
                 .worker
                 .check_request(code, trial.kind, trial.key, &version),
             (None, [Effect::Return(reply)]) if reply.code == "failed" => CHECK_NOTHING.into(),
-            (None, [Effect::Return(reply)]) if is_job && has_failed(reply) => CHECK_NOTHING.into(),
+            (None, [Effect::Return(reply)]) if is_background_task && has_failed(reply) => {
+                CHECK_NOTHING.into()
+            }
             (None, []) => CHECK_NOTHING.into(),
             (None, _) => return Ending::Done(answer),
         };

@@ -3,7 +3,7 @@
 use crate::directive::ClientCall;
 use crate::message::{Address, excerpt};
 use crate::user::past::address;
-use crate::user::samples::Census;
+use crate::user::samples::FeatureCounts;
 use crate::user::summary::{DryRuns, Summary};
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
@@ -69,7 +69,7 @@ impl Suspect {
 
 /// What the failures of a group have in common.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Likeness {
+struct GroupKey {
     is_dry_run: bool,
     is_clients: bool,
     kind: String,
@@ -127,12 +127,12 @@ struct Tally {
 
 #[derive(Default)]
 pub(in crate::user) struct Findings {
-    pub(in crate::user) census: Census,
+    pub(in crate::user) feature_counts: FeatureCounts,
     /// How many entities were surveyed, and how many pieces of pending work they have.
     pub(super) surveyed: usize,
     pub(in crate::user) work: usize,
     pub(in crate::user) runs: DryRuns,
-    groups: BTreeMap<Likeness, Group>,
+    groups: BTreeMap<GroupKey, Group>,
     /// By the type, and what is the matter.
     concerns: BTreeMap<(String, Concern), Tally>,
     /// The worker's own warnings about states.
@@ -170,7 +170,7 @@ impl Findings {
         call: Option<ClientCall>,
         failure: Failure,
     ) {
-        let likeness = Likeness {
+        let group_key = GroupKey {
             is_dry_run: handler.is_some(),
             is_clients: call.is_some(),
             kind: entity.kind.into(),
@@ -187,18 +187,18 @@ impl Findings {
             others: 0,
             is_exact: true,
         };
-        let group = self.group(likeness);
+        let group = self.group(group_key);
         if group.last != entity.key {
             group.last = entity.key.into();
             group.add(1, [suspect]);
         }
     }
 
-    fn group(&mut self, mut likeness: Likeness) -> &mut Group {
-        if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(&likeness) {
-            likeness.wording.clear();
+    fn group(&mut self, mut group_key: GroupKey) -> &mut Group {
+        if self.groups.len() >= MAX_GROUPS && !self.groups.contains_key(&group_key) {
+            group_key.wording.clear();
         }
-        self.groups.entry(likeness).or_default()
+        self.groups.entry(group_key).or_default()
     }
 
     pub(super) fn note(&mut self, entity: SavedEntity<'_>, concern: Concern, detail: &str) {
@@ -223,15 +223,15 @@ impl Findings {
     }
 
     pub(in crate::user) fn merge(&mut self, later: Self) {
-        self.census.merge(later.census);
+        self.feature_counts.merge(later.feature_counts);
         self.surveyed += later.surveyed;
         self.work += later.work;
         self.runs.merge(later.runs);
         self.reported.extend(later.reported);
         self.convictions += later.convictions;
         self.lost_workers += later.lost_workers;
-        for (likeness, group) in later.groups {
-            self.group(likeness).add(group.count, group.suspects);
+        for (group_key, group) in later.groups {
+            self.group(group_key).add(group.count, group.suspects);
         }
         for (concern, later) in later.concerns {
             let count = later.count;

@@ -14,6 +14,7 @@ use chatroom_manifest::VERSION_FIELD;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::Duration;
 
 /// From how many seeds, each of how many calls, the calls are taken.
 const SEEDS: u64 = 8;
@@ -44,7 +45,7 @@ fn trial(ClientCall { call, lineage, .. }: &ClientCall) -> Trial<'_> {
             caller: &lineage.caller,
             trace: "",
         },
-        delay: 0,
+        delay: Duration::ZERO,
     }
 }
 

@@ -49,7 +49,7 @@ impl Effect {
 }
 
 pub(super) struct Checker {
-    defect: Option<Defect>,
+    bug: Option<Defect>,
     transcript: Transcript,
     choice: Choice,
     variant: u64,
@@ -97,9 +97,9 @@ fn probes(history: &[Exchange]) -> [String; 2] {
 }
 
 impl Checker {
-    pub(super) fn new(plan: &Plan, defect: Option<Defect>) -> Self {
+    pub(super) fn new(plan: &Plan, bug: Option<Defect>) -> Self {
         Self {
-            defect,
+            bug,
             transcript: Transcript::default(),
             choice: Choice::seed(plan.seed).on("restore"),
             variant: generate::variant(plan),
@@ -211,7 +211,7 @@ impl Checker {
         let [first, last] = probes(history);
         let probes = [first, generate::sends(), last];
         let (mut grid, plan) = generate::restore(self.variant, choice, parts, supplement, probes);
-        grid.defect = self.defect;
+        grid.bug = self.bug;
         let outcome = Engine::new(&grid, &plan, Transcript::default()).run();
         outcome.violation.map_or(Ok(()), Err)?;
         for ending in outcome.observer.later_operators().map(ending) {

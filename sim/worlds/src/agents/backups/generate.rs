@@ -312,7 +312,7 @@ pub(super) fn restore(
         Grid {
             composition,
             wall_clock,
-            defect: None,
+            bug: None,
         },
         plan,
     )

@@ -23,9 +23,9 @@ impl Links {
 
     /// Returns the bytes to pass to the server instead of `bytes`, or `None` to pass them
     /// unchanged.
-    pub(super) fn read(&mut self, defect: Defect, conn: Conn, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn read(&mut self, bug: Defect, conn: Conn, bytes: &[u8]) -> Option<Vec<u8>> {
         let within = self.0.get_mut(&conn)?;
-        match defect {
+        match bug {
             Defect::CutShort => {
                 let mut altered = bytes.to_vec();
                 if !altered.ends_with(b"\n") {

@@ -113,7 +113,7 @@ impl FromStr for Defect {
 #[derive(Clone, Debug, Hash)]
 pub struct Broken {
     server: ChatServer,
-    defect: Defect,
+    bug: Defect,
     links: Links,
     wakeups: u64,
 }
@@ -124,13 +124,13 @@ impl Broken {
     /// # Panics
     /// If the configuration is out of bounds.
     #[must_use]
-    pub fn new(mut config: Config, defect: Defect) -> Self {
-        if defect == Defect::NeverSuspects {
+    pub fn new(mut config: Config, bug: Defect) -> Self {
+        if bug == Defect::NeverSuspects {
             config.times.suspicion = NEVER;
         }
         Self {
             server: server(config),
-            defect,
+            bug,
             links: Links::default(),
             wakeups: 0,
         }
@@ -183,7 +183,7 @@ impl Machine for Broken {
     }
 
     fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
-        match self.links.read(self.defect, conn, bytes) {
+        match self.links.read(self.bug, conn, bytes) {
             // To the server, nothing has arrived.
             Some(altered) if altered.is_empty() => Ok(()),
             Some(altered) => self.server.handle_bytes(now, conn, &altered),
@@ -207,9 +207,7 @@ impl Machine for Broken {
             match &action {
                 Action::Dial { conn, to: _ } => self.links.insert(*conn),
                 Action::Close(conn) => self.links.remove(*conn),
-                Action::Send(conn)
-                    if self.defect == Defect::LostWakeup && self.links.has(*conn) =>
-                {
+                Action::Send(conn) if self.bug == Defect::LostWakeup && self.links.has(*conn) => {
                     self.wakeups += 1;
                     if self.wakeups.is_multiple_of(10) {
                         continue;

@@ -51,7 +51,9 @@ impl Sent {
             number: number.into(),
             is_early: batch.is_early,
             state: batch.first.state.into(),
-            calls: Vec::from_iter(calls.map(|it| (it.id.into(), it.invocation.handler.into()))),
+            calls: Vec::from_iter(
+                calls.map(|call| (call.id.into(), call.invocation.handler.into())),
+            ),
         }
     }
 

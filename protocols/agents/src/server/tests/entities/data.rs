@@ -32,7 +32,10 @@ impl Grid {
 
     fn handled(&self, server: u32) -> u64 {
         let replicas = self.nodes[&server].protocol().groups.replicas.iter();
-        replicas.flatten().map(|it| it.state.handled()).sum()
+        replicas
+            .flatten()
+            .map(|replica| replica.state.handled())
+            .sum()
     }
 }
 
@@ -404,8 +407,9 @@ fn alarms_that_are_due_together_fire_one_step_of_timers() {
     let mut fired = (0..1_000).map(|_| {
         grid.run(10);
         let replicas = grid.nodes[&1].protocol().groups.replicas.iter().flatten();
-        let states = replicas.map(|it| &it.state);
-        let buckets = states.flat_map(|it| it.buckets.keys().filter_map(|at| it.entities(*at)));
+        let states = replicas.map(|replica| &replica.state);
+        let buckets =
+            states.flat_map(|state| state.buckets.keys().filter_map(|at| state.entities(*at)));
         buckets.map(Entities::count_calls).sum::<usize>()
     });
     assert_eq!(fired.find(|calls| *calls > 0), Some(MAX_DUE));

@@ -54,7 +54,7 @@ struct Relay {
     supervisor: End,
     /// The last step of each token that the worker has been given.
     steps: [u64; TOKENS],
-    /// Whether each job emits an event.
+    /// Whether each background task emits an event.
     emits: bool,
 }
 
@@ -189,8 +189,12 @@ fn find_tokens(saved: &SavedEntities, seen: &mut BTreeSet<String>) -> Vec<Vec<u6
             assert!(matches!(timer.due, Due::After(..=40)), "{timer:?}");
             add("timer", timer.invocation);
         }
-        work.sends.iter().for_each(|it| add("send", it.invocation));
-        work.jobs.iter().for_each(|it| add("job", it.invocation));
+        work.sends
+            .iter()
+            .for_each(|send| add("send", send.invocation));
+        work.jobs
+            .iter()
+            .for_each(|task| add("job", task.invocation));
         for ask in &work.asks {
             assert_eq!((ask.route, ask.message), ("store", Some("get a")));
             add("ask", ask.callback.unwrap().invocation);
@@ -201,7 +205,7 @@ fn find_tokens(saved: &SavedEntities, seen: &mut BTreeSet<String>) -> Vec<Vec<u6
         assert_eq!(replies.len(), work.deferred.len());
         for deferred in &work.deferred {
             let id = format!(",{}]", deferred.id);
-            let reply = replies.iter().find(|it| it.arguments.ends_with(&id));
+            let reply = replies.iter().find(|reply| reply.arguments.ends_with(&id));
             waiters.insert(token_of(*reply.unwrap()).0, deferred.waiter);
         }
         for (token, waiter) in waiters {
@@ -309,7 +313,7 @@ fn each_piece_of_work_is_in_each_backup_once() {
                 );
             }
         }
-        // The calls of nine handlers, two timers, a send, a job and an ask.
+        // The calls of nine handlers, two timers, a send, a background task and an ask.
         assert_eq!(seen.len(), 14, "{seen:?}");
     }
 }
@@ -347,7 +351,7 @@ fn a_bucket_may_be_cut_into_records_anywhere() {
         Vec::from_iter(
             saved
                 .iter()
-                .map(|it| format!("{it:?} {} {:?}", it.state, it.work())),
+                .map(|entity| format!("{entity:?} {} {:?}", entity.state, entity.work())),
         )
     });
     assert_eq!(whole, cut);

@@ -1,4 +1,4 @@
-//! Jobs, dates and the log's clock on several servers.
+//! Background tasks, dates and the log's clock on several servers.
 
 use super::super::{End, Grid, spec};
 use crate::AgentSpec;
@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Returns a grid with the types `A` and `task-f`, a client, and a supervisor of both.
-fn with_jobs() -> (Grid, End, End) {
+fn with_background_tasks() -> (Grid, End, End) {
     let entities = AgentSpec {
         shards: Some(2),
         ..spec("A", "entity", &[1, 2, 3])
@@ -32,8 +32,8 @@ fn commit(grid: &mut Grid, client: End, supervisor: End, effects: &str) -> Vec<S
 }
 
 #[test]
-fn a_job_is_offered_until_it_is_held_and_its_lease_outlasts_its_server() {
-    let (mut grid, client, supervisor) = with_jobs();
+fn a_background_task_is_offered_until_it_is_held_and_its_lease_outlasts_its_server() {
+    let (mut grid, client, supervisor) = with_background_tasks();
     let offers = commit(
         &mut grid,
         client,
@@ -67,7 +67,7 @@ fn a_job_is_offered_until_it_is_held_and_its_lease_outlasts_its_server() {
 
 #[test]
 fn a_start_waits_for_its_type_unless_no_type_can_have_that_name() {
-    let (mut grid, client, supervisor) = with_jobs();
+    let (mut grid, client, supervisor) = with_background_tasks();
     commit(&mut grid, client, supervisor, "start||0|1|9|0|1|a.b|{}");
     assert!(grid.news(client)[0].starts_with("a|failed|task \"a.b\": expected"));
     let again = commit(&mut grid, client, supervisor, "start||0|1|9|0|1|g|{}");
@@ -82,7 +82,7 @@ fn a_start_waits_for_its_type_unless_no_type_can_have_that_name() {
 
 #[test]
 fn a_schedule_is_planned_by_a_supervisor_and_follows_the_slowest_clock() {
-    let (mut grid, client, supervisor) = with_jobs();
+    let (mut grid, client, supervisor) = with_background_tasks();
     assert_eq!(
         commit(
             &mut grid,
@@ -119,7 +119,7 @@ fn a_schedule_is_planned_by_a_supervisor_and_follows_the_slowest_clock() {
 
 #[test]
 fn the_time_is_logged_every_few_seconds_only_while_a_delay_runs() {
-    let (mut grid, client, supervisor) = with_jobs();
+    let (mut grid, client, supervisor) = with_background_tasks();
     // Returns for how many seconds of a quarter of a minute the log's time has advanced.
     let logged = |grid: &mut Grid| {
         let time = |grid: &Grid| {
@@ -141,7 +141,7 @@ fn the_time_is_logged_every_few_seconds_only_while_a_delay_runs() {
 
 #[test]
 fn an_attempt_is_among_the_recent_runs_of_the_server_that_has_ended_it() {
-    let (mut grid, client, supervisor) = with_jobs();
+    let (mut grid, client, supervisor) = with_background_tasks();
     let offer = commit(&mut grid, client, supervisor, "start||0|1|9|0|1|f|{}").remove(0);
     let lease = format!("task-f|f|s|{}|{}", field(&offer, 16), field(&offer, 17));
     grid.exchange(supervisor, &format!("hold|w|{lease}"));
@@ -156,7 +156,7 @@ fn an_attempt_is_among_the_recent_runs_of_the_server_that_has_ended_it() {
 
 #[test]
 fn callers_and_new_effects_wait_until_all_servers_have_them() {
-    let (mut grid, client, supervisor) = with_jobs();
+    let (mut grid, client, supervisor) = with_background_tasks();
     [client, supervisor]
         .into_iter()
         .for_each(|end| grid.close(end));
@@ -186,7 +186,7 @@ fn callers_and_new_effects_wait_until_all_servers_have_them() {
 }
 
 #[test]
-fn a_job_whose_type_loses_its_state_calls_back() {
+fn a_background_task_whose_type_loses_its_state_calls_back() {
     let owners = spec("A", "entity", &[1]);
     let mut grid = Grid::new(3, &[owners, spec("task-f", "entity", &[2])]);
     let (client, supervisor) = (grid.greet(0), grid.supervise(1));
@@ -213,7 +213,7 @@ fn a_job_whose_type_loses_its_state_calls_back() {
 }
 
 #[test]
-fn a_shard_that_its_jobs_have_overdrawn_takes_their_results() {
+fn a_shard_that_its_background_tasks_have_overdrawn_takes_their_results() {
     let large = "1".repeat(3_000);
     // A small result passes a call that waits, and a large one needs a bucket without calls.
     for (result, is_busy) in [("1", true), (&*large.repeat(2), false)] {

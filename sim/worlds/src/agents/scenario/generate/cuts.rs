@@ -38,7 +38,7 @@ impl Script {
             let write = format!("agent {ADDED}\ncas {number} - {number}\n");
             self.say_as(FREE_CLIENT + 1, at, choice, write);
         }
-        // The faults follow the heal, so that they still last when outstanding work is judged.
+        // The faults follow the heal, so that they still last when outstanding work is checked.
         let phases = &mut self.plan.phases;
         [phases.trouble, phases.heal, phases.end] =
             [WARM_UP, WARM_UP, DURATION + END].map(Instant::from_micros);

@@ -12,14 +12,14 @@ pub(crate) trait Client: Send {
     fn submit(&mut self, count: usize) -> Res<()>;
 
     /// Waits until submitted records are acknowledged as committed. Returns how many were, or 0 if
-    /// none is within `patience`.
-    fn wait_for_decisions(&mut self, patience: Duration) -> Res<usize>;
+    /// none is within `time_limit`.
+    fn wait_for_decisions(&mut self, time_limit: Duration) -> Res<usize>;
 }
 
 /// Reads lines, and returns only whole ones, even after a timeout.
 pub(super) struct Lines {
     pub(super) socket: TcpStream,
-    patience: Duration,
+    time_limit: Duration,
     /// Received bytes. The lines from `next` to `end` have not been returned yet.
     buffer: Vec<u8>,
     next: usize,
@@ -32,21 +32,21 @@ impl Lines {
         socket.set_nodelay(true)?;
         Ok(Self {
             socket,
-            patience: Duration::ZERO,
+            time_limit: Duration::ZERO,
             buffer: vec![0; 1 << 16],
             next: 0,
             end: 0,
         })
     }
 
-    /// Returns the next line with its newline, or `None` if it does not arrive within `patience`.
-    pub(super) fn next(&mut self, patience: Duration) -> Res<Option<&[u8]>> {
+    /// Returns the next line with its newline, or `None` if it does not arrive within `time_limit`.
+    pub(super) fn next(&mut self, time_limit: Duration) -> Res<Option<&[u8]>> {
         while !self.has_more() {
             self.buffer.copy_within(self.next..self.end, 0);
             (self.next, self.end) = (0, self.end - self.next);
-            if self.patience != patience {
-                self.socket.set_read_timeout(Some(patience))?;
-                self.patience = patience;
+            if self.time_limit != time_limit {
+                self.socket.set_read_timeout(Some(time_limit))?;
+                self.time_limit = time_limit;
             }
             match self.socket.read(&mut self.buffer[self.end..]) {
                 Ok(0) => {
@@ -92,10 +92,10 @@ impl Client for Ours {
         Ok(self.lines.socket.write_all(puts.as_bytes())?)
     }
 
-    fn wait_for_decisions(&mut self, patience: Duration) -> Res<usize> {
+    fn wait_for_decisions(&mut self, time_limit: Duration) -> Res<usize> {
         let mut count = 0;
         loop {
-            match self.lines.next(patience)? {
+            match self.lines.next(time_limit)? {
                 Some(b"ok\n") => count += 1,
                 Some(other) => {
                     let other = other.escape_ascii();

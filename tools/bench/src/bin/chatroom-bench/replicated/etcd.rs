@@ -39,11 +39,11 @@ impl Client for Etcd {
         Ok(())
     }
 
-    fn wait_for_decisions(&mut self, patience: Duration) -> Res<usize> {
+    fn wait_for_decisions(&mut self, time_limit: Duration) -> Res<usize> {
         let open = &mut self.open;
         let first = self
             .runtime
-            .block_on(async { timeout(patience, open.join_next()).await });
+            .block_on(async { timeout(time_limit, open.join_next()).await });
         let Ok(Some(first)) = first else {
             return Ok(0);
         };

@@ -23,10 +23,10 @@ impl Nats {
         Ok(Self { lines, publish })
     }
 
-    /// Returns the next message to the inbox, or `None` if none begins within `patience`.
-    fn message(&mut self, patience: Duration) -> Res<Option<String>> {
+    /// Returns the next message to the inbox, or `None` if none begins within `time_limit`.
+    fn message(&mut self, time_limit: Duration) -> Res<Option<String>> {
         loop {
-            let Some(line) = self.lines.next(patience)? else {
+            let Some(line) = self.lines.next(time_limit)? else {
                 return Ok(None);
             };
             let line = String::from_utf8_lossy(line).into_owned();
@@ -85,10 +85,10 @@ impl Client for Nats {
         Ok(self.lines.socket.write_all(all.as_bytes())?)
     }
 
-    fn wait_for_decisions(&mut self, patience: Duration) -> Res<usize> {
+    fn wait_for_decisions(&mut self, time_limit: Duration) -> Res<usize> {
         let mut count = 0;
         loop {
-            match self.message(patience)? {
+            match self.message(time_limit)? {
                 Some(answer) if answer.contains("\"seq\"") => count += 1,
                 Some(answer) => return Err(answer.into()),
                 None => return Ok(count),

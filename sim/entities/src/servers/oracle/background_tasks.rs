@@ -1,7 +1,7 @@
-//! Checks the attempts of jobs, their results and their dead letters.
+//! Checks the attempts of background tasks, their results and their dead letters.
 
 use super::{Tolerance, posts};
-use crate::effect::{ErrandKind, Policy};
+use crate::effect::{Policy, RequestKind};
 use crate::history::{Attempt, Begun, DeadLetter, History, LEASE};
 use crate::message::Reply;
 use crate::{Checked, MS, violated};
@@ -11,8 +11,8 @@ use std::ops::Range;
 /// The shortest pause after an attempt that has asked for a retry.
 const MIN_PAUSE: u64 = 100 * MS;
 
-/// A job that a committed run has started.
-pub(super) struct Job<'a> {
+/// A background task that a committed run has started.
+pub(super) struct BackgroundTask<'a> {
     history: &'a History,
     tolerance: Tolerance,
     begun: &'a Begun,
@@ -21,16 +21,19 @@ pub(super) struct Job<'a> {
     attempts: Vec<&'a Attempt>,
 }
 
-pub(super) fn all(history: &History, tolerance: Tolerance) -> impl Iterator<Item = Job<'_>> {
-    history.errands.iter().filter_map(move |begun| {
-        let ErrandKind::Job(policy) = begun.errand.kind else {
+pub(super) fn all(
+    history: &History,
+    tolerance: Tolerance,
+) -> impl Iterator<Item = BackgroundTask<'_>> {
+    history.pending_requests.iter().filter_map(move |begun| {
+        let RequestKind::BackgroundTask(policy) = begun.pending_request.kind else {
             return None;
         };
         let mut attempts = Vec::from_iter(history.attempts_of(begun));
         attempts.retain(|attempt| attempt.began_at.is_some());
         attempts.sort_by_key(|attempt| attempt.offer.number);
         attempts.sort_by_key(|attempt| attempt.began_at);
-        Some(Job {
+        Some(BackgroundTask {
             history,
             tolerance,
             begun,
@@ -41,9 +44,12 @@ pub(super) fn all(history: &History, tolerance: Tolerance) -> impl Iterator<Item
 }
 
 pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Sometimes) -> Checked {
-    let jobs = Vec::from_iter(all(history, tolerance));
+    let background_tasks = Vec::from_iter(all(history, tolerance));
     for attempt in &history.attempts {
-        let Some(job) = jobs.iter().find(|job| job.has(attempt)) else {
+        let Some(background_task) = background_tasks
+            .iter()
+            .find(|background_task| background_task.has(attempt))
+        else {
             let text = format!("{attempt} was offered, but no committed run started it so");
             return violated("atomic", text);
         };
@@ -51,12 +57,18 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             continue;
         };
         let all = history.attempts.iter();
-        let running = Vec::from_iter(all.filter(|other| job.span(other).contains(&began_at)));
-        if running.iter().filter(|other| job.has(other)).count() > 1 {
+        let running =
+            Vec::from_iter(all.filter(|other| background_task.span(other).contains(&began_at)));
+        if running
+            .iter()
+            .filter(|other| background_task.has(other))
+            .count()
+            > 1
+        {
             return violated("attempts", format!("{attempt} began while another ran"));
         }
-        if running.len() as u64 > job.policy.concurrency {
-            let (count, limit) = (running.len(), job.policy.concurrency);
+        if running.len() as u64 > background_task.policy.concurrency {
+            let (count, limit) = (running.len(), background_task.policy.concurrency);
             let text = format!("{attempt} was one of {count} that ran at once: expected {limit}");
             return violated("concurrency", text);
         }
@@ -66,19 +78,19 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             counts.hit("cancelled a running job");
         }
     }
-    for job in &jobs {
-        job.check_attempts()?;
-        job.check_takes_turns(&jobs, counts)?;
-        job.check_result()?;
-        job.check_dead_letter(counts)?;
+    for background_task in &background_tasks {
+        background_task.check_attempts()?;
+        background_task.check_takes_turns(&background_tasks, counts)?;
+        background_task.check_result()?;
+        background_task.check_dead_letter(counts)?;
     }
     let entities = history.entities.values();
     let letters = entities.flat_map(|entity| entity.dead_letters.iter().flatten());
     let listed = letters.filter(|letter| letter.origin == "task").count();
     if listed
-        != jobs
+        != background_tasks
             .iter()
-            .map(|job| job.dead_letters().count())
+            .map(|background_task| background_task.dead_letters().count())
             .sum::<usize>()
     {
         return violated(
@@ -89,10 +101,10 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
     Ok(())
 }
 
-impl Job<'_> {
+impl BackgroundTask<'_> {
     fn has(&self, Attempt { task, offer, .. }: &Attempt) -> bool {
         task.id == self.begun.id
-            && task.call == self.begun.errand.call
+            && task.call == self.begun.pending_request.call
             && offer.owner == self.history.owner(self.begun).key
             && offer.timeout == self.policy.timeout
     }
@@ -113,7 +125,7 @@ impl Job<'_> {
         attempt.ending.as_ref().filter(|_| is_in_time)
     }
 
-    /// Returns the code of the job's result, if that is certain unless it is cancelled.
+    /// Returns the code of the background task's result, if that is certain unless it is cancelled.
     fn sure_code(&self) -> Option<&str> {
         let last = self
             .attempts
@@ -126,7 +138,7 @@ impl Job<'_> {
     }
 
     fn check_attempts(&self) -> Checked {
-        let delay = self.begun.errand.delay;
+        let delay = self.begun.pending_request.delay;
         let mut earliest = self.tolerance.earliest(self.begun.due, delay);
         let mut least = 1;
         for attempt in &self.attempts {
@@ -153,11 +165,11 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Checks that no further attempt passes a job which came before its pause had ended.
+    /// Checks that no further attempt passes a background task which came before its pause had ended.
     ///
     /// Faults delay and reorder offers at will. So this goes by their tickets and by the log times
-    /// at which their jobs came, which no fault changes.
-    fn check_takes_turns(&self, jobs: &[Self], counts: &mut Sometimes) -> Checked {
+    /// at which their background tasks came, which no fault changes.
+    fn check_takes_turns(&self, background_tasks: &[Self], counts: &mut Sometimes) -> Checked {
         let mut paused = 0;
         for (previous, retry) in self.attempts.iter().zip(self.attempts.iter().skip(1)) {
             // A lease that lapses turns a request for a retry into a failure.
@@ -166,9 +178,9 @@ impl Job<'_> {
             } else {
                 MIN_PAUSE
             };
-            let firsts = jobs
-                .iter()
-                .filter_map(|job| self.history.attempts_of(job.begun).next());
+            let firsts = background_tasks.iter().filter_map(|background_task| {
+                self.history.attempts_of(background_task.begun).next()
+            });
             for first in firsts.filter(|first| first.task.time < retry.task.time + paused) {
                 if retry.offer.precedes(&first.offer) {
                     let text = format!("{retry} passed {first}, which had waited for longer");
@@ -201,7 +213,7 @@ impl Job<'_> {
             code => self.has_no_attempt_left() && code == "failed",
         };
         if !is_right || self.sure_code().is_some_and(|code| code != result.code) {
-            let call = &self.begun.errand.call;
+            let call = &self.begun.pending_request.call;
             let text = format!("the callback of {call} got {result} after the ending {ending:?}");
             return violated("true-reply", text);
         }
@@ -218,12 +230,13 @@ impl Job<'_> {
     fn dead_letters(&self) -> impl Iterator<Item = &DeadLetter> {
         let owner = &self.history.entities[self.history.owner(self.begun)];
         let letters = owner.dead_letters.iter().flatten();
-        letters.filter(|letter| letter.call.arguments == self.begun.errand.call.arguments)
+        letters.filter(|letter| letter.call.arguments == self.begun.pending_request.call.arguments)
     }
 
-    /// Returns whether the job has failed with nobody listening, and the last list lacks it.
+    /// Returns whether the background task has failed with nobody listening, and the last list
+    /// lacks it.
     pub(super) fn lacks_dead_letter(&self) -> bool {
-        self.begun.errand.callback.is_empty()
+        self.begun.pending_request.callback.is_empty()
             && self.begun.cancelled.is_none()
             && !self.history.has_quota
             && self.sure_code().is_some_and(|code| code != "ok")
@@ -236,7 +249,7 @@ impl Job<'_> {
                 Some(code) => code == letter.code,
                 None => letter.code == "refused" || self.has_no_attempt_left(),
             };
-            if index > 0 || !has_failed || !self.begun.errand.callback.is_empty() {
+            if index > 0 || !has_failed || !self.begun.pending_request.callback.is_empty() {
                 let text =
                     format!("{letter:?} is listed twice, or did not fail so with nobody listening");
                 return violated("dead-letters", text);

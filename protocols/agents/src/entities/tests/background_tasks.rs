@@ -1,20 +1,22 @@
-//! Posts and jobs, between an owner and the type that keeps its jobs.
+//! Sends and background tasks, between an owner and the type that keeps its background tasks.
 
+use super::effects::{send, start};
 use super::{HOUR, MINUTE, ask, report};
 use crate::entities::Entities;
 use crate::harness::Alone;
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use chatroom_entity_protocol::Origin;
 use chatroom_machine::Duration;
+use core::fmt::Display;
 use proptest::strategy::{Just, Strategy};
 
 const SECOND: Duration = Duration::from_millis(1_000);
 
 /// Lets the entity `ann` commit some effects in a call for the user `bob`.
-pub(super) fn commit(host: &mut Alone<Entities>, effects: &str) {
+pub(super) fn commit(host: &mut Alone<Entities>, effects: impl Display) {
     ask(host, "forget|c");
     ask(host, "call|ann|h|{}|c|1|1|bob");
     report(host, "done", &format!("return|ok|0|{effects}"));
@@ -37,12 +39,12 @@ fn callbacks(host: &mut Alone<Entities>) -> Vec<String> {
     calls
 }
 
-/// A bucket whose messages return to itself, so that it also keeps the jobs of `f`.
+/// A bucket whose messages return to itself, so that it also keeps the background tasks of `f`.
 #[derive(Default)]
 struct Loop(Alone<Entities>);
 
 impl Loop {
-    fn commit(&mut self, effects: &str) {
+    fn commit(&mut self, effects: impl Display) {
         commit(&mut self.0, effects);
         self.0.loop_back();
     }
@@ -87,7 +89,14 @@ impl Loop {
 #[test]
 fn a_send_times_out_after_its_delay_and_its_late_reply_is_dropped() {
     let host = &mut Alone::default();
-    commit(host, "post|p|60000|60000|B|bob|pay|{}|paid|{}");
+    commit(
+        host,
+        send("B", "bob", "pay")
+            .name("p")
+            .delay(MINUTE)
+            .timeout(MINUTE)
+            .then("paid"),
+    );
     assert!(ask(host, "pending|ann").ends_with("|send|p|B.pay|60000||to bob"));
     assert!(host.sent.is_empty());
     host.wait(MINUTE);
@@ -105,10 +114,12 @@ fn a_send_times_out_after_its_delay_and_its_late_reply_is_dropped() {
 #[test]
 fn a_cancelled_send_says_how_far_it_had_come() {
     let host = &mut Alone::default();
-    commit(
-        host,
-        "post|p|5||B|bob|pay|{}|one|{}|post|p|0||B|bob|pay|{}|two|{}|timer|p|5|ring|{}",
-    );
+    let one = send("B", "bob", "pay")
+        .name("p")
+        .delay(Duration::from_millis(5))
+        .then("one");
+    let two = send("B", "bob", "pay").name("p").then("two");
+    commit(host, format!("{one}|{two}|timer|p|5|ring|{{}}"));
     host.wait(MINUTE);
     assert_eq!(
         callbacks(host),
@@ -118,7 +129,7 @@ fn a_cancelled_send_says_how_far_it_had_come() {
             "ring|"
         ]
     );
-    commit(host, "post|p|0||B|bob|pay|{}|three|{}");
+    commit(host, send("B", "bob", "pay").name("p").then("three"));
     ask(host, "call|ann|h|{}|c|1|1");
     for (port, _) in core::mem::take(&mut host.sent) {
         host.tell(&port, "ok\t1");
@@ -133,9 +144,12 @@ fn a_cancelled_send_says_how_far_it_had_come() {
 }
 
 #[test]
-fn a_job_that_pauses_takes_no_slot_and_its_last_failure_calls_back() {
+fn a_background_task_that_pauses_takes_no_slot_and_its_last_failure_calls_back() {
     let mut grid = Loop::default();
-    grid.commit("start||0|2|9|1000|1|f|[1]|one|{}|start||0|2|9|1000|1|f|[2]|two|{}");
+    let retried = start("f").attempts(2).backoff(SECOND);
+    let one = retried.arguments("[1]").then("one");
+    let two = retried.arguments("[2]").then("two");
+    grid.commit(format!("{one}|{two}"));
     assert_eq!(grid.offers().len(), 1);
     grid.attempt("crashed|boom");
     assert!(
@@ -161,7 +175,7 @@ fn a_job_that_pauses_takes_no_slot_and_its_last_failure_calls_back() {
 
 proptest::proptest! {
     #[test]
-    fn the_result_of_a_name_follows_the_jobs_that_it_has_replaced(
+    fn the_result_of_a_name_follows_the_background_tasks_that_it_has_replaced(
         order in Just([0, 1, 2]).prop_shuffle(),
         cancels_first: bool,
         last_is_send: bool,
@@ -173,10 +187,10 @@ proptest::proptest! {
                 grid.commit("cancel|n");
             }
             if callback == "new" && last_is_send {
-                grid.commit("post|n|0|1000|B|bob|pay|{}|new|{}");
+                grid.commit(send("B","bob","pay").name("n").timeout(SECOND).then("new"));
                 report(&mut grid.0, "done", "defer");
             } else {
-                grid.commit(&format!("start|n|0|1|9|0|3|f|{{}}|{callback}|{{}}"));
+                grid.commit(start("f").name("n").concurrency(3).then(callback));
                 tickets.push(grid.hold());
             }
         }
@@ -199,11 +213,11 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_result_that_waits_for_a_replaced_job_can_be_cancelled() {
+fn a_result_that_waits_for_a_replaced_background_task_can_be_cancelled() {
     let mut grid = Loop::default();
-    grid.commit("start|n|0|1|9|0|3|f|{}|old|{}");
+    grid.commit(start("f").name("n").concurrency(3).then("old"));
     grid.hold();
-    grid.commit("start|n|0|1|9|0|3|f|{}|new|{}");
+    grid.commit(start("f").name("n").concurrency(3).then("new"));
     grid.attempt("ok|1");
     assert!(grid.ask("pending|ann").ends_with("that it has replaced"));
     grid.commit("cancel|n");
@@ -218,24 +232,24 @@ fn a_result_that_waits_for_a_replaced_job_can_be_cancelled() {
 
 proptest::proptest! {
     #[test]
-    fn jobs_take_turns_however_their_attempts_end(steps: Vec<u8>) {
+    fn background_tasks_take_turns_however_their_attempts_end(steps: Vec<u8>) {
         let mut grid = Loop::default();
         let mut queue = VecDeque::new();
         for (new, step) in steps.into_iter().take(20).enumerate() {
             let first = queue.front().copied();
             match (first, usize::from(step % 7)) {
-                (Some(job), index @ 0..=3) => {
+                (Some(background_task), index @ 0..=3) => {
                     let number = grid.offers()[0];
                     let ticket = chatroom_entity_protocol::Ticket { epoch: 1, number };
-                    let task = grid.0.agent.job_task("task-f", "f", ticket).unwrap();
-                    assert_eq!(task.invocation.arguments, format!("[{job}]"));
+                    let task = grid.0.agent.background_task_task("task-f", "f", ticket).unwrap();
+                    assert_eq!(task.invocation.arguments, format!("[{background_task}]"));
                     grid.attempt(["again|no", "failed|no", "timeout|no", "crashed|no"][index]);
                     grid.wait(SECOND.times(10));
                     queue.rotate_left(1);
                 }
                 (Some(_), 4) => grid.commit(&format!("cancel|{}", queue.pop_back().unwrap())),
                 _ => {
-                    grid.commit(&format!("start|{new}|0|99|9|0|1|f|[{new}]||"));
+                    grid.commit(start("f").name(&new.to_string()).arguments(&format!("[{new}]")).attempts(99));
                     queue.push_back(new);
                 }
             }
@@ -250,16 +264,16 @@ proptest::proptest! {
 #[test]
 fn a_lower_limit_withdraws_offers() {
     let mut grid = Loop::default();
-    grid.commit(&["start||0|1|9|0|3|f|{}||"; 3].join("|"));
+    grid.commit([start("f").concurrency(3).to_string().as_str(); 3].join("|"));
     grid.hold();
-    grid.commit("start||0|1|9|0|2|f|{}||");
+    grid.commit(start("f").concurrency(2));
     assert_eq!(grid.offers().len(), 1);
 }
 
 #[test]
 fn the_concurrency_of_a_hold_applies_to_the_backlog_and_to_offers_that_are_out() {
     let mut grid = Loop::default();
-    grid.commit(&["start||0|1|9|0|1|f|{}||"; 5].join("|"));
+    grid.commit([start("f").to_string().as_str(); 5].join("|"));
     let first = grid.hold();
     grid.ask(&format!("hold|f|s|1|{first}|1|9|0|4"));
     let [second, third, fourth] = grid.offers()[..] else {
@@ -284,9 +298,9 @@ fn the_concurrency_of_a_hold_applies_to_the_backlog_and_to_offers_that_are_out()
 }
 
 #[test]
-fn the_attempts_and_the_backoff_of_a_hold_apply_to_its_jobs() {
+fn the_attempts_and_the_backoff_of_a_hold_apply_to_its_background_tasks() {
     let mut grid = Loop::default();
-    grid.commit("start||0|1|9|0|1|f|{}|then|{}");
+    grid.commit(start("f").then("then"));
     let fail = |grid: &mut Loop, policy: &str| {
         let ticket = grid.offers()[0];
         grid.ask(&format!("hold|f|s|1|{ticket}|{policy}"));
@@ -307,7 +321,7 @@ fn the_attempts_and_the_backoff_of_a_hold_apply_to_its_jobs() {
 #[test]
 fn a_lease_excludes_other_holders_until_it_lapses() {
     let mut grid = Loop::default();
-    grid.commit("start||0|2|9|0|1|f|{}|then|{}");
+    grid.commit(start("f").attempts(2).then("then"));
     let ticket = grid.hold();
     for _ in 0..3 {
         grid.wait(SECOND.times(14));
@@ -326,9 +340,9 @@ fn a_lease_excludes_other_holders_until_it_lapses() {
 }
 
 #[test]
-fn progress_is_published_once_and_a_cancelled_job_calls_back_when_it_has_stopped() {
+fn progress_is_published_once_and_a_cancelled_background_task_calls_back_when_it_has_stopped() {
     let mut grid = Loop::default();
-    grid.commit("start|j|0|5|9|0|1|f|{}|then|{}");
+    grid.commit(start("f").name("j").attempts(5).then("then"));
     let ticket = grid.hold();
     for events in ["0|1|2", "0|1|2", "1|2|3"] {
         grid.ask(&format!("emit|f|s|1|{ticket}|{events}"));
@@ -354,9 +368,9 @@ fn progress_is_published_once_and_a_cancelled_job_calls_back_when_it_has_stopped
 }
 
 #[test]
-fn the_events_of_a_job_whose_owner_is_deleted_expire() {
+fn the_events_of_a_background_task_whose_owner_is_deleted_expire() {
     let mut grid = Loop::default();
-    grid.commit("start||0|1|9|0|1|f|{}|||delete");
+    grid.commit(format!("{}|delete", start("f")));
     let ticket = grid.hold();
     grid.ask(&format!("emit|f|s|1|{ticket}|0|1"));
     grid.ask(&format!("end|f|s|1|{ticket}|ok|1"));
@@ -365,13 +379,19 @@ fn the_events_of_a_job_whose_owner_is_deleted_expire() {
 }
 
 #[test]
-fn a_failed_job_without_a_callback_is_a_dead_letter_that_keeps_its_id_and_caller() {
+fn a_failed_background_task_without_a_callback_is_a_dead_letter_that_keeps_its_id_and_caller() {
     let mut grid = Loop::default();
-    grid.commit("start|a|0|1|9|0|1|f|[1]|||start|b|0|1|9|0|1|f|[2]|||cancel|b");
+    let a = start("f").name("a").arguments("[1]");
+    let b = start("f").name("b").arguments("[2]");
+    grid.commit(format!("{a}|{b}|cancel|b"));
     let offered = |grid: &Loop| {
         let number = grid.offers()[0];
         let ticket = chatroom_entity_protocol::Ticket { epoch: 1, number };
-        let task = grid.0.agent.job_task("task-f", "f", ticket).unwrap();
+        let task = grid
+            .0
+            .agent
+            .background_task_task("task-f", "f", ticket)
+            .unwrap();
         format!("{} {} {}", task.id, task.invocation, task.lineage.caller)
     };
     let first = offered(&grid);
@@ -385,9 +405,9 @@ fn a_failed_job_without_a_callback_is_a_dead_letter_that_keeps_its_id_and_caller
 }
 
 #[test]
-fn a_job_that_keeps_being_postponed_is_stuck_until_an_operator_ends_it() {
+fn a_background_task_that_keeps_being_postponed_is_stuck_until_an_operator_ends_it() {
     let mut grid = Loop::default();
-    grid.commit("start||0|1|9|0|1|f|[1]|one|{}");
+    grid.commit(start("f").arguments("[1]").then("one"));
     assert_eq!(grid.ask("show|f"), "ok||busy|1|0|0|0|f|[1]|");
     for _ in 0..3 {
         grid.attempt("again|no such function");
@@ -403,7 +423,7 @@ fn a_job_that_keeps_being_postponed_is_stuck_until_an_operator_ends_it() {
         grid.ask("pending|f")
             .ends_with("attempt 1 for ann waits, after: no such function")
     );
-    grid.commit("start||0|1|9|0|1|f|[2]|two|{}");
+    grid.commit(start("f").arguments("[2]").then("two"));
     assert_eq!(grid.ask("skip|f"), "ok");
     assert!(grid.ask("purge|f|0").starts_with("ok|1|"));
     assert_eq!(
@@ -417,9 +437,9 @@ fn a_job_that_keeps_being_postponed_is_stuck_until_an_operator_ends_it() {
 }
 
 #[test]
-fn a_postponed_job_is_stuck_until_an_attempt_has_run_for_a_while() {
+fn a_postponed_background_task_is_stuck_until_an_attempt_has_run_for_a_while() {
     let mut grid = Loop::default();
-    grid.commit("start||0|1|9|0|1|f|{}||");
+    grid.commit(start("f"));
     grid.attempt("again|not now");
     grid.wait(SECOND);
     let ticket = grid.hold();
@@ -431,11 +451,11 @@ fn a_postponed_job_is_stuck_until_an_attempt_has_run_for_a_while() {
 }
 
 #[test]
-fn a_job_that_its_type_has_lost_fails_after_a_lease_and_one_that_waits_does_not() {
+fn a_background_task_that_its_type_has_lost_fails_after_a_lease_and_one_that_waits_does_not() {
     let mut grid = Loop::default();
-    commit(&mut grid.0, "start||0|1|9|0|1|f|[1]|lost|{}");
+    commit(&mut grid.0, start("f").arguments("[1]").then("lost"));
     grid.0.sent.clear();
-    grid.commit("start||0|1|9|0|1|f|[2]|kept|{}");
+    grid.commit(start("f").arguments("[2]").then("kept"));
     grid.wait(MINUTE);
     grid.wait(SECOND.times(14));
     assert!(callbacks(&mut grid.0).is_empty());
@@ -460,10 +480,19 @@ fn pending_work_is_small() {
     };
     let effects = [
         "timer|#|9|ring|{}",
-        "post|#|9||B|bob|pay|{}|paid|{}",
+        &send("B", "bob", "pay")
+            .name("#")
+            .delay(Duration::from_millis(9))
+            .then("paid")
+            .to_string(),
         "at|#|9|ring|{}",
         "every|#|0 9 * * *|UTC|9|ring|{}",
-        "start|#|0|5|9|9|1|f|{}|then|{}",
+        &start("f")
+            .name("#")
+            .attempts(5)
+            .backoff(Duration::from_millis(9))
+            .then("then")
+            .to_string(),
     ];
     assert_eq!(effects.map(size), [150, 200, 150, 150, 450]);
 }
@@ -472,8 +501,12 @@ fn pending_work_is_small() {
 fn pending_work_is_listed_in_pages() {
     let host = &mut Alone::default();
     let timers = (0..1_000).map(|name| format!("timer|{name}|9|h|{{}}"));
-    let posts = (0..2_000).map(|_| "post||9||B|bob|pay|{}||".into());
-    commit(host, &Vec::from_iter(timers.chain(posts)).join("|"));
+    let sends = (0..2_000).map(|_| {
+        send("B", "bob", "pay")
+            .delay(Duration::from_millis(9))
+            .to_string()
+    });
+    commit(host, &Vec::from_iter(timers.chain(sends)).join("|"));
     let mut cursors: Vec<String> = Vec::new();
     loop {
         let page = ask(

@@ -90,15 +90,15 @@ struct Open {
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     holder: String,
-    /// Those of the deployed code, by function. Each `hold` tells the servers.
+    /// The policies that the deployed code declares, by function. Each `hold` tells the servers.
     pub(super) policies: BTreeMap<String, Policy>,
     leases: BTreeMap<AttemptId, Lease>,
     tickets: BTreeSet<(Rc<str>, Ticket)>,
-    /// Those for which no `hold` has been sent yet.
+    /// The attempts for which no `hold` has been sent yet.
     new: Vec<AttemptId>,
-    /// Those that may have something to send.
+    /// The attempts that may have something to send.
     due: BTreeSet<AttemptId>,
-    /// Those that have reached [`MAX_BACKLOG`].
+    /// The attempts that have reached [`MAX_BACKLOG`].
     pub(super) congested: BTreeSet<AttemptId>,
     open: BTreeMap<u64, Open>,
     last_tag: u64,
@@ -276,15 +276,15 @@ impl Leases {
             }
         };
         match (open.subject, outcome) {
-            (Subject::Hold(ids), Ok(held)) => self.judge(&ids, held, open.sent + LEASE),
+            (Subject::Hold(ids), Ok(held)) => self.apply_held(&ids, held, open.sent + LEASE),
             (Subject::Hold(ids), Err(why)) => {
                 warn!("a server refuses the leases of tasks: {why}");
-                self.judge(&ids, "", open.sent)
+                self.apply_held(&ids, "", open.sent)
             }
             (Subject::Emit(id, total), Ok(held)) => {
                 self.confirm(id, total);
                 // Only a `hold` renews a lease.
-                self.judge(&[id], held, Duration::ZERO)
+                self.apply_held(&[id], held, Duration::ZERO)
             }
             (Subject::Emit(id, _), Err(why)) => {
                 self.confirm(id, u64::MAX);
@@ -334,7 +334,7 @@ impl Leases {
         self.due.insert(id);
     }
 
-    fn judge(
+    fn apply_held(
         &mut self,
         ids: &[AttemptId],
         held: &str,

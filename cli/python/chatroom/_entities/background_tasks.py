@@ -1,4 +1,4 @@
-"""What applications call tasks, and the protocol jobs: outside work that runs beside the entity that has started it."""
+"""Background tasks: outside work that runs beside the entity that has started it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .signature import Signature
 from .tracing import Span
 from .wire import Mismatch
 
-_MAX_NAME = protocol.MAX_TYPE_NAME - len(protocol.JOB_TYPE_PREFIX)
+_MAX_NAME = protocol.MAX_TYPE_NAME - len(protocol.BACKGROUND_TASK_TYPE_PREFIX)
 # The attribute that the decorator sets on a function.
 _TASK = "__chatroom_task__"
 # These fail a test even where no other version shows that the task can succeed, as in a `Harness`.
@@ -123,7 +123,7 @@ def is_same(first: Callable[..., object], second: Callable[..., object]) -> bool
 
 
 class Policy(NamedTuple):
-    """How a job is run. Times are in milliseconds."""
+    """How a background task is run. Times are in milliseconds."""
 
     attempts: int
     timeout: int

@@ -19,7 +19,7 @@ _MAPPINGS = (dict, OrderedDict, defaultdict)
 _BASES: tuple[Any, ...] = (str, int, float, bytes, dict, *_SEQUENCES)
 
 
-class Crossing:
+class Converter:
     """Carries values from a version to the active one. What needs no change keeps its identity.
 
     An object of the tests' own stays as it is, since it may have state. `adopt` is told of each.
@@ -67,7 +67,7 @@ class Crossing:
         self._copies.append((value, copy, _attributes(copy)))
         return copy
 
-    def write_back(self, outbound: Crossing) -> None:
+    def write_back(self, outbound: Converter) -> None:
         """Repeats the assignments to the copies that another crossing has made in their originals."""
         for original, copy, _ in outbound._copies:
             self._seen[id(copy)] = copy, original

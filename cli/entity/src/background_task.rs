@@ -1,4 +1,5 @@
-//! Outside work that runs beside its entity. Applications call it a task, and the protocol a job.
+//! Outside work that runs beside its entity. Applications call it a task, and the protocol a
+//! background task.
 
 use crate::call::Call;
 use crate::guard::Guard;

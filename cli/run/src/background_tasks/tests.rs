@@ -1,4 +1,5 @@
-//! Runs [`Jobs`] against a model of its workers and of a grid. A job's arguments say what it does.
+//! Runs [`BackgroundTasks`] against a model of its workers and of a grid. A background task's
+//! arguments say what it does.
 
 use super::leases::MAX_BACKLOG;
 use super::*;
@@ -29,7 +30,7 @@ struct Process {
 }
 
 #[derive(Default)]
-struct Job {
+struct BackgroundTask {
     function: &'static str,
     script: String,
     attempts: u64,
@@ -54,7 +55,7 @@ struct Model {
     mute: BTreeSet<usize>,
     starts: Vec<Source>,
     processes: BTreeMap<WorkerId, Process>,
-    jobs: Vec<Job>,
+    background_tasks: Vec<BackgroundTask>,
     last_ticket: u64,
     holds: usize,
     replies: Vec<(u64, String)>,
@@ -122,9 +123,10 @@ impl Io for Model {
 }
 
 impl Model {
-    fn job(&mut self, ticket: u64) -> Option<&mut Job> {
-        let mut jobs = self.jobs.iter_mut();
-        jobs.find(|job| job.ticket == ticket && !job.is_over)
+    fn background_task(&mut self, ticket: u64) -> Option<&mut BackgroundTask> {
+        let mut background_tasks = self.background_tasks.iter_mut();
+        background_tasks
+            .find(|background_task| background_task.ticket == ticket && !background_task.is_over)
     }
 
     fn apply(&mut self, operation: Operation<'_>) -> String {
@@ -134,13 +136,13 @@ impl Model {
             self.holds += 1;
             tickets.extend(hold.tickets.numbers());
             for ticket in &tickets {
-                if let Some(job) = self.job(*ticket) {
-                    job.lease = Some(now + LEASE);
+                if let Some(background_task) = self.background_task(*ticket) {
+                    background_task.lease = Some(now + LEASE);
                 }
             }
         } else if let Operation::Emit(lease, progress) = operation {
             tickets.push(lease.ticket.number);
-            let events = &mut self.job(lease.ticket.number).unwrap().events;
+            let events = &mut self.background_task(lease.ticket.number).unwrap().events;
             assert!(progress.earlier <= events.len() as u64);
             if progress.earlier == events.len() as u64 {
                 events.extend(progress.events.split('\t').map(str::to_owned));
@@ -152,9 +154,12 @@ impl Model {
             self.end_attempt(lease.ticket.number, ending);
         }
         let [running, cancelled] = [false, true].map(|is_cancelled| {
-            let is_so = |job: &mut Job| job.is_cancelled == is_cancelled;
+            let is_so =
+                |background_task: &mut BackgroundTask| background_task.is_cancelled == is_cancelled;
             let tickets = tickets.iter().copied();
-            Tickets::encode(tickets.filter(|ticket| self.job(*ticket).is_some_and(is_so)))
+            Tickets::encode(
+                tickets.filter(|ticket| self.background_task(*ticket).is_some_and(is_so)),
+            )
         });
         let held = Held {
             running: Tickets::parse(&running).unwrap(),
@@ -166,16 +171,17 @@ impl Model {
     fn end_attempt(&mut self, ticket: u64, ending: Ending<'_>) {
         self.last_ticket += 1;
         let next = self.last_ticket;
-        let Some(job) = self.job(ticket) else {
+        let Some(background_task) = self.background_task(ticket) else {
             return;
         };
         let code = ending.to_string().split('\t').next().unwrap().to_owned();
-        job.attempts -= u64::from(code != "again");
-        job.crashes += u64::from(code == "crashed");
-        job.is_over = job.attempts == 0 || job.is_cancelled || code == "ok";
-        job.ends.push(code);
-        job.ticket = next;
-        job.lease = None;
+        background_task.attempts -= u64::from(code != "again");
+        background_task.crashes += u64::from(code == "crashed");
+        background_task.is_over =
+            background_task.attempts == 0 || background_task.is_cancelled || code == "ok";
+        background_task.ends.push(code);
+        background_task.ticket = next;
+        background_task.lease = None;
     }
 
     /// Lets the processes work, and returns those that have exited.
@@ -233,26 +239,26 @@ fn events() -> impl Iterator<Item = String> {
 
 #[derive(Default)]
 struct World {
-    jobs: Jobs,
+    background_tasks: BackgroundTasks,
     model: Model,
 }
 
 impl World {
     fn new() -> Self {
         Self {
-            jobs: Jobs::new("me".into()),
+            background_tasks: BackgroundTasks::new("me".into()),
             model: Model::default(),
         }
     }
 
     fn start(&mut self, function: &'static str, attempts: u64, script: &str) {
         self.model.last_ticket += 1;
-        self.model.jobs.push(Job {
+        self.model.background_tasks.push(BackgroundTask {
             function,
             script: script.into(),
             attempts,
             ticket: self.model.last_ticket,
-            ..Job::default()
+            ..BackgroundTask::default()
         });
     }
 
@@ -262,19 +268,28 @@ impl World {
         let options =
             format!(r#""attempts":{attempts},"timeout":{timeout},"backoff":0,"concurrency":100"#);
         let manifest = Manifest::parse(&format!(r#"{{"tasks":{{"f":{{{options}}}}}}}"#));
-        self.jobs.deploy(&manifest.unwrap(), false);
+        self.background_tasks.deploy(&manifest.unwrap(), false);
     }
 
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             // A server may repeat an offer that is already held.
-            for job in self.model.jobs.iter().filter(|job| !job.is_over) {
-                let (name, timeout) = (job.function, TIMEOUT_SECONDS * 1_000);
-                let number = 1 + job.ends.iter().filter(|code| *code != "again").count();
-                let call = format!("task\t{name}\t{}\t\t\t\t\t\t", job.script);
-                self.jobs.handle_offer(&format!(
+            for background_task in self
+                .model
+                .background_tasks
+                .iter()
+                .filter(|background_task| !background_task.is_over)
+            {
+                let (name, timeout) = (background_task.function, TIMEOUT_SECONDS * 1_000);
+                let number = 1 + background_task
+                    .ends
+                    .iter()
+                    .filter(|code| *code != "again")
+                    .count();
+                let call = format!("task\t{name}\t{}\t\t\t\t\t\t", background_task.script);
+                self.background_tasks.handle_offer(&format!(
                     "task-{name}\t{name}\tid\t0\t{}\t{call}\t1\t{}\t{number}\t{timeout}\tann",
-                    job.crashes, job.ticket
+                    background_task.crashes, background_task.ticket
                 ));
             }
             for _ in 0..1_000 / STEP.as_millis() {
@@ -284,30 +299,39 @@ impl World {
     }
 
     fn step(&mut self) {
-        let Self { jobs, model } = self;
-        jobs.tick(model);
+        let Self {
+            background_tasks,
+            model,
+        } = self;
+        background_tasks.tick(model);
         model.now += STEP;
-        jobs.set_time(model.now);
+        background_tasks.set_time(model.now);
         for id in model.work() {
-            jobs.handle_failure(model, id, "exited");
+            background_tasks.handle_failure(model, id, "exited");
         }
         for id in Vec::from_iter(model.processes.keys().copied()) {
-            while !jobs.is_congested(id)
+            while !background_tasks.is_congested(id)
                 && let Some(line) = model.processes.get_mut(&id).unwrap().lines.pop_front()
             {
-                jobs.handle_message(model, id, &line);
+                background_tasks.handle_message(model, id, &line);
             }
         }
         for (tag, result) in mem::take(&mut model.replies) {
-            jobs.handle_reply(model, tag, &result);
+            background_tasks.handle_reply(model, tag, &result);
         }
-        let leased = (model.jobs.iter()).filter(|job| job.lease > Some(model.now));
+        let leased = (model.background_tasks.iter())
+            .filter(|background_task| background_task.lease > Some(model.now));
         assert!(model.running() <= leased.count(), "a run has no lease");
     }
 
-    /// Returns how the attempts of each job have ended.
+    /// Returns how the attempts of each background task have ended.
     fn ends(&self) -> Vec<String> {
-        Vec::from_iter(self.model.jobs.iter().map(|job| job.ends.join(" ")))
+        Vec::from_iter(
+            self.model
+                .background_tasks
+                .iter()
+                .map(|background_task| background_task.ends.join(" ")),
+        )
     }
 }
 
@@ -332,7 +356,7 @@ fn each_function_has_one_worker_and_one_hold_a_second_until_it_is_idle() {
     assert_eq!((world.model.running(), world.model.holds), (40, 2 * 50));
     world.run(1);
     assert_eq!(world.ends(), ["ok"; 40]);
-    assert!(world.jobs.is_idle());
+    assert!(world.background_tasks.is_idle());
     assert_eq!(world.model.processes.len(), 2);
     world.run(IDLE_TIMEOUT.as_secs());
     assert_eq!(
@@ -375,7 +399,7 @@ fn a_result_after_a_cancel_or_a_timeout_does_not_count() {
     world.start("f", 2, "wait 999");
     world.start("f", 2, "wait 999");
     world.run(2);
-    world.model.jobs[0].is_cancelled = true;
+    world.model.background_tasks[0].is_cancelled = true;
     world.run(TIMEOUT_SECONDS - 2);
     assert_eq!(world.ends(), ["cancelled", ""]);
     world.run(TIMEOUT_SECONDS + 3);
@@ -389,7 +413,7 @@ fn an_attempt_that_ignores_its_cancel_is_killed_after_its_neighbours() {
     world.start("f", 1, "cling 999");
     world.start("f", 1, "wait 30");
     world.run(1);
-    world.model.jobs[0].is_cancelled = true;
+    world.model.background_tasks[0].is_cancelled = true;
     world.run(5);
     world.start("f", 1, "wait 60");
     world.run(20);
@@ -400,7 +424,7 @@ fn an_attempt_that_ignores_its_cancel_is_killed_after_its_neighbours() {
 }
 
 #[test]
-fn a_poisonous_job_costs_its_neighbours_one_attempt() {
+fn a_poisonous_background_task_costs_its_neighbours_one_attempt() {
     let mut world = World::new();
     world.start("f", 5, "exit 1");
     for _ in 0..20 {
@@ -416,7 +440,7 @@ fn a_poisonous_job_costs_its_neighbours_one_attempt() {
 }
 
 #[test]
-fn a_job_that_misbehaves_costs_those_beside_it_one_attempt_and_later_ones_nothing() {
+fn a_background_task_that_misbehaves_costs_those_beside_it_one_attempt_and_later_ones_nothing() {
     for (action, last_code) in [
         ("block", "timeout"),
         ("cling", "timeout"),
@@ -450,13 +474,18 @@ fn workers_stay_few_however_long_cancelled_attempts_go_on() {
                 world.start("f", 1, "wait 60");
                 world.start("f", 1, &format!("{action} {seconds}"));
                 world.run(1);
-                world.model.jobs.last_mut().unwrap().is_cancelled = true;
+                world
+                    .model
+                    .background_tasks
+                    .last_mut()
+                    .unwrap()
+                    .is_cancelled = true;
                 world.run(4);
                 let limit = if seconds < 5 { 1 } else { MAX_SHARED };
                 assert!(world.model.processes.len() <= limit, "{action} {seconds}");
             }
             world.run(2 * TIMEOUT_SECONDS);
-            assert!(world.jobs.is_idle(), "{action} {seconds}");
+            assert!(world.background_tasks.is_idle(), "{action} {seconds}");
             assert!(world.model.processes.is_empty(), "{action} {seconds}");
         }
     }
@@ -467,7 +496,7 @@ fn a_deploy_lets_attempts_finish_in_their_worker() {
     let mut world = World::new();
     world.start("f", 1, "wait 10");
     world.run(1);
-    world.jobs.deploy(&Manifest::default(), true);
+    world.background_tasks.deploy(&Manifest::default(), true);
     world.start("f", 1, "wait 1");
     world.run(11);
     assert_eq!(world.ends(), ["ok", "ok"]);
@@ -478,7 +507,7 @@ fn a_deploy_lets_attempts_finish_in_their_worker() {
 #[test]
 fn code_that_does_not_start_costs_no_attempt() {
     let mut world = World::new();
-    world.jobs.deploy(&Manifest::default(), true);
+    world.background_tasks.deploy(&Manifest::default(), true);
     world.model.is_broken = true;
     world.start("f", 1, "wait 0");
     world.run(1);
@@ -500,7 +529,7 @@ fn events_arrive_once_and_in_order_and_their_backlog_is_bounded() {
     assert_eq!(300 - unread, MAX_BACKLOG / 10_000);
     world.model.mute.clear();
     world.run(5);
-    assert!(events().eq(world.model.jobs[0].events.iter().cloned()));
+    assert!(events().eq(world.model.background_tasks[0].events.iter().cloned()));
     assert_eq!(world.ends(), ["ok"]);
 }
 
@@ -511,11 +540,11 @@ fn a_shutdown_begins_nothing_and_reports_what_it_stops() {
         world.start("f", 9, script);
     }
     world.run(1);
-    world.jobs.close(&mut world.model);
+    world.background_tasks.close(&mut world.model);
     world.start("f", 9, "wait 0");
     world.run(10);
-    world.jobs.stop_all(&mut world.model);
+    world.background_tasks.stop_all(&mut world.model);
     world.run(GRACE.as_secs() + 1);
     assert_eq!(world.ends(), ["ok", "failed", "failed", ""]);
-    assert!(world.jobs.is_idle() && world.model.processes.is_empty());
+    assert!(world.background_tasks.is_idle() && world.model.processes.is_empty());
 }

@@ -1,15 +1,15 @@
-//! The jobs of one function, which are kept under its name. [Their owners](super::posts) are other
-//! entities.
+//! The background tasks of one function, which are kept under its name. [Their
+//! owners](super::pending_requests) are other entities.
 //!
-//! A job waits in a queue until fewer than the function's limit have a *slot*. A slot has a ticket,
-//! and is offered until a supervisor takes a lease on it. It is freed when its attempt ends or its
-//! lease lapses. The job then ends, or pauses and goes to the back of the queue, so that jobs which
-//! keep failing can't starve the others.
+//! A background task waits in a queue until fewer than the function's limit have a *slot*. A slot
+//! has a ticket, and is offered until a supervisor takes a lease on it. It is freed when its
+//! attempt ends or its lease lapses. The background task then ends, or pauses and goes to the back
+//! of the queue, so that background tasks which keep failing can't starve the others.
 
 use super::mailbox::MAX_KEPT_REASON;
-use super::post_record::{read_policy, write_policy};
-use super::posts::{HAD_BEGUN, NEVER_BEGAN};
+use super::pending_requests::{HAD_BEGUN, NEVER_BEGAN};
 use super::records::{Kind, number_of, owner_of, text};
+use super::request_record::{read_policy, write_policy};
 use super::timers::due_time;
 use super::traces::{read_lineage, write_lineage};
 use super::{Bug, Entities};
@@ -27,10 +27,11 @@ use chatroom_entity_protocol::limits::{LEASE, MAX_BACKOFF, MAX_JOB_BACKOFF, MIN_
 use chatroom_entity_protocol::{Code, Failure, Invocation, Lineage, Origin, Outcome, Task, Ticket};
 use core::ops::RangeInclusive;
 
-/// A job that was postponed is no longer stuck once an attempt has run for this many microseconds.
+/// A background task that was postponed is no longer stuck once an attempt has run for this many
+/// microseconds.
 const SETTLED: u64 = 30_000_000;
 
-pub(super) struct Job<'a> {
+pub(super) struct BackgroundTask<'a> {
     pub(super) id: &'a str,
     pub(super) owner: &'a str,
     reply_to: Address,
@@ -39,7 +40,7 @@ pub(super) struct Job<'a> {
     pub(super) policy: Policy,
     pub(super) arguments: &'a str,
     lineage: Lineage<'a>,
-    /// That of its slot.
+    /// The ticket of its slot.
     ticket: Option<u64>,
     /// The attempts that have failed, and how many of them have crashed a worker.
     pub(super) failures: u64,
@@ -52,7 +53,7 @@ pub(super) struct Job<'a> {
     place: Option<u64>,
 }
 
-impl<'a> Job<'a> {
+impl<'a> BackgroundTask<'a> {
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for text in [self.id, self.owner, self.arguments, self.reason] {
@@ -97,10 +98,10 @@ impl<'a> Job<'a> {
     }
 }
 
-/// The right of a job to one attempt.
+/// The right of a background task to one attempt.
 #[derive(Default)]
 struct Slot {
-    job: u64,
+    task: u64,
     /// The supervisor that has the lease, which ends at the record's deadline. Empty in an offer.
     holder: String,
     /// The log time in microseconds at which the lease began.
@@ -113,7 +114,7 @@ struct Slot {
 impl Slot {
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        out.number(self.job);
+        out.number(self.task);
         out.bytes(self.holder.as_bytes());
         out.number(self.since);
         out.number(self.events);
@@ -123,7 +124,7 @@ impl Slot {
 
     fn read(from: &mut &[u8]) -> Option<Self> {
         Some(Self {
-            job: from.number()?,
+            task: from.number()?,
             holder: from.text()?.into(),
             since: from.number()?,
             events: from.number()?,
@@ -132,8 +133,8 @@ impl Slot {
     }
 }
 
-/// Returns the key of the record with a function's limit. It exists while there are jobs, and its
-/// kind lets the function be listed as busy.
+/// Returns the key of the record with a function's limit. It exists while there are background
+/// tasks, and its kind lets the function be listed as busy.
 fn limit_key(function: &str) -> Vec<u8> {
     Kind::Head.with(function, "limit")
 }
@@ -145,20 +146,26 @@ fn doubled(first: u64, times: u64, most: core::time::Duration) -> u64 {
 }
 
 impl Entities {
-    pub(super) fn job(&self, function: &str, number: u64) -> Option<Job<'_>> {
+    pub(super) fn background_task(
+        &self,
+        function: &str,
+        number: u64,
+    ) -> Option<BackgroundTask<'_>> {
         self.records
-            .get(&Kind::Job.numbered(function, number))
-            .map(Job::decode)
+            .get(&Kind::BackgroundTask.numbered(function, number))
+            .map(BackgroundTask::decode)
     }
 
-    pub(super) fn job_number(&self, function: &str, id: &str) -> Option<u64> {
+    pub(super) fn background_task_number(&self, function: &str, id: &str) -> Option<u64> {
         self.records
-            .read(&Kind::JobId.with(function, id), Read::number)
+            .read(&Kind::BackgroundTaskId.with(function, id), Read::number)
     }
 
-    fn copy_job(&self, function: &str, number: u64) -> Vec<u8> {
-        let job = self.records.get(&Kind::Job.numbered(function, number));
-        job.expect("the job exists").into()
+    fn copy_background_task(&self, function: &str, number: u64) -> Vec<u8> {
+        let task = self
+            .records
+            .get(&Kind::BackgroundTask.numbered(function, number));
+        task.expect("the job exists").into()
     }
 
     fn slot(&self, function: &str, ticket: u64) -> Option<Slot> {
@@ -166,24 +173,28 @@ impl Entities {
             .read(&Kind::Slot.numbered(function, ticket), Slot::read)
     }
 
-    /// Returns the slot of a job, if a supervisor holds it.
-    fn held_slot(&self, function: &str, job: &Job<'_>) -> Option<(u64, Slot)> {
-        let slot = self.slot(function, job.ticket?)?;
-        (!slot.holder.is_empty()).then_some((job.ticket?, slot))
+    /// Returns the slot of a background task, if a supervisor holds it.
+    fn held_slot(&self, function: &str, task: &BackgroundTask<'_>) -> Option<(u64, Slot)> {
+        let slot = self.slot(function, task.ticket?)?;
+        (!slot.holder.is_empty()).then_some((task.ticket?, slot))
     }
 
-    pub(super) fn is_running(&self, function: &str, job: &Job<'_>) -> bool {
-        self.held_slot(function, job).is_some()
+    pub(super) fn is_running(&self, function: &str, task: &BackgroundTask<'_>) -> bool {
+        self.held_slot(function, task).is_some()
     }
 
-    pub(super) fn receive_job_request(&mut self, turn: &mut Turn<'_>, request: JobRequest<'_>) {
+    pub(super) fn receive_background_task_request(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: JobRequest<'_>,
+    ) {
         let JobRequest {
             function,
             id,
             action,
         } = request;
-        match (self.job_number(function, id), action) {
-            (Some(number), _) => self.revisit_job(turn, function, number, action),
+        match (self.background_task_number(function, id), action) {
+            (Some(number), _) => self.revisit_background_task(turn, function, number, action),
             (None, Action::Cancel | Action::Check) => turn.reply(News::Lost.to_string()),
             (
                 None,
@@ -194,7 +205,7 @@ impl Entities {
                     lineage,
                 },
             ) => {
-                let job = Job {
+                let task = BackgroundTask {
                     id,
                     owner,
                     reply_to: turn.sender.clone(),
@@ -209,23 +220,25 @@ impl Entities {
                     reason: "",
                     place: None,
                 };
-                self.add_job(function, &job);
+                self.add_background_task(function, &task);
             }
         }
     }
 
-    fn add_job(&mut self, function: &str, job: &Job<'_>) {
+    fn add_background_task(&mut self, function: &str, task: &BackgroundTask<'_>) {
         let number = self.next_number();
+        self.records.put(
+            &Kind::BackgroundTask.numbered(function, number),
+            &task.encode(),
+        );
         self.records
-            .put(&Kind::Job.numbered(function, number), &job.encode());
-        self.records
-            .put_number(&Kind::JobId.with(function, job.id), number);
-        self.set_limit(function, job.policy.concurrency);
-        self.queue_job(function, number);
+            .put_number(&Kind::BackgroundTaskId.with(function, task.id), number);
+        self.set_limit(function, task.policy.concurrency);
+        self.queue_background_task(function, number);
         self.fill_slots(function);
     }
 
-    /// Returns `None` if the function has no jobs.
+    /// Returns `None` if the function has no background tasks.
     fn limit(&self, function: &str) -> Option<u64> {
         self.records.read(&limit_key(function), Read::number)
     }
@@ -237,32 +250,34 @@ impl Entities {
         self.records.put_number(&limit_key(function), limit);
     }
 
-    fn revisit_job(
+    fn revisit_background_task(
         &mut self,
         turn: &mut Turn<'_>,
         function: &str,
         number: u64,
         action: Action<'_>,
     ) {
-        let encoded = self.copy_job(function, number);
-        let mut job = Job::decode(&encoded);
+        let encoded = self.copy_background_task(function, number);
+        let mut task = BackgroundTask::decode(&encoded);
         // The owner has another address if it was restored into a new type.
-        if job.reply_to != *turn.sender {
-            job.reply_to = turn.sender.clone();
-            self.records
-                .replace(&Kind::Job.numbered(function, number), &job.encode());
+        if task.reply_to != *turn.sender {
+            task.reply_to = turn.sender.clone();
+            self.records.replace(
+                &Kind::BackgroundTask.numbered(function, number),
+                &task.encode(),
+            );
         }
         if action != Action::Cancel {
             return;
         }
-        if let Some((ticket, mut slot)) = self.held_slot(function, &job) {
+        if let Some((ticket, mut slot)) = self.held_slot(function, &task) {
             slot.is_cancelled = true;
             self.records
                 .replace(&Kind::Slot.numbered(function, ticket), &slot.encode());
         } else {
-            let has_begun = job.failures + job.postponements > 0;
+            let has_begun = task.failures + task.postponements > 0;
             let reason = if has_begun { HAD_BEGUN } else { NEVER_BEGAN };
-            self.end_job(
+            self.end_background_task(
                 turn,
                 function,
                 number,
@@ -271,22 +286,27 @@ impl Entities {
         }
     }
 
-    /// Ends a job's pause.
-    pub(super) fn resume_job(&mut self, turn: &Turn<'_>, function: &str, number: u64) {
-        let encoded = self.copy_job(function, number);
-        let mut job = Job::decode(&encoded);
+    /// Ends a background task's pause.
+    pub(super) fn resume_background_task(&mut self, turn: &Turn<'_>, function: &str, number: u64) {
+        let encoded = self.copy_background_task(function, number);
+        let mut task = BackgroundTask::decode(&encoded);
         if turn.format >= Format::V4 && self.injected_bug != Some(Bug::RetryJumpsQueue) {
-            job.place = Some(self.next_number());
+            task.place = Some(self.next_number());
         }
-        self.records
-            .put(&Kind::Job.numbered(function, number), &job.encode());
-        self.queue_job(function, number);
+        self.records.put(
+            &Kind::BackgroundTask.numbered(function, number),
+            &task.encode(),
+        );
+        self.queue_background_task(function, number);
         self.fill_slots(function);
     }
 
-    /// Lets a job without a slot wait for one, at its place.
-    fn queue_job(&mut self, function: &str, number: u64) {
-        let place = self.job(function, number).expect("the job exists").place;
+    /// Lets a background task without a slot wait for one, at its place.
+    fn queue_background_task(&mut self, function: &str, number: u64) {
+        let place = self
+            .background_task(function, number)
+            .expect("the job exists")
+            .place;
         let record = Kind::Queued.numbered(function, place.unwrap_or(number));
         match place {
             Some(_) => self.records.put_number(&record, number),
@@ -300,14 +320,14 @@ impl Entities {
             .read(&limit_key(function), Read::small::<usize>);
         let excess = usize::from(self.injected_bug == Some(Bug::ExceedsConcurrency));
         while self.records.count(Kind::Slot.key(function)) < limit.unwrap_or(0) + excess
-            && let Some((queued, job)) = self.records.pop_first(&Kind::Queued.key(function))
+            && let Some((queued, task)) = self.records.pop_first(&Kind::Queued.key(function))
         {
             let slot = Slot {
-                job: Read::number(&mut job.as_slice()).unwrap_or(number_of(&queued)),
+                task: Read::number(&mut task.as_slice()).unwrap_or(number_of(&queued)),
                 ..Slot::default()
             };
             let ticket = self.next_number();
-            self.set_ticket(function, slot.job, Some(ticket));
+            self.set_ticket(function, slot.task, Some(ticket));
             self.records
                 .put(&Kind::Slot.numbered(function, ticket), &slot.encode());
             self.records
@@ -316,10 +336,14 @@ impl Entities {
     }
 
     fn set_ticket(&mut self, function: &str, number: u64, ticket: Option<u64>) {
-        let mut job = self.job(function, number).expect("the job exists");
-        job.ticket = ticket;
-        self.records
-            .put(&Kind::Job.numbered(function, number), &job.encode());
+        let mut task = self
+            .background_task(function, number)
+            .expect("the job exists");
+        task.ticket = ticket;
+        self.records.put(
+            &Kind::BackgroundTask.numbered(function, number),
+            &task.encode(),
+        );
     }
 
     fn free_slot(&mut self, function: &str, ticket: u64) {
@@ -327,35 +351,49 @@ impl Entities {
         self.records.remove(&Kind::Offer.numbered("", ticket));
     }
 
-    /// Returns the jobs that nobody holds to the queue, so that a lower limit applies to them.
+    /// Returns the background tasks that nobody holds to the queue, so that a lower limit applies
+    /// to them.
     fn withdraw_offers(&mut self, function: &str) {
         let own = self.offers(0).filter(|(_, of)| *of == function);
         for ticket in Vec::from_iter(own.map(|(ticket, _)| ticket)) {
             let number = self
                 .slot(function, ticket)
                 .expect("an offer has a slot")
-                .job;
+                .task;
             self.free_slot(function, ticket);
             self.set_ticket(function, number, None);
-            self.queue_job(function, number);
+            self.queue_background_task(function, number);
         }
     }
 
-    /// Removes a job of which no attempt runs, and tells its owner.
-    fn end_job(&mut self, turn: &mut Turn<'_>, function: &str, number: u64, result: Outcome<'_>) {
-        let job = self.job(function, number).expect("the job exists");
-        job.tell(turn, News::Ended(result));
-        let ticket = job.ticket;
-        let place = job.place.unwrap_or(number);
-        self.records.remove(&Kind::JobId.with(function, job.id));
+    /// Removes a background task of which no attempt runs, and tells its owner.
+    fn end_background_task(
+        &mut self,
+        turn: &mut Turn<'_>,
+        function: &str,
+        number: u64,
+        result: Outcome<'_>,
+    ) {
+        let task = self
+            .background_task(function, number)
+            .expect("the job exists");
+        task.tell(turn, News::Ended(result));
+        let ticket = task.ticket;
+        let place = task.place.unwrap_or(number);
+        self.records
+            .remove(&Kind::BackgroundTaskId.with(function, task.id));
         if let Some(ticket) = ticket {
             self.free_slot(function, ticket);
         }
         self.records.remove(&Kind::Queued.numbered(function, place));
-        for kind in [Kind::Job, Kind::Stuck] {
+        for kind in [Kind::BackgroundTask, Kind::Stuck] {
             self.records.remove(&kind.numbered(function, number));
         }
-        if self.records.first(&Kind::Job.key(function)).is_none() {
+        if self
+            .records
+            .first(&Kind::BackgroundTask.key(function))
+            .is_none()
+        {
             self.records.remove(&limit_key(function));
         }
         self.fill_slots(function);
@@ -377,7 +415,7 @@ impl Entities {
             self.records.remove(&Kind::Offer.numbered("", ticket));
         } else if turn.now().as_micros() >= slot.since + SETTLED {
             self.records
-                .remove(&Kind::Stuck.numbered(function, slot.job));
+                .remove(&Kind::Stuck.numbered(function, slot.task));
         }
         let millis = if self.injected_bug == Some(Bug::LeaseNotAwaited) {
             2_000
@@ -386,7 +424,7 @@ impl Entities {
         };
         let record = Kind::Slot.numbered(function, ticket);
         self.records
-            .put_until(&record, &slot.encode(), due_time(turn, millis, 0));
+            .put_until(&record, &slot.encode(), due_time(turn, millis));
     }
 
     /// Returns the reply to the request `hold`.
@@ -412,7 +450,7 @@ impl Entities {
             {
                 room -= u64::from(slot.holder.is_empty());
                 if let Some(policy) = hold.policy {
-                    self.set_policy(function, slot.job, policy);
+                    self.set_policy(function, slot.task, policy);
                 }
                 held.push((number, slot.is_cancelled));
                 self.lease(turn, function, lease, slot);
@@ -426,13 +464,17 @@ impl Entities {
     }
 
     fn set_policy(&mut self, function: &str, number: u64, mut policy: Policy) {
-        let mut job = self.job(function, number).expect("a slot has a job");
+        let mut task = self
+            .background_task(function, number)
+            .expect("a slot has a job");
         // The attempt that has the slot counts, even if it is one too many now.
-        policy.attempts = policy.attempts.max(job.failures + 1);
-        if job.policy != policy {
-            job.policy = policy;
-            self.records
-                .replace(&Kind::Job.numbered(function, number), &job.encode());
+        policy.attempts = policy.attempts.max(task.failures + 1);
+        if task.policy != policy {
+            task.policy = policy;
+            self.records.replace(
+                &Kind::BackgroundTask.numbered(function, number),
+                &task.encode(),
+            );
         }
     }
 
@@ -456,8 +498,10 @@ impl Entities {
         let events = Vec::from_iter(events.skip(usize::try_from(repeated).unwrap_or(usize::MAX)));
         slot.events += events.len() as u64;
         if !events.is_empty() && !slot.is_cancelled {
-            let job = self.job(function, slot.job).expect("a slot has a job");
-            job.tell(turn, News::Events(&events.join("\t")));
+            let task = self
+                .background_task(function, slot.task)
+                .expect("a slot has a job");
+            task.tell(turn, News::Events(&events.join("\t")));
         }
         let reply = encode_held(&[(lease.ticket.number, slot.is_cancelled)]);
         self.lease(turn, function, lease, slot);
@@ -497,18 +541,18 @@ impl Entities {
         slot: &Slot,
         ending: Ending<'_>,
     ) {
-        let number = slot.job;
+        let number = slot.task;
         let (code, reason) = match ending {
             Ending::Result(result @ (Outcome::Ok(_) | Outcome::Error(Code::Refused, _))) => {
-                return self.end_job(turn, function, number, result);
+                return self.end_background_task(turn, function, number, result);
             }
             Ending::Result(Outcome::Error(Code::Invalid, reason)) => {
                 let reason = format!("the task has had its effect: {reason}");
-                return self.fail_job(turn, function, number, &reason);
+                return self.fail_background_task(turn, function, number, &reason);
             }
             _ if slot.is_cancelled => {
                 let result = Outcome::Error(Code::Cancelled, HAD_BEGUN);
-                return self.end_job(turn, function, number, result);
+                return self.end_background_task(turn, function, number, result);
             }
             Ending::Again(reason) => (None, reason),
             Ending::Result(Outcome::Error(Code::Timeout, reason)) => (Some(Code::Timeout), reason),
@@ -517,43 +561,48 @@ impl Entities {
             }
         };
         let reason = String::from_iter(reason.chars().take(MAX_KEPT_REASON));
-        let encoded = self.copy_job(function, number);
-        let mut job = Job::decode(&encoded);
-        let attempt = format!("attempt {} of {}", job.failures + 1, job.policy.attempts);
+        let encoded = self.copy_background_task(function, number);
+        let mut task = BackgroundTask::decode(&encoded);
+        let attempt = format!("attempt {} of {}", task.failures + 1, task.policy.attempts);
         let stuck = Kind::Stuck.numbered(function, number);
         let pause = match code {
-            Some(code) if job.failures + 1 >= job.policy.attempts => {
+            Some(code) if task.failures + 1 >= task.policy.attempts => {
                 let reason = format!("{attempt} may have had its effect: {reason}");
-                return self.end_job(turn, function, number, Outcome::Error(code, &reason));
+                return self.end_background_task(
+                    turn,
+                    function,
+                    number,
+                    Outcome::Error(code, &reason),
+                );
             }
             Some(_) => {
-                job.tell(
+                task.tell(
                     turn,
                     News::Setback(&format!("{attempt} has failed: {reason}")),
                 );
                 self.records.remove(&stuck);
-                job.crashes += u64::from(matches!(ending, Ending::Crashed(_)));
-                job.failures += 1;
-                doubled(job.policy.backoff, job.failures - 1, MAX_JOB_BACKOFF)
+                task.crashes += u64::from(matches!(ending, Ending::Crashed(_)));
+                task.failures += 1;
+                doubled(task.policy.backoff, task.failures - 1, MAX_JOB_BACKOFF)
             }
             None => {
-                if job.reason != reason {
-                    job.tell(turn, News::Setback(&format!("{attempt} waits: {reason}")));
+                if task.reason != reason {
+                    task.tell(turn, News::Setback(&format!("{attempt} waits: {reason}")));
                 }
                 self.records.put(&stuck, &[]);
-                job.postponements += 1;
+                task.postponements += 1;
                 doubled(
                     MIN_BACKOFF.as_millis() as u64,
-                    job.postponements - 1,
+                    task.postponements - 1,
                     MAX_BACKOFF,
                 )
             }
         };
-        job.reason = &reason;
-        self.free_slot(function, job.ticket.take().expect("it has this slot"));
-        let record = Kind::Job.numbered(function, number);
+        task.reason = &reason;
+        self.free_slot(function, task.ticket.take().expect("it has this slot"));
+        let record = Kind::BackgroundTask.numbered(function, number);
         self.records
-            .put_until(&record, &job.encode(), due_time(turn, pause, 0));
+            .put_until(&record, &task.encode(), due_time(turn, pause));
         self.fill_slots(function);
     }
 
@@ -564,37 +613,38 @@ impl Entities {
     }
 
     /// Returns what a worker needs to run the attempt that has a ticket.
-    pub(crate) fn job_task<'a>(
+    pub(crate) fn background_task_task<'a>(
         &'a self,
         entity_type: &'a str,
         function: &'a str,
         ticket: Ticket,
     ) -> Option<Task<'a>> {
-        let job = self.job(function, self.slot(function, ticket.number)?.job)?;
+        let task = self.background_task(function, self.slot(function, ticket.number)?.task)?;
         Some(Task {
             entity_type,
             key: function,
-            id: job.id,
-            time: job.time,
-            crashes: job.crashes,
+            id: task.id,
+            time: task.time,
+            crashes: task.crashes,
             origin: Origin::Job(Attempt {
                 ticket,
-                number: job.failures + 1,
-                timeout: job.policy.timeout,
-                owner: job.owner,
+                number: task.failures + 1,
+                timeout: task.policy.timeout,
+                owner: task.owner,
             }),
             invocation: Invocation {
                 handler: function,
-                arguments: job.arguments,
+                arguments: task.arguments,
             },
             state: "",
-            lineage: job.lineage,
+            lineage: task.lineage,
             date: None,
         })
     }
 
-    /// Returns the numbers of the jobs in a range that have a record of a kind, and do not run.
-    pub(super) fn waiting_jobs<'a>(
+    /// Returns the numbers of the background tasks in a range that have a record of a kind, and do
+    /// not run.
+    pub(super) fn waiting_background_tasks<'a>(
         &'a self,
         kind: Kind,
         function: &'a str,
@@ -602,33 +652,33 @@ impl Entities {
     ) -> impl Iterator<Item = u64> {
         let records = self.records.numbered(kind, function, numbers);
         records.map(|(number, _)| number).filter(|number| {
-            self.job(function, *number)
-                .is_some_and(|job| !self.is_running(function, &job))
+            self.background_task(function, *number)
+                .is_some_and(|task| !self.is_running(function, &task))
         })
     }
 
-    /// Fails a job of which no attempt runs.
-    pub(super) fn fail_job(
+    /// Fails a background task of which no attempt runs.
+    pub(super) fn fail_background_task(
         &mut self,
         turn: &mut Turn<'_>,
         function: &str,
         number: u64,
         reason: &str,
     ) {
-        self.end_job(turn, function, number, Outcome::Error(Code::Failed, reason));
+        self.end_background_task(turn, function, number, Outcome::Error(Code::Failed, reason));
     }
 
-    pub(crate) fn count_jobs(&self) -> usize {
-        self.records.count([Kind::Job as u8].into())
+    pub(crate) fn count_background_tasks(&self) -> usize {
+        self.records.count([Kind::BackgroundTask as u8].into())
     }
 
-    pub(crate) fn count_running_jobs(&self) -> usize {
+    pub(crate) fn count_running_background_tasks(&self) -> usize {
         let count = |kind: Kind| self.records.count([kind as u8].into());
         count(Kind::Slot) - count(Kind::Offer)
     }
 }
 
-/// Returns the reply that lists some tickets, each with whether its job is cancelled.
+/// Returns the reply that lists some tickets, each with whether its background task is cancelled.
 fn encode_held(held: &[(u64, bool)]) -> String {
     let [running, cancelled] = [false, true].map(|wanted| {
         let tickets = held

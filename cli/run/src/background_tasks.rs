@@ -1,21 +1,22 @@
-//! Runs the attempts of *jobs*, which applications call tasks. Does no I/O.
+//! Runs the attempts of background tasks. Does no I/O.
 //!
 //! A server offers an attempt, and it begins once [`leases`] holds its ticket. Each function has a
-//! worker of its own, so that a job harms no handler. A deploy *retires* that worker: it finishes its
-//! attempts, and gets no more.
+//! worker of its own, so that a background task harms no handler. A deploy *retires* that worker:
+//! it finishes its attempts, and gets no more.
 //!
 //! An attempt is *stopped* when it is cancelled, exceeds its timeout, or is about to lose its lease.
 //! Its worker is asked first, but only the end of a process stops code that won't listen. So such a
 //! worker is killed once its other attempts are over. The end of an attempt is reported only when it
-//! no longer runs, and no worker outlasts a lease, so attempts of a job never overlap.
+//! no longer runs, and no worker outlasts a lease, so attempts of a background task never overlap.
 //!
-//! One job must not take its neighbours down:
+//! One background task must not take its neighbours down:
 //!
 //! - An attempt begins only when its worker has answered a ping. While a worker is not
 //!   [healthy](Health), further attempts go to another, of which there are [a few](MAX_SHARED).
-//!   Silence kills no worker, since a job may keep it busy for hours.
-//! - Nobody knows which attempt has crashed or blocked a worker. So the jobs that fail there run
-//!   alone from then on, and the one at fault costs each of the others one attempt at most.
+//!   Silence kills no worker, since a background task may keep it busy for hours.
+//! - Nobody knows which attempt has crashed or blocked a worker. So the background tasks that fail
+//!   there run alone from then on, and the one at fault costs each of the others one attempt at
+//!   most.
 
 mod leases;
 
@@ -51,7 +52,7 @@ const SHUTDOWN: &str = "its supervisor has stopped";
 /// Also the number of the attempt's task in its worker.
 type AttemptId = u64;
 
-/// Carries out the decisions of [`Jobs`].
+/// Carries out the decisions of [`BackgroundTasks`].
 pub(crate) trait Io: Workers {
     /// Sends a request, if there is a connection. Consecutive routes lead to different servers.
     fn ask(&mut self, route: usize, request: &str);
@@ -78,7 +79,7 @@ struct Attempt {
     /// The encoded [`Task`].
     fields: String,
     function: Rc<str>,
-    /// Its number among its job's attempts, from 1.
+    /// Its number among its background task's attempts, from 1.
     number: u64,
     timeout: Duration,
     is_alone: bool,
@@ -155,7 +156,7 @@ impl Worker {
 
 /// The attempts at this supervisor, and their workers. Each function's concurrency bounds both.
 #[derive(Debug, Default)]
-pub(crate) struct Jobs {
+pub(crate) struct BackgroundTasks {
     /// Unlike the pool's clock, this one counts a pause of the process, as leases do.
     now: Duration,
     next_scan: Duration,
@@ -170,7 +171,7 @@ pub(crate) struct Jobs {
     is_closed: bool,
 }
 
-impl Jobs {
+impl BackgroundTasks {
     /// `holder` is a name that no other supervisor has, or has had.
     pub(crate) fn new(holder: String) -> Self {
         Self {
@@ -400,7 +401,8 @@ impl Jobs {
         };
         let policy = self.leases.policies.get(&*attempt.function);
         let is_last = policy.is_none_or(|policy| attempt.number >= policy.attempts);
-        // Servers remember a crash, so every host runs the job alone. The last code is its result.
+        // Servers remember a crash, so every host runs the background task alone. The last code is
+        // its result.
         if let End::Error(Code::Timeout | Code::Failed, why) = &end
             && attempt.was_blocked
             && !is_last
@@ -525,7 +527,7 @@ impl Jobs {
         }
     }
 
-    /// Judges a worker, and spares the waiting attempts one that is blocked.
+    /// Checks a worker, and spares the waiting attempts one that is blocked.
     fn check_health(&mut self, io: &mut impl Io, id: WorkerId) {
         let worker = self.workers.get_mut(&id).expect("it is alive");
         let silence = self.now.saturating_sub(worker.pinged.unwrap_or(self.now));

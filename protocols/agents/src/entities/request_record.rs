@@ -1,4 +1,4 @@
-//! The record of a [post](super::posts), which a dead letter keeps too.
+//! The record of a [pending request](super::pending_requests), which a dead letter keeps too.
 
 use super::mailbox::{read_invocation, write_invocation};
 use super::traces::{read_lineage, write_lineage};
@@ -10,44 +10,45 @@ use chatroom_entity_protocol::{Invocation, Lineage, Outcome};
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
     Entity { key: &'a str, timeout: Option<u64> },
-    Job { id: &'a str, policy: Policy },
+    BackgroundTask { id: &'a str, policy: Policy },
 }
 
-/// What happens at the deadline of a post's record depends on this.
+/// What happens at the deadline of a pending request's record depends on this.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum RequestState {
     /// It leaves then.
     #[default]
     Delayed,
-    /// A send times out then, and a job is asked for.
+    /// A send times out then, and a background task is asked for.
     Sent,
-    /// The job fails then, since the lease of any attempt has lapsed.
+    /// The background task fails then, since the lease of any attempt has lapsed.
     Lost,
-    /// It has no deadline. Its result waits for the cancelled jobs of its name.
+    /// It has no deadline. Its result waits for the cancelled background tasks of its name.
     Ended,
 }
 
-/// What has happened to a post.
+/// What has happened to a pending request.
 #[derive(Clone, Copy, Default)]
 pub(super) struct History<'a> {
-    pub(super) stage: Stage,
-    /// Of its [receipt](super::ports::Receipt).
+    pub(super) state: RequestState,
+    /// The epoch of its [receipt](super::ports::Receipt).
     pub(super) epoch: u64,
     /// The log time in microseconds at which it left.
     pub(super) since: u64,
-    /// Whether the callback waits only until no attempt of the job runs.
+    /// Whether the callback waits only until no attempt of the background task runs.
     pub(super) is_cancelled: bool,
     /// As for a [call](super::mailbox::Call::is_repaired).
     pub(super) is_repaired: bool,
-    /// Why the job's last attempt has had no result.
-    pub(super) setback: &'a str,
-    /// The encoded outcome of a post that has [ended](Stage::Ended).
+    /// Why the background task's last attempt has had no result.
+    pub(super) last_failure: &'a str,
+    /// The encoded outcome of a pending request that has [ended](RequestState::Ended).
     pub(super) result: &'a str,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Post<'a> {
-    /// Empty if it has none. A cancelled job keeps it only if a result may wait for its callback.
+pub(super) struct PendingRequest<'a> {
+    /// Empty if it has none. A cancelled background task keeps it only if a result may wait for its
+    /// callback.
     pub(super) name: &'a str,
     pub(super) route: &'a str,
     pub(super) target: Target<'a>,
@@ -78,7 +79,7 @@ pub(super) fn read_policy(from: &mut &[u8]) -> Option<Policy> {
     })
 }
 
-impl<'a> Post<'a> {
+impl<'a> PendingRequest<'a> {
     /// Returns the name by which it can be cancelled, or an empty one.
     pub(super) const fn held_name(&self) -> &'a str {
         if self.history.is_cancelled {
@@ -88,7 +89,7 @@ impl<'a> Post<'a> {
         }
     }
 
-    /// Returns the result of a post that has [ended](Stage::Ended).
+    /// Returns the result of a pending request that has [ended](RequestState::Ended).
     pub(super) fn result(&self) -> Outcome<'a> {
         Outcome::parse(self.history.result).expect("the result was encoded here")
     }
@@ -103,7 +104,7 @@ impl<'a> Post<'a> {
                 out.bytes(key.as_bytes());
                 out.numbers(timeout.as_slice());
             }
-            Target::Job { id, policy } => {
+            Target::BackgroundTask { id, policy } => {
                 out.push(1);
                 out.bytes(id.as_bytes());
                 write_policy(&mut out, policy);
@@ -113,19 +114,24 @@ impl<'a> Post<'a> {
         out.list(self.callback, write_invocation);
         write_lineage(&mut out, self.lineage);
         let history = self.history;
-        out.push(history.stage as u8);
+        out.push(history.state as u8);
         out.number(history.epoch);
         out.number(history.since);
         out.extend([history.is_cancelled, history.is_repaired].map(u8::from));
-        out.bytes(history.setback.as_bytes());
-        if history.stage == Stage::Ended {
+        out.bytes(history.last_failure.as_bytes());
+        if history.state == RequestState::Ended {
             out.bytes(history.result.as_bytes());
         }
         out
     }
 
     pub(super) fn decode(mut from: &'a [u8]) -> Self {
-        const STAGES: [Stage; 4] = [Stage::Delayed, Stage::Sent, Stage::Lost, Stage::Ended];
+        const STAGES: [RequestState; 4] = [
+            RequestState::Delayed,
+            RequestState::Sent,
+            RequestState::Lost,
+            RequestState::Ended,
+        ];
         let mut read = || {
             Some(Self {
                 name: from.text()?,
@@ -135,7 +141,7 @@ impl<'a> Post<'a> {
                         key: from.text()?,
                         timeout: from.numbers()?.pop(),
                     },
-                    _ => Target::Job {
+                    _ => Target::BackgroundTask {
                         id: from.text()?,
                         policy: read_policy(&mut from)?,
                     },
@@ -144,12 +150,12 @@ impl<'a> Post<'a> {
                 callback: from.list(read_invocation)?.pop(),
                 lineage: read_lineage(&mut from)?,
                 history: History {
-                    stage: *STAGES.get(usize::from(from.byte()?))?,
+                    state: *STAGES.get(usize::from(from.byte()?))?,
                     epoch: from.number()?,
                     since: from.number()?,
                     is_cancelled: from.flag()?,
                     is_repaired: from.flag()?,
-                    setback: from.text()?,
+                    last_failure: from.text()?,
                     result: from.text().unwrap_or_default(),
                 },
             })

@@ -1,8 +1,9 @@
-//! The model of posts and jobs, together called *errands*, and of the attempts of jobs.
+//! The model of *pending requests*, which are posts and background tasks, and of those tasks'
+//! attempts.
 
 use super::History;
-use crate::effect::{Effect, Errand, ErrandKind, Policy};
-use crate::message::{Address, Offer, Reply, Task, errand_tag};
+use crate::effect::{Effect, PendingRequest, Policy, RequestKind};
+use crate::message::{Address, Offer, Reply, Task, request_tag};
 use crate::{HOUR, SECOND};
 use std::fmt;
 
@@ -10,11 +11,11 @@ use std::fmt;
 pub(crate) const LEASE: u64 = 15 * SECOND;
 const MAX_BACKOFF: u64 = HOUR / 6;
 
-/// An errand that a settled call has begun.
+/// A pending request that a settled call has begun.
 pub(crate) struct Begun {
-    pub(crate) errand: Errand,
+    pub(crate) pending_request: PendingRequest,
     pub(crate) tag: u64,
-    /// The id of a job, or empty for a post.
+    /// The id of a background task, or empty for a post.
     pub(crate) id: String,
     /// The delivery that has begun it.
     pub(crate) set_by: usize,
@@ -88,56 +89,62 @@ impl fmt::Display for Attempt {
 }
 
 impl History {
-    /// Returns the attempts of a job, also those that never got a lease.
-    pub(crate) fn attempts_of(&self, job: &Begun) -> impl Iterator<Item = &Attempt> {
-        self.attempts_with(&job.id)
+    /// Returns the attempts of a background task, also those that never got a lease.
+    pub(crate) fn attempts_of(&self, background_task: &Begun) -> impl Iterator<Item = &Attempt> {
+        self.attempts_with(&background_task.id)
     }
 
     pub(crate) fn attempts_with(&self, id: &str) -> impl Iterator<Item = &Attempt> + use<'_> {
-        let indices = self.attempts_by_job.get(id).into_iter().flatten();
+        let indices = self
+            .attempts_by_background_task
+            .get(id)
+            .into_iter()
+            .flatten();
         indices.map(|index| &self.attempts[*index])
     }
 
     pub(crate) fn add_attempt(&mut self, attempt: Attempt) {
-        let indices = self.attempts_by_job.entry(attempt.task.id.clone());
+        let indices = self
+            .attempts_by_background_task
+            .entry(attempt.task.id.clone());
         indices.or_default().push(self.attempts.len());
         self.attempts.push(attempt);
     }
 
-    /// Returns the attempt of a job that has begun last.
-    pub(crate) fn last_attempt(&self, job: &Begun) -> Option<&Attempt> {
-        let attempts = self.attempts_of(job);
+    /// Returns the attempt of a background task that has begun last.
+    pub(crate) fn last_attempt(&self, background_task: &Begun) -> Option<&Attempt> {
+        let attempts = self.attempts_of(background_task);
         attempts.max_by_key(|attempt| (attempt.offer.number, attempt.began_at))
     }
 
-    /// Returns the delivery that has started the job of an attempt.
+    /// Returns the delivery that has started the background task of an attempt.
     pub(crate) fn starter(&self, attempt: &Attempt) -> Option<usize> {
         let (call, _) = attempt.task.id.rsplit_once('.')?;
         self.ids.get(call).copied()
     }
 
-    pub(crate) fn owner(&self, errand: &Begun) -> &Address {
-        self.deliveries[errand.set_by].task.entity()
+    pub(crate) fn owner(&self, pending_request: &Begun) -> &Address {
+        self.deliveries[pending_request.set_by].task.entity()
     }
 
-    /// Returns the errands that keep the entities from being at rest.
-    pub(crate) fn open_errands(&self) -> impl Iterator<Item = &Begun> {
-        let errands = self
-            .recent_errands
+    /// Returns the pending requests that keep the entities from being at rest.
+    pub(crate) fn open_requests(&self) -> impl Iterator<Item = &Begun> {
+        let pending_requests = self
+            .recent_requests
             .iter()
-            .map(|index| &self.errands[*index]);
-        errands.filter(|begun| self.is_open(begun))
+            .map(|index| &self.pending_requests[*index]);
+        pending_requests.filter(|begun| self.is_open(begun))
     }
 
     fn is_open(&self, begun: &Begun) -> bool {
-        let has_callback = !begun.errand.callback.is_empty();
+        let has_callback = !begun.pending_request.callback.is_empty();
         if has_callback && begun.callbacks.is_empty() {
             return true;
         }
         begun.cancelled.is_none()
-            && match begun.errand.kind {
-                ErrandKind::Post { .. } => !self.arrivals.contains_key(&begun.tag),
-                ErrandKind::Job(policy) => {
+            && match begun.pending_request.kind {
+                RequestKind::Post { .. } => !self.arrivals.contains_key(&begun.tag),
+                RequestKind::BackgroundTask(policy) => {
                     !has_callback
                         && !self
                             .attempts_of(begun)
@@ -146,47 +153,56 @@ impl History {
             }
     }
 
-    /// Records the errand at `position` among the effects of a delivery that has committed.
-    pub(super) fn begin_errand(&mut self, set_by: usize, position: usize, errand: Errand, at: u64) {
+    /// Records the pending request at `position` among the effects of a delivery that has committed.
+    pub(super) fn begin_request(
+        &mut self,
+        set_by: usize,
+        position: usize,
+        pending_request: PendingRequest,
+        at: u64,
+    ) {
         let delivery = &self.deliveries[set_by];
         let starts = delivery.effects()[..=position].iter().filter(|effect| {
-            matches!(effect, Effect::Errand(errand) if matches!(errand.kind, ErrandKind::Job(_)))
+            matches!(effect, Effect::PendingRequest(pending_request) if matches!(pending_request.kind, RequestKind::BackgroundTask(_)))
         });
         let begun = Begun {
-            tag: errand_tag(&delivery.task.id, position),
-            id: match errand.kind {
-                ErrandKind::Job(_) => format!("{}.{}", delivery.task.id, starts.count()),
-                ErrandKind::Post { .. } => String::new(),
+            tag: request_tag(&delivery.task.id, position),
+            id: match pending_request.kind {
+                RequestKind::BackgroundTask(_) => {
+                    format!("{}.{}", delivery.task.id, starts.count())
+                }
+                RequestKind::Post { .. } => String::new(),
             },
             set_by,
-            due: at + errand.delay,
+            due: at + pending_request.delay,
             cancelled: None,
             callbacks: Vec::new(),
-            errand,
+            pending_request,
         };
         let owner = delivery.task.entity().clone();
-        let index = self.errands.len();
-        let names = &mut self.entity(&owner).errands;
-        names.insert(begun.errand.name.clone(), index);
-        self.errands.push(begun);
-        let mut recent = std::mem::take(&mut self.recent_errands);
-        recent.retain(|index| self.is_open(&self.errands[*index]));
+        let index = self.pending_requests.len();
+        let names = &mut self.entity(&owner).pending_requests;
+        names.insert(begun.pending_request.name.clone(), index);
+        self.pending_requests.push(begun);
+        let mut recent = std::mem::take(&mut self.recent_requests);
+        recent.retain(|index| self.is_open(&self.pending_requests[*index]));
         recent.insert(index);
-        self.recent_errands = recent;
+        self.recent_requests = recent;
     }
 
-    /// Records that the delivery `by` has taken a name from an errand of its entity, if one has it.
-    pub(super) fn cancel_errand(&mut self, owner: &Address, name: &str, by: usize) {
+    /// Records that the delivery `by` has taken a name from a pending request of its entity, if one
+    /// has it.
+    pub(super) fn cancel_request(&mut self, owner: &Address, name: &str, by: usize) {
         let clock = self.clock();
         let entity = self.entities.entry(owner.clone()).or_default();
-        let Some(index) = entity.errands.remove(name) else {
+        let Some(index) = entity.pending_requests.remove(name) else {
             return;
         };
-        let begun = &mut self.errands[index];
+        let begun = &mut self.pending_requests[index];
         // A callback that waits for room has not run yet.
         if let Some(held) = entity.held.take_if(|held| begun.callbacks.contains(held)) {
             begun.callbacks.retain(|callback| *callback != held);
-            self.recent_errands.insert(index);
+            self.recent_requests.insert(index);
         }
         if begun.callbacks.is_empty() {
             begun.cancelled = Some((by, clock));

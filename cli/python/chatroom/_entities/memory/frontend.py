@@ -37,7 +37,7 @@ def _fingerprint(handler: str, arguments: str) -> str:
     return repr(json.loads(ordered, parse_int=Fraction, parse_float=Fraction))
 
 
-class Reception:
+class Frontend:
     """A reply is the JSON of a result, or an `Error`. `retention` is in milliseconds."""
 
     def __init__(self, servers: Servers, agenda: Agenda, retention: int) -> None:

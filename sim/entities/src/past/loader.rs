@@ -1,20 +1,21 @@
-//! Re-enacts the past on the simulated servers, so that the model needs no second way to start.
+//! Loads the entities of a backup into the simulated servers, so that the model needs no second way
+//! to start.
 //!
-//! The *stage* stands between the servers and the supervisors. It makes calls of its own, and
+//! The *loader* stands between the servers and the supervisors. It makes calls of its own, and
 //! answers them with the effects that recreate an entity: first all states, and then all work. A
 //! mailbox is refilled by delayed effects, one for each *slot* of time, since its calls have
-//! different senders and must keep their order. The application's tasks wait until the stage
-//! *opens*, and are then given the ids, results and log time that the backup had.
+//! different senders and must keep their order. The application's tasks wait until this setup
+//! has ended, and are then given the ids, results and log time that the backup had.
 
 use super::lines::Waiter;
 use super::{Item, Past};
 use crate::application::Application;
 use crate::directive::ClientCall;
-use crate::effect::{Answer, Due, Effect, Errand, ErrandKind};
+use crate::effect::{Answer, Due, Effect, PendingRequest, RequestKind};
 use crate::grid::Grid;
 use crate::history::{Entry, History, Run};
 use crate::message::{
-    Address, Call, Lineage, Origin, Place, Reply, Target, Task, errand_tag, timer_tag,
+    Address, Call, Lineage, Origin, Place, Reply, Target, Task, request_tag, timer_tag,
 };
 use crate::network::Network;
 use crate::{Checked, MS, SECOND, violated};
@@ -22,12 +23,12 @@ use chatroom_sim::names::{Client, Host};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The connection on which the stage makes its calls.
-pub(crate) const STAGEHAND: Client = Client {
+/// The connection on which the loader makes its calls.
+pub(crate) const SETUP_CLIENT: Client = Client {
     host: Host(0),
     number: 6,
 };
-/// The handler of the stage's calls. A story shows it for a call whose own handler is forgotten.
+/// The handler of the loader's calls. A story shows it for a call whose own handler is forgotten.
 const HANDLER: &str = "…";
 /// Longer than a send takes to reach its mailbox, while there are no faults.
 const SLOT: u64 = 60 * MS;
@@ -41,10 +42,10 @@ const MANY_SENDS: usize = 100;
 
 /// From when on the delay of an effect counts.
 #[derive(Clone, Copy)]
-enum Cue {
+enum Start {
     Now,
     Slot(u64),
-    Opening,
+    AfterSetup,
 }
 
 /// What the backup has in place of what the servers make of an effect.
@@ -55,33 +56,34 @@ enum Original {
     Id(String),
     Result(Reply),
     Date(u64),
-    Job {
+    BackgroundTask {
         id: String,
         failures: u64,
     },
 }
 
-/// A call of the stage.
-struct Act {
+/// A call of the loader.
+struct SetupCall {
     entity: Address,
     caller: String,
-    effects: Vec<(Cue, Effect, Original)>,
+    effects: Vec<(Start, Effect, Original)>,
     is_done: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct Stage {
+pub(crate) struct BackupLoader {
     /// The first ones, one for each entity, set the states.
-    acts: Vec<Act>,
+    setup_calls: Vec<SetupCall>,
     /// The calls that clients had put into mailboxes, by their slot.
     calls: Vec<(u64, ClientCall)>,
     slots: u64,
     /// When the first slot begins, once the states are in place.
     first_slot_at: Option<u64>,
-    /// By the tag of an errand, or by the entity and tag of a timer, or by the id of a job.
-    errands: BTreeMap<u64, Original>,
+    /// By the tag of a pending request, or by the entity and tag of a timer, or by the id of a
+    /// background task.
+    pending_requests: BTreeMap<u64, Original>,
     dates: BTreeMap<(Address, u64), u64>,
-    jobs: BTreeMap<String, Original>,
+    background_tasks: BTreeMap<String, Original>,
     /// The id that each deferred call has here, by its entity and its id in the backup.
     ids: BTreeMap<(Address, String), String>,
     /// The call that each fired timer has become.
@@ -89,21 +91,21 @@ pub(crate) struct Stage {
     needs_dates: bool,
 }
 
-impl Stage {
-    /// Plans the acts, and gives the model what it alone keeps: the maps and events.
+impl BackupLoader {
+    /// Plans the setup calls, and gives the model what it alone keeps: the maps and events.
     pub(crate) fn new(history: &mut History) -> Self {
         let mut past = std::mem::take(&mut history.past);
-        let mut stage = Self::default();
+        let mut loader = Self::default();
         for (address, saved) in &past.entities {
             history.record(Entry::Saved(address.clone()));
             let entity = history.entity(address);
             entity.events.clone_from(&saved.events);
             entity.versions.0[0].maps = Rc::clone(&saved.maps);
             let state = (!saved.state.is_empty()).then(|| Effect::State(saved.state.clone()));
-            stage.acts.push(Act {
+            loader.setup_calls.push(SetupCall {
                 entity: address.clone(),
                 caller: String::new(),
-                effects: Vec::from_iter(state.map(|state| (Cue::Now, state, Original::Same))),
+                effects: Vec::from_iter(state.map(|state| (Start::Now, state, Original::Same))),
                 is_done: false,
             });
         }
@@ -111,13 +113,13 @@ impl Stage {
         for (address, saved) in &past.entities {
             let mut slot = 0;
             for (caller, item) in &saved.work {
-                missed.extend(stage.plan(&past, address, caller, item, &mut slot));
+                missed.extend(loader.plan(&past, address, caller, item, &mut slot));
             }
-            stage.slots = stage.slots.max(slot);
+            loader.slots = loader.slots.max(slot);
         }
         past.missed.extend(missed);
         history.past = past;
-        stage
+        loader
     }
 
     /// Plans a piece of work, in `slot` if it is a call. Returns its other party, if that is missing.
@@ -132,23 +134,28 @@ impl Stage {
         let is_present = |waiter: &&Waiter| past.entities.contains_key(waiter.entity());
         let own_call = Call::new(&entity.kind, &entity.key, HANDLER, "{}");
         let mut missed = None;
-        let in_mailbox = Cue::Slot(*slot);
-        let (sender, cue, effect, original) = match item {
-            Item::Planned(effect) => (entity, Cue::Opening, effect.clone(), Original::Same),
-            Item::Job {
-                errand,
+        let in_mailbox = Start::Slot(*slot);
+        let (sender, start, effect, original) = match item {
+            Item::Planned(effect) => (entity, Start::AfterSetup, effect.clone(), Original::Same),
+            Item::BackgroundTask {
+                pending_request,
                 id,
                 failures,
             } => {
-                let mut errand = errand.clone();
-                if let ErrandKind::Job(policy) = &mut errand.kind {
+                let mut pending_request = pending_request.clone();
+                if let RequestKind::BackgroundTask(policy) = &mut pending_request.kind {
                     policy.attempts = policy.attempts.saturating_sub(*failures).max(1);
                 }
-                let original = Original::Job {
+                let original = Original::BackgroundTask {
                     id: id.clone(),
                     failures: *failures,
                 };
-                (entity, Cue::Opening, Effect::Errand(errand), original)
+                (
+                    entity,
+                    Start::AfterSetup,
+                    Effect::PendingRequest(pending_request),
+                    original,
+                )
             }
             Item::Client(call) => {
                 let mut made = ClientCall::from(call.clone());
@@ -188,25 +195,35 @@ impl Stage {
             Item::Owed(id, waiter) => {
                 let waiter = waiter.as_ref().filter(is_present)?;
                 let effect = post(&own_call, Some(waiter));
-                (waiter.entity(), Cue::Now, effect, Original::Id(id.clone()))
+                (
+                    waiter.entity(),
+                    Start::Now,
+                    effect,
+                    Original::Id(id.clone()),
+                )
             }
             Item::Awaits(other) => {
                 return (!past.entities.contains_key(other)).then(|| other.clone());
             }
         };
-        *slot += u64::from(matches!(cue, Cue::Slot(_)));
+        *slot += u64::from(matches!(start, Start::Slot(_)));
         self.needs_dates |=
             matches!(&effect, Effect::Timer { due, .. } if !matches!(due, Due::After(_)));
         // Effects inherit the caller of their call.
-        let fits = |act: &&mut Act| {
-            act.entity == *sender && act.caller == caller && act.effects.len() < MAX_EFFECTS
+        let fits = |setup_call: &&mut SetupCall| {
+            setup_call.entity == *sender
+                && setup_call.caller == caller
+                && setup_call.effects.len() < MAX_EFFECTS
         };
-        match self.acts[past.entities.len()..].last_mut().filter(fits) {
-            Some(act) => act.effects.push((cue, effect, original)),
-            None => self.acts.push(Act {
+        match self.setup_calls[past.entities.len()..]
+            .last_mut()
+            .filter(fits)
+        {
+            Some(setup_call) => setup_call.effects.push((start, effect, original)),
+            None => self.setup_calls.push(SetupCall {
                 entity: sender.clone(),
                 caller: caller.into(),
-                effects: vec![(cue, effect, original)],
+                effects: vec![(start, effect, original)],
                 is_done: false,
             }),
         }
@@ -215,9 +232,9 @@ impl Stage {
 
     /// Checks that the servers have every type that the past needs.
     pub(crate) fn check(&self, grid: &Grid) -> Checked {
-        for Act {
+        for SetupCall {
             entity, effects, ..
-        } in &self.acts
+        } in &self.setup_calls
         {
             let kind = &entity.kind;
             if !grid.kinds.contains(kind) {
@@ -225,7 +242,7 @@ impl Stage {
                 return violated("servable", text);
             }
             for (_, effect, _) in effects {
-                if let Effect::Errand(Errand { call, .. }) = effect
+                if let Effect::PendingRequest(PendingRequest { call, .. }) = effect
                     && !grid.kinds.contains(&call.target.entity.kind)
                     && !grid.has_route(kind, &call.target.entity.kind)
                 {
@@ -239,15 +256,15 @@ impl Stage {
     }
 
     /// Returns when the application's first handler may run, or a time that is certainly before.
-    pub(crate) fn opens_at(&self, now: u64) -> u64 {
+    pub(crate) fn setup_ends_at(&self, now: u64) -> u64 {
         match self.first_slot_at {
-            _ if self.acts.is_empty() => 0,
+            _ if self.setup_calls.is_empty() => 0,
             Some(first) => first + (self.slots + 1) * SLOT,
             None => now + SECOND,
         }
     }
 
-    /// Makes or repeats the stage's calls. Returns the clients' calls whose slot has come.
+    /// Makes or repeats the loader's calls. Returns the clients' calls whose slot has come.
     pub(crate) fn advance(
         &mut self,
         network: &mut Network,
@@ -255,8 +272,10 @@ impl Stage {
     ) -> Checked<Vec<ClientCall>> {
         let now = history.now;
         let states = history.past.entities.len();
-        let is_next =
-            self.first_slot_at.is_none() && self.acts[..states].iter().all(|act| act.is_done);
+        let is_next = self.first_slot_at.is_none()
+            && self.setup_calls[..states]
+                .iter()
+                .all(|setup_call| setup_call.is_done);
         if self.first_slot_at.is_none() && now > DEADLINE {
             return violated(
                 "protocol",
@@ -264,20 +283,24 @@ impl Stage {
             );
         }
         if is_next {
-            let work = (self.acts.len() - states) as u64;
+            let work = (self.setup_calls.len() - states) as u64;
             self.first_slot_at = Some(now + (work + 2) * SLOT);
         }
-        if (is_next || now.is_multiple_of(RESEND)) && network.admits(STAGEHAND.host) {
-            let count = self.first_slot_at.map_or(states, |_| self.acts.len());
-            let acts = self.acts[..count].iter().enumerate();
-            for (index, Act { entity, caller, .. }) in acts.filter(|(_, act)| !act.is_done) {
+        if (is_next || now.is_multiple_of(RESEND)) && network.admits(SETUP_CLIENT.host) {
+            let count = self
+                .first_slot_at
+                .map_or(states, |_| self.setup_calls.len());
+            let setup_calls = self.setup_calls[..count].iter().enumerate();
+            for (index, SetupCall { entity, caller, .. }) in
+                setup_calls.filter(|(_, setup_call)| !setup_call.is_done)
+            {
                 let target = Target::new(&entity.kind, &entity.key, HANDLER).encode();
                 let call = format!("{target}\t{{\"act\":{index}}}\tact{index}\t0\t0\t{caller}");
-                network.send(STAGEHAND, format!("submit\t{index}\t{call}"));
+                network.send(SETUP_CLIENT, format!("submit\t{index}\t{call}"));
             }
         }
         // A date that has passed must not fire before its entity is whole.
-        history.calendar.is_needed |= self.needs_dates && now >= self.opens_at(now);
+        history.calendar.is_needed |= self.needs_dates && now >= self.setup_ends_at(now);
         let first = self.first_slot_at;
         let is_due =
             |(slot, _): &mut (u64, _)| first.is_some_and(|first| first + *slot * SLOT <= now);
@@ -285,7 +308,7 @@ impl Stage {
         Ok(due.map(|(_, made)| made).collect())
     }
 
-    /// Returns the message that answers a task which is not for the application: one of the stage's
+    /// Returns the message that answers a task which is not for the application: one of the loader's
     /// calls, or one that is withheld.
     pub(crate) fn intercept(
         &mut self,
@@ -297,7 +320,8 @@ impl Stage {
         let is_withheld = history.past.misses(task.entity(), is_new);
         let is_ours = is_withheld || task.call.target.handler == HANDLER;
         // The calls that refill a mailbox must join it in their order.
-        if task.place == Place::Early && (is_ours || history.now < self.opens_at(history.now)) {
+        if task.place == Place::Early && (is_ours || history.now < self.setup_ends_at(history.now))
+        {
             return Ok(Some(Answer::Again(String::new()).encode(task)));
         }
         if !is_ours {
@@ -318,7 +342,10 @@ impl Stage {
         let delivery = history.deliver(task)?;
         let effects = if is_withheld {
             vec![Effect::Defer]
-        } else if let Some(Original::Id(id)) = task.errand.and_then(|tag| self.errands.get(&tag)) {
+        } else if let Some(Original::Id(id)) = task
+            .pending_request
+            .and_then(|tag| self.pending_requests.get(&tag))
+        {
             (self.ids).insert((task.entity().clone(), id.clone()), task.id.clone());
             vec![Effect::Defer]
         } else {
@@ -333,43 +360,45 @@ impl Stage {
         Ok(Some(message))
     }
 
-    /// Returns the effects of the act that `task` is, if it is one.
+    /// Returns the effects of the setup call that `task` is, if it is one.
     fn perform(&mut self, task: &Task, now: u64) -> Option<Vec<Effect>> {
         let index = task.call.arguments.strip_prefix("{\"act\":")?;
-        let opening = self.opens_at(now).saturating_sub(now);
-        let act = self
-            .acts
+        let setup_end = self.setup_ends_at(now).saturating_sub(now);
+        let setup_call = self
+            .setup_calls
             .get_mut(index.strip_suffix('}')?.parse::<usize>().ok()?)?;
-        act.is_done = true;
+        setup_call.is_done = true;
         let mut effects = Vec::new();
-        let mut jobs = 0;
-        for (cue, mut effect, original) in std::mem::take(&mut act.effects) {
-            let wait = match cue {
-                Cue::Now => 0,
-                Cue::Slot(slot) => (self.first_slot_at? + slot * SLOT).saturating_sub(now),
-                Cue::Opening => opening,
+        let mut background_tasks = 0;
+        for (start, mut effect, original) in std::mem::take(&mut setup_call.effects) {
+            let wait = match start {
+                Start::Now => 0,
+                Start::Slot(slot) => (self.first_slot_at? + slot * SLOT).saturating_sub(now),
+                Start::AfterSetup => setup_end,
             };
             if let Effect::Timer { name, due, .. } = &mut effect {
                 if let Due::After(delay) = due {
                     *delay += wait;
                 }
                 if let Original::Date(date) = original {
-                    (self.dates).insert((act.entity.clone(), timer_tag(name)), date);
+                    (self.dates).insert((setup_call.entity.clone(), timer_tag(name)), date);
                 }
-            } else if let Effect::Errand(Errand { delay, kind, .. }) = &mut effect {
+            } else if let Effect::PendingRequest(PendingRequest { delay, kind, .. }) = &mut effect {
                 *delay += wait;
                 match kind {
-                    ErrandKind::Job(_) => {
-                        jobs += 1;
-                        self.jobs.insert(format!("{}.{jobs}", task.id), original);
+                    RequestKind::BackgroundTask(_) => {
+                        background_tasks += 1;
+                        self.background_tasks
+                            .insert(format!("{}.{background_tasks}", task.id), original);
                     }
-                    ErrandKind::Post { timeout } => {
+                    RequestKind::Post { timeout } => {
                         if let Some(timeout) = timeout
                             && !matches!(original, Original::Result(_))
                         {
-                            *timeout += opening.saturating_sub(wait);
+                            *timeout += setup_end.saturating_sub(wait);
                         }
-                        (self.errands).insert(errand_tag(&task.id, effects.len()), original);
+                        (self.pending_requests)
+                            .insert(request_tag(&task.id, effects.len()), original);
                     }
                 }
             }
@@ -395,7 +424,9 @@ impl Stage {
         task.show(Task::TIME, &(time / MS).to_string());
         match &task.origin {
             Origin::Callback(reply) if reply.code != "cancelled" => {
-                let original = task.errand.and_then(|tag| self.errands.get(&tag));
+                let original = task
+                    .pending_request
+                    .and_then(|tag| self.pending_requests.get(&tag));
                 if let Some(Original::Result(result)) = original {
                     task.show(Task::CODE, &result.code);
                     task.show(Task::CODE + 1, &result.value);
@@ -408,8 +439,10 @@ impl Stage {
                 }
                 task.date = task.date.or(self.fired.get(&task.id).copied());
             }
-            Origin::Job(offer) => {
-                if let Some(Original::Job { id, failures }) = self.jobs.get(&task.id) {
+            Origin::BackgroundTask(offer) => {
+                if let Some(Original::BackgroundTask { id, failures }) =
+                    self.background_tasks.get(&task.id)
+                {
                     task.show(Task::ATTEMPT, &(offer.number + failures).to_string());
                     task.show(Task::ID, id);
                 }
@@ -470,10 +503,10 @@ impl Waiter {
 /// Returns the effect that sends `call` for a waiter, or for nobody.
 fn post(call: &Call, waiter: Option<&Waiter>) -> Effect {
     let text = |field: fn(&Waiter) -> &String| waiter.map(field).cloned().unwrap_or_default();
-    Effect::Errand(Errand {
+    Effect::PendingRequest(PendingRequest {
         name: text(|waiter| &waiter.name),
         delay: 0,
-        kind: ErrandKind::Post {
+        kind: RequestKind::Post {
             timeout: waiter.and_then(|waiter| waiter.timeout),
         },
         call: call.clone(),

@@ -12,7 +12,7 @@
 //!   have lasted two years. It gets 1,200 of sends and tasks.
 //!
 //! Rounds beyond the 50th end after 100 years, or after two while a client waits. If the shrunk run
-//! then passes or has no timer left, the whole run is judged with as many rounds. Otherwise the
+//! then passes or has no timer left, the whole run is checked with as many rounds. Otherwise the
 //! failure counts.
 
 use super::{ApplicationTest, Counterexample};
@@ -28,7 +28,7 @@ use std::io;
 /// The rounds that any plan gets, and then those for a shrunk one, which has few entities.
 const TIMER_ROUNDS: &[u64] = &[500, 2_000, 10_000];
 /// The same if they are of sends or tasks, which cost more to simulate.
-const ERRAND_ROUNDS: &[u64] = &[150, 1_200];
+const REQUEST_ROUNDS: &[u64] = &[150, 1_200];
 /// Timers count as endless once they have had this many rounds, and have gone on for this long.
 const ENDLESS_ROUNDS: u64 = 2_000;
 const ENDLESS_TIME: u64 = 2 * 366 * DAY;
@@ -37,7 +37,7 @@ const PROLONGED_SEEDS: u64 = 25;
 
 impl ApplicationTest {
     /// Returns the run that decides on `plan`, with its own plan.
-    pub(super) fn run_patiently(&mut self, plan: Plan) -> io::Result<(Plan, Outcome)> {
+    pub(super) fn run_with_more_rounds(&mut self, plan: Plan) -> io::Result<(Plan, Outcome)> {
         let (plan, outcome) = self.run_with_all_it_reaches(plan)?;
         let rounds = rounds(&outcome)[0];
         if !fails_unfinished(&outcome) || outcome.history.rounds.limit as u64 >= rounds {
@@ -101,10 +101,10 @@ pub(super) fn fails_unfinished(
 }
 
 fn rounds(Outcome { history, .. }: &Outcome) -> &'static [u64] {
-    if history.errands.len() < history.rounds.limit {
+    if history.pending_requests.len() < history.rounds.limit {
         TIMER_ROUNDS
     } else {
-        ERRAND_ROUNDS
+        REQUEST_ROUNDS
     }
 }
 
