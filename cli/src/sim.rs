@@ -366,7 +366,8 @@ impl CheckDeterminism {
     /// # Errors
     /// If the result cannot be printed.
     pub fn run(&self, subject: &dyn AnySubject) -> Result<ExitCode, Failure> {
-        let (mut events, mut all) = (0, 0_u64);
+        let mut events = 0;
+        let mut all = 0_u64;
         for seed in self.seeds.clone() {
             let [one, other] = [(), ()].map(|()| run_seed(subject, seed, self.profile));
             if one.hash != other.hash {

@@ -363,7 +363,8 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
         }
     }
     for pair in reports.windows(2) {
-        let (one, other) = (&pair[0].shard, &pair[1].shard);
+        let one = &pair[0].shard;
+        let other = &pair[1].shard;
         if other.start < one.end {
             return Err(Failure::denied(
                 format!("the shards {one:?} and {other:?} overlap"),

@@ -661,7 +661,8 @@ impl Clients {
             self.frames_replies || ended && ends.count() == 1,
             "a published line that is not one line"
         );
-        let (mut watchers, closed) = (core::mem::take(&mut self.watchers), self.closed.len());
+        let mut watchers = core::mem::take(&mut self.watchers);
+        let closed = self.closed.len();
         self.push_to_all(out, &watchers, line);
         if self.closed.len() > closed {
             watchers.retain(|conn| self.is_open(*conn));
@@ -757,7 +758,8 @@ impl Clients {
         self.queued_bytes -= count as u64;
         client.last_active = out.now;
         if client.queued.is_empty() {
-            (client.sending, client.is_rationed) = (false, false);
+            client.sending = false;
+            client.is_rationed = false;
             client.queued.shrink_to(IDLE_CAPACITY);
             if let Some(reason) = client.dismissed {
                 self.end(out, conn, reason, false);

@@ -633,7 +633,9 @@ mod tests {
         type Set = fn(&mut Limits, u64);
         let limits: [(&str, u64, u64, Set); 7] = [
             ("text", 1, 1 << 30, |limits, v| {
-                (limits.text, limits.watch, limits.lag) = (v as usize, 1 << 40, 1 << 40);
+                limits.text = v as usize;
+                limits.watch = 1 << 40;
+                limits.lag = 1 << 40;
             }),
             ("unidentified", 1, 65_536, |limits, v| {
                 limits.unidentified = v as usize
@@ -645,7 +647,8 @@ mod tests {
                 limits.accepts = v as u32
             }),
             ("high-water", 1, 1 << 40, |limits, v| {
-                (limits.high_water, limits.lag) = (v as usize, 1 << 40);
+                limits.high_water = v as usize;
+                limits.lag = 1 << 40;
             }),
             // At least `high-water`.
             ("lag", 1 << 20, 1 << 40, |limits, v| limits.lag = v as usize),
@@ -675,7 +678,8 @@ mod tests {
                 limits.watch = v
             }),
             ("lag", "msg 1023 ".len(), |limits, v| {
-                (limits.lag, limits.high_water) = (v, 1);
+                limits.lag = v;
+                limits.high_water = 1;
             }),
         ];
         for (name, beside, set) in limits {

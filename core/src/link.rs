@@ -239,7 +239,8 @@ impl Link {
     }
 
     fn pending_among<'a>(&'a self, mut skip: usize, log: &'a SendLog) -> &'a [u8] {
-        let (mut offset, mut sent) = (self.offset, self.unicast_sent);
+        let mut offset = self.offset;
+        let mut sent = self.unicast_sent;
         for mark in &self.marks {
             let before = mark.at.saturating_sub(offset) as usize;
             if skip < before {
@@ -374,7 +375,8 @@ impl Link {
     }
 
     fn mark_sent_among(&mut self, count: usize) -> u64 {
-        let (begin, mut left) = (self.offset, count);
+        let begin = self.offset;
+        let mut left = count;
         while left > 0 {
             match self.marks.front_mut() {
                 Some(mark) if mark.at <= self.offset => {

@@ -595,7 +595,7 @@ impl Mesh {
         }
         if out.timers.fired(Timer::Redial, now) {
             for peer in 0..self.id {
-                if (self.peers[peer as usize].redial).is_some_and(|at| at <= now) {
+                if self.peers[peer as usize].redial.is_some_and(|at| at <= now) {
                     self.dial(out, peer);
                 }
             }

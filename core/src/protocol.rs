@@ -920,7 +920,9 @@ impl<E> Context<'_, E> {
 fn status(mesh: &Mesh, now: Instant) -> String {
     let up: Vec<_> = mesh.alive().iter().map(u32::to_string).collect();
     let none = || vec!["-".to_owned(); mesh.servers() as usize];
-    let (mut linked, mut trips, mut lags) = (none(), none(), none());
+    let mut linked = none();
+    let mut trips = none();
+    let mut lags = none();
     for session in mesh.sessions() {
         let peer = session.peer as usize;
         let seconds = now.since(session.since).as_micros() / 1_000_000;

@@ -40,7 +40,8 @@ struct Prefix {
 impl Prefix {
     /// Returns `None` if `prefix` is too long.
     fn new(prefix: &[u8]) -> Option<Self> {
-        let (mut padded, mut mask) = ([0; 16], [0; 16]);
+        let mut padded = [0; 16];
+        let mut mask = [0; 16];
         padded.get_mut(..prefix.len())?.copy_from_slice(prefix);
         mask[..prefix.len()].fill(u8::MAX);
         Some(Self {
@@ -172,7 +173,8 @@ impl<'a> Run<'a> {
         if !(1..=self.longest).contains(&length) {
             return None;
         }
-        let (mut body, rest) = (&after[..length], &after[length + 1..]);
+        let mut body = &after[..length];
+        let rest = &after[length + 1..];
         if self.relay.is_some() {
             body = &body[..=body.iter().rposition(|byte| !is_white_space(*byte))?];
         }
@@ -240,19 +242,20 @@ mod tests {
             room in 0..3_000usize,
             is_client: bool,
         ) {
-            let expected = Vec::from_iter(lines.iter().map_while(|line| {
+            let expected: Vec<_> = lines.iter().map_while(|line| {
                 let body = line.strip_prefix(b"m 10 ")?.strip_suffix(b"\n")?;
                 let kept = if is_client { body.trim_ascii_end() } else { body };
                 (!kept.is_empty() && body.len() <= longest).then_some(kept)
-            }));
+            }).collect();
             let input = [&lines.concat()[..], b"m 10 unfinished."].concat();
             let mut run = Run::new(&input, b"m 10 ", longest).expect("the prefix is short");
             if is_client {
                 run = run.relaying(b"to ").expect("the prefix is short");
             }
-            let (mut out, mut seen) = (vec![0; room], Vec::new());
+            let mut out = vec![0; room];
+            let mut seen = Vec::new();
             let used = run.join(b',', &mut out, |body| seen.push(body.to_vec()));
-            let joined = Vec::from_iter(seen.iter().flat_map(|body| [b",", &body[..]].concat()));
+            let joined: Vec<_> = seen.iter().flat_map(|body| [b",", &body[..]].concat()).collect();
             prop_assert_eq!(&out[..used], joined);
             prop_assert!(expected.get(seen.len()).is_none_or(|next| used + 1 + next.len() > room));
             seen.extend(run.by_ref().map(<[u8]>::to_vec));
@@ -260,7 +263,7 @@ mod tests {
             prop_assert_eq!(run.taken(), expected.len() as u64);
             let relayed = expected.iter().filter(|_| is_client);
             let relayed = relayed.flat_map(|body| [b"to ", *body, b"\n"].concat());
-            prop_assert_eq!(run.relayed(), Vec::from_iter(relayed));
+            prop_assert_eq!(run.relayed(), relayed.into_iter().collect::<Vec<_>>());
         }
 
         #[test]
@@ -270,7 +273,7 @@ mod tests {
             longest in 100..1_001usize,
             room in 0..6usize,
         ) {
-            let body = |at: usize| Vec::from_iter((at..at + length).map(|index| b'a' + index as u8 % 26));
+            let body = |at: usize| (at..at + length).map(|index| b'a' + index as u8 % 26).collect::<Vec<_>>();
             let mut lines = [0, 1, 2, 3].map(|at| [b"m 10 ", &body(at)[..], b"\n"].concat()).concat();
             if let Some((at, byte)) = damage {
                 *at.get_mut(&mut lines) = byte;
@@ -278,10 +281,11 @@ mod tests {
             // Iterating leaves a short line at the very end.
             lines.extend([b'.'; 16]);
             let run = || Run::new(&lines, b"m 10 ", longest).expect("the prefix is short");
-            let (mut joined, mut out) = (run(), vec![0; room * (1 + length) + length]);
+            let mut joined = run();
+            let mut out = vec![0; room * (1 + length) + length];
             let count = joined.join_into(length, b',', &mut out);
             let alike = run().take(room).take_while(|body| body.len() == length);
-            let expected = Vec::from_iter(alike.flat_map(|body| [b",", body].concat()));
+            let expected: Vec<_> = alike.flat_map(|body| [b",", body].concat()).collect();
             prop_assert_eq!(&out[..count * (1 + length)], expected);
             prop_assert_eq!(joined.taken(), count as u64);
             prop_assert!(joined.eq(run().skip(count)));
@@ -291,11 +295,15 @@ mod tests {
     #[test]
     fn two_messages_are_not_taken_for_one_as_long_as_the_last() {
         for length in [12, 64, 127, 128, 129] {
-            let (long, rest) = ("x".repeat(length), "y".repeat(length - "a\nm 0 ".len()));
+            let long = "x".repeat(length);
+            let rest = "y".repeat(length - "a\nm 0 ".len());
             let bodies: [&str; 5] = [&long, &long, "a", &rest, &long];
             let lines = bodies.map(|body| format!("m 0 {body}\n")).concat() + &long;
             let run = Run::new(lines.as_bytes(), b"m 0 ", 1_000).expect("the prefix is short");
-            assert_eq!(Vec::from_iter(run), bodies.map(str::as_bytes));
+            assert_eq!(
+                run.into_iter().collect::<Vec<_>>(),
+                bodies.map(str::as_bytes)
+            );
         }
     }
 }

@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn timers_fire_in_order_and_never_early() {
-        let (a, b) = (Instant::from_micros(5), Instant::from_micros(7));
+        let a = Instant::from_micros(5);
+        let b = Instant::from_micros(7);
         let mut timers = Timers::default();
         assert_eq!(timers.next(), None);
         timers.set_at_latest(Timer::Dial, b);

@@ -209,7 +209,8 @@ fn peer_limits(limits: &str) -> Option<PeerLimits> {
 /// Parses `COUNT` and `OFFSET` with `separator` between them.
 fn position(text: &str, separator: char) -> Option<Position> {
     let (count, offset) = text.split_once(separator)?;
-    let (count, offset) = (count.parse().ok()?, offset.parse().ok()?);
+    let count = count.parse().ok()?;
+    let offset = offset.parse().ok()?;
     let valid = count <= offset && offset <= MAX_OFFSET;
     valid.then_some(Position { count, offset })
 }

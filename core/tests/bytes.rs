@@ -191,7 +191,8 @@ proptest! {
 
 /// Returns a server with a link and a client, whose actions were all taken.
 fn linked() -> (Server, Conn, Conn) {
-    let (now, mut server) = (Instant::ZERO, server(0));
+    let now = Instant::ZERO;
+    let mut server = server(0);
     server.handle_start(now);
     let remote = Incoming::default();
     let [link, client] = [LINKS, MASTERS].map(|listener| {

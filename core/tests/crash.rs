@@ -123,7 +123,8 @@ fn run(at: At) -> (Vec<Halt>, u32) {
         node.handle_accepted(now(1), listener, remote)
             .unwrap_or(Conn::new(9, 9))
     };
-    let (one, two) = (accept(&mut node, LINKS), accept(&mut node, LINKS));
+    let one = accept(&mut node, LINKS);
+    let two = accept(&mut node, LINKS);
     let client = accept(&mut node, MASTERS);
     drain(&mut node);
     // A server that has halted refuses these calls.

@@ -231,7 +231,8 @@ fn last_line_of_a_client_counts() {
 #[test]
 fn full_service_stops_only_its_own_clients() {
     let mut server = Server::new(1);
-    let (tea, cake) = (server.open(), server.open());
+    let tea = server.open();
+    let cake = server.open();
     server.say(cake, "service cake\n");
     server.take();
     server.say(tea, "close\n");
@@ -243,7 +244,8 @@ fn full_service_stops_only_its_own_clients() {
 #[test]
 fn crashed_service_comes_back_alone() {
     let mut server = Server::new(1);
-    let (tea, cake) = (server.open(), server.open());
+    let tea = server.open();
+    let cake = server.open();
     server.say(cake, "service cake\n");
     server.say(cake, "sponge\n");
     server.say(tea, "green\n");
@@ -270,7 +272,8 @@ fn crashed_service_comes_back_alone() {
 #[test]
 fn node_crashes_with_an_essential_service() {
     let mut server = Server::with(1, shops().essential());
-    let (tea, cake) = (server.open(), server.open());
+    let tea = server.open();
+    let cake = server.open();
     server.say(cake, "service cake\n");
     server.say(tea, "crash\n");
     assert!(server.take().ends_with("closed\n"));

@@ -77,7 +77,9 @@ fn shutdown_flushes_output_before_halting() {
         assert_eq!(drain(&mut node), []);
         conn.expect("there is room")
     };
-    let (link, client, silent) = (accept(LINKS), accept(MASTERS), accept(MASTERS));
+    let link = accept(LINKS);
+    let client = accept(MASTERS);
+    let silent = accept(MASTERS);
     node.handle_bytes(now(2), link, b"ping 1\n").expect("open");
     node.handle_bytes(now(3), client, b"bye\n").expect("open");
     assert_eq!(drain(&mut node), []);

@@ -97,7 +97,8 @@ impl Poller {
         interest: Interest,
         mode: PollMode,
     ) -> io::Result<()> {
-        let (data, flags) = (EventData::new_u64(key), flags(interest, mode));
+        let data = EventData::new_u64(key);
+        let flags = flags(interest, mode);
         Ok(epoll::add(&self.epoll, source, data, flags)?)
     }
 
@@ -112,7 +113,8 @@ impl Poller {
         interest: Interest,
         mode: PollMode,
     ) -> io::Result<()> {
-        let (data, flags) = (EventData::new_u64(key), flags(interest, mode));
+        let data = EventData::new_u64(key);
+        let flags = flags(interest, mode);
         Ok(epoll::modify(&self.epoll, source, data, flags)?)
     }
 
@@ -236,7 +238,8 @@ impl Events {
     /// Iterates over the events.
     pub fn iter(&self) -> impl Iterator<Item = Readiness> {
         self.list.iter().map(|&event| {
-            let (key, flags) = (event.data.u64(), event.flags);
+            let key = event.data.u64();
+            let flags = event.flags;
             Readiness {
                 key,
                 ready: Interest {

@@ -40,7 +40,8 @@ impl Token {
     /// Returns the token that has this key.
     #[must_use]
     pub fn of(key: u64) -> Self {
-        let (high, low) = ((key >> 32) as u32, key as u32);
+        let high = (key >> 32) as u32;
+        let low = key as u32;
         match high {
             Self::TIMER => Self::Timer,
             Self::STOP => Self::Stop,
@@ -53,7 +54,8 @@ impl Token {
 
 #[test]
 fn tokens_are_found_by_their_keys() {
-    let (listener, conn) = (ListenerId(u8::MAX), Conn::new(7, u32::MAX));
+    let listener = ListenerId(u8::MAX);
+    let conn = Conn::new(7, u32::MAX);
     for token in [
         Token::Timer,
         Token::Stop,

@@ -207,7 +207,9 @@ impl Poller {
         state.changes += 1;
         let change = state.changes;
         let waited = state.sources.get_mut(&key).ok_or(ErrorKind::NotFound)?;
-        (waited.interest, waited.mode, waited.change) = (interest, mode, change);
+        waited.interest = interest;
+        waited.mode = mode;
+        waited.change = change;
         self.shared.wake(&state);
         Ok(())
     }

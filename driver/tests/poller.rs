@@ -57,7 +57,8 @@ fn events_are_in_the_order_of_their_keys() {
     let poller = Poller::new().unwrap();
     let _sockets = [7, 2, 5].map(|key| {
         let (here, mut there) = pair();
-        let (read, level) = (Interest::READ, PollMode::Level);
+        let read = Interest::READ;
+        let level = PollMode::Level;
         poller.add(&here, key, read, level).unwrap();
         there.write_all(b"x").unwrap();
         (here, there)
@@ -71,7 +72,8 @@ fn events_are_in_the_order_of_their_keys() {
 #[test]
 fn level_repeats_events_and_oneshot_does_not() {
     let poller = Poller::new().unwrap();
-    let ((level, mut one), (once, mut other)) = (pair(), pair());
+    let (level, mut one) = pair();
+    let (once, mut other) = pair();
     poller
         .add(&level, 1, Interest::READ, PollMode::Level)
         .unwrap();
@@ -81,7 +83,8 @@ fn level_repeats_events_and_oneshot_does_not() {
     assert_eq!(poll_now(&poller), []);
     one.write_all(b"x").unwrap();
     other.write_all(b"x").unwrap();
-    let (first, second) = (event(1, Interest::READ), event(u64::MAX, Interest::READ));
+    let first = event(1, Interest::READ);
+    let second = event(u64::MAX, Interest::READ);
     assert_eq!(poll_now(&poller), [first, second]);
     assert_eq!(poll_now(&poller), [first]);
     (&*level).read_exact(&mut [0]).unwrap();
@@ -154,7 +157,8 @@ fn end_of_stream_is_reported() {
 #[test]
 fn changes_by_other_threads_affect_a_wait() {
     let poller = Poller::new().unwrap();
-    let ((added, mut one), (modified, _other)) = (pair(), pair());
+    let (added, mut one) = pair();
+    let (modified, _other) = pair();
     one.write_all(b"x").unwrap();
     poller
         .add(&modified, 2, Interest::READ, PollMode::Level)

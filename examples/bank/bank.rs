@@ -133,7 +133,9 @@ impl Entity for Transfer {
                 let amount = checked(order.amount)?;
                 ctx.send::<Account>(&order.source, AccountCall::Withdraw { amount })
                     .then(|result| Withdrawn { result });
-                (self.status, self.order, self.caller) = (Status::Withdrawing, order, ctx.defer());
+                self.status = Status::Withdrawing;
+                self.order = order;
+                self.caller = ctx.defer();
             }
             Withdrawn { result: Err(error) } => {
                 self.status = Status::Refused;
@@ -162,7 +164,8 @@ impl Entity for Transfer {
 impl Transfer {
     fn pay(&self, ctx: &mut Context<Self>, delay: Duration) {
         let Order { source, target, .. } = &self.order;
-        let (amount, is_done) = (self.order.amount, self.status == Status::Done);
+        let amount = self.order.amount;
+        let is_done = self.status == Status::Done;
         let payee = if is_done { target } else { source };
         ctx.send::<Account>(payee, AccountCall::Deposit { amount })
             .delay(delay)
@@ -276,7 +279,9 @@ fn money_is_conserved(world: &World) {
 
 fn approved_once(world: &World) {
     for (id, transfer) in world.entities::<Transfer>() {
-        let approvals = (world.memory::<Decisions>().values())
+        let approvals = world
+            .memory::<Decisions>()
+            .values()
             .filter(|(body, is_approved)| body["transfer"] == id && *is_approved)
             .count();
         if transfer.status == Status::Done {

@@ -42,7 +42,8 @@ impl World for Counters {
 
     fn spawn(&self, args: &Spawn) -> Server {
         let mut config = Config::new(args.host.0.into(), args.hosts.into());
-        (config.seed, config.protocol) = (args.seed, self.bug());
+        config.seed = args.seed;
+        config.protocol = self.bug();
         config.incarnation = u64::from(args.incarnation) + 1;
         Node::new(config).expect("the defaults are within their bounds")
     }
@@ -106,7 +107,8 @@ impl LineObserver<Server> for Checker {
         let Some(Ok(sum)) = line.strip_prefix("sum ").map(str::parse::<u64>) else {
             return Ok(());
         };
-        let (host, added) = (client.host, self.added);
+        let host = client.host;
+        let added = self.added;
         Violation::unless(sum <= added, "no-invention", [context.step], || {
             format!("server {host} counts {sum}, but only {added} were added")
         })
@@ -153,7 +155,9 @@ impl Subject for Counters {
         }
         // Derive the deadline from the plan, because shrinking a failing plan removes events and
         // moves its end.
-        let last = (plan.events.iter())
+        let last = plan
+            .events
+            .iter()
             .filter(|event| matches!(event.change, Change::Start(_) | Change::Say(..)))
             .fold(plan.phases.heal, |last, event| last.max(event.at));
         let checker = Checker {

@@ -43,7 +43,8 @@ impl Agent for Stock {
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        let (mut stock, mut rest) = (Self::default(), str::from_utf8(snapshot).ok()?);
+        let mut stock = Self::default();
+        let mut rest = str::from_utf8(snapshot).ok()?;
         // Not line by line: an item has no space, but one from another agent may have a line feed.
         while !rest.is_empty() {
             let (item, after) = rest.split_once(' ')?;

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn durations_add_and_subtract() {
-        let (early, duration) = (Instant::from_micros(1_000), Duration::from_millis(2));
+        let early = Instant::from_micros(1_000);
+        let duration = Duration::from_millis(2);
         let late = early + duration;
         assert_eq!((late.as_micros(), duration.as_micros()), (3_000, 2_000));
         assert_eq!((late.since(early), late - duration), (duration, early));

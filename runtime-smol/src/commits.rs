@@ -141,7 +141,8 @@ impl Commits {
         driver: &mut Driver<M, O>,
     ) -> Result<(), Error> {
         result?;
-        (self.files, self.took) = (Some(files), took);
+        self.files = Some(files);
+        self.took = took;
         driver.stored(batch);
         Ok(())
     }

@@ -71,7 +71,8 @@ impl<S> Deputy<S> {
     /// If the deputy has panicked.
     pub(crate) fn during<R>(&self, charge: S, call: impl FnOnce() -> R) -> (S, R) {
         let mut state = self.lock();
-        (state.left, state.is_back) = (Some(charge), false);
+        state.left = Some(charge);
+        state.is_back = false;
         state.absences += 1;
         let watched = std::mem::replace(&mut state.watches, true);
         drop(state);
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn it_serves_during_each_call_that_hangs() {
-        let (deputy, (served, serves)) = (Deputy::new(), sync_channel(0));
+        let deputy = Deputy::new();
+        let (served, serves) = sync_channel(0);
         thread::scope(|scope| {
             let _dismissal = Dismissal(&deputy);
             scope.spawn(|| {

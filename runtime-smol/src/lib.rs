@@ -155,7 +155,8 @@ async fn serve<'a, M: Machine, O: Observer<M>>(
     reactor.apply_changes(driver);
     let mut events = Events::with_capacity(TURN);
     // Until when the next turn may wait, and since when no socket was ready.
-    let (mut until, mut quiet_since) = (None, driver.clock().now());
+    let mut until = None;
+    let mut quiet_since = driver.clock().now();
     loop {
         let load = reactor.turn(driver, &mut events, until)?;
         if let Some(commits) = &mut commits {

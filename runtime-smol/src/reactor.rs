@@ -287,7 +287,8 @@ impl<'a> Reactor<'a> {
         if connection.wanted == connection.watched {
             return true;
         }
-        let (key, wanted) = (Token::Conn(conn).key(), connection.wanted);
+        let key = Token::Conn(conn).key();
+        let wanted = connection.wanted;
         let updated = if connection.watched.is_none() {
             self.sockets
                 .add(&connection.socket, key, wanted, PollMode::Level)
@@ -322,7 +323,8 @@ impl<'a> Reactor<'a> {
 
 #[test]
 fn timer_is_never_late_and_not_much_too_early() {
-    let (armed, early) = (1_000, EARLY.as_micros());
+    let armed = 1_000;
+    let early = EARLY.as_micros();
     let deadlines = [
         armed - 1,
         armed,

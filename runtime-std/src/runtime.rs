@@ -127,7 +127,8 @@ impl<M: Machine, O: Observer<M>> State<M, O> {
 
     /// Returns `None` if the connection is already closed.
     fn watched_or_new(&mut self, conn: Conn) -> Option<&mut Watched> {
-        let (slot, socket) = (conn.slot(), self.driver.socket(conn)?);
+        let slot = conn.slot();
+        let socket = self.driver.socket(conn)?;
         if self.watched.len() <= slot {
             self.watched.resize_with(slot + 1, || None);
         }

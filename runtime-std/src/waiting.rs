@@ -28,7 +28,8 @@ impl Waiting {
             .timer(Token::Timer.key())
             .map_err(Error::system("create a timer"))?;
         // The source stays readable, but one event is enough.
-        let (key, once) = (Token::Stop.key(), PollMode::Oneshot);
+        let key = Token::Stop.key();
+        let once = PollMode::Oneshot;
         poller
             .add(stop.source(), key, Interest::READ, once)
             .map_err(Error::system("wait for a stop"))?;
@@ -40,7 +41,8 @@ impl Waiting {
         listener: ListenerId,
         socket: &Arc<TcpListener>,
     ) -> Result<(), Error> {
-        let (key, always) = (Token::Listener(listener).key(), PollMode::Level);
+        let key = Token::Listener(listener).key();
+        let always = PollMode::Level;
         self.poller
             .add(socket, key, Interest::READ, always)
             .map_err(Error::system("wait for connections"))
@@ -53,7 +55,8 @@ impl Waiting {
         open: bool,
     ) -> io::Result<()> {
         let interest = if open { Interest::READ } else { Interest::NONE };
-        let (key, always) = (Token::Listener(listener).key(), PollMode::Level);
+        let key = Token::Listener(listener).key();
+        let always = PollMode::Level;
         self.poller.modify(socket, key, interest, always)
     }
 

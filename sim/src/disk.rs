@@ -142,7 +142,8 @@ impl Content {
         for change in std::mem::take(&mut self.changes) {
             change.apply(&mut written);
         }
-        let (old, new) = (self.durable.len(), written.len());
+        let old = self.durable.len();
+        let new = written.len();
         // In half of the cases, everything or nothing survives.
         let (length, permille) = match choice.on("how").below(4) {
             0 => (old, 0),
@@ -463,7 +464,10 @@ mod tests {
 
     #[test]
     fn a_power_cut_keeps_synced_bytes_and_a_prefix() {
-        let (mut all, mut some, mut none, mut zeros) = (0, 0, 0, 0);
+        let mut all = 0;
+        let mut some = 0;
+        let mut none = 0;
+        let mut zeros = 0;
         for seed in 0..400 {
             let mut disk = SimDisk::new(Choice::seed(seed));
             disk.write("a", 0, b"synced").unwrap();
@@ -505,7 +509,8 @@ mod tests {
 
     #[test]
     fn a_power_cut_never_loses_both_names_of_a_rename() {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for seed in 0..100 {
             let mut disk = SimDisk::new(Choice::seed(seed));
             for (name, bytes) in [("a", b"old"), ("b", b"new")] {

@@ -129,7 +129,8 @@ impl fmt::Display for Failure {
                  should waive what corruption can break: see `Plan::corrupts_links`"
             )?;
         }
-        let (size, hosts) = (self.plan.events.len(), self.plan.hosts);
+        let size = self.plan.events.len();
+        let hosts = self.plan.hosts;
         match self.runs {
             0 => write!(f, "a plan of {size} lines on {hosts} servers")?,
             runs => write!(

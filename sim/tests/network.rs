@@ -146,7 +146,9 @@ fn a_calm_network_loses_nothing() {
 
 #[test]
 fn streams_stay_in_order_under_all_faults() {
-    let (mut finished, mut broken, mut failed) = (0, 0, 0);
+    let mut finished = 0;
+    let mut broken = 0;
+    let mut failed = 0;
     for seed in 0..300 {
         let outcome = run_transport(&chaos(seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -207,7 +209,8 @@ fn every_pair_reconnects_after_the_heal() {
 fn a_plan_determines_its_run() {
     for seed in 0..50 {
         let plan = chaos(seed);
-        let (one, two) = (run_transport(&plan), run_transport(&plan));
+        let one = run_transport(&plan);
+        let two = run_transport(&plan);
         assert_eq!(
             (one.hash, one.steps, one.events),
             (two.hash, two.steps, two.events)
@@ -249,11 +252,13 @@ fn a_borrowed_observer_sees_the_same_run() {
 
 #[test]
 fn changes_after_the_end_have_no_effect() {
-    let (world, plan) = (Toys::default(), chaos(5));
+    let world = Toys::default();
+    let plan = chaos(5);
     let mut engine = Engine::new(&world, &plan, ());
     assert!(!engine.run_until(secs(12)));
     engine.apply(&Change::Kill(Host(0), CrashMode::Fin));
-    let (over, whole) = (engine.finish(), run(&world, &plan, ()));
+    let over = engine.finish();
+    let whole = run(&world, &plan, ());
     assert_eq!((over.hash, over.steps), (whole.hash, whole.steps));
 }
 
@@ -266,7 +271,8 @@ fn a_plan_out_of_bounds_panics() {
 #[test]
 #[should_panic(expected = "the change can't be made: host 2 is outside 0 to 1")]
 fn a_change_out_of_bounds_panics() {
-    let (world, plan) = (Toys::default(), calm(1, 2, secs(1)));
+    let world = Toys::default();
+    let plan = calm(1, 2, secs(1));
     Engine::new(&world, &plan, ()).apply(&Change::Start(Host(2)));
 }
 
@@ -305,7 +311,8 @@ fn removing_a_change_does_not_affect_other_links() {
     with.push(secs(1), Change::Reset(direction(2, 3, true)));
     with.push(secs(2), Change::Kill(Host(4), CrashMode::Rst));
     let seen = |plan: &Plan| run(&Toys::default(), plan, Arrivals(Vec::new()));
-    let (one, two) = (seen(&with), seen(&without));
+    let one = seen(&with);
+    let two = seen(&without);
     assert_ne!(one.hash, two.hash);
     assert!(one.observer.0.len() > 90);
     assert_eq!(one.observer.0, two.observer.0);
@@ -384,7 +391,8 @@ fn a_panicking_observer_ends_the_run_with_a_violation() {
         (|| panic_any(7), "a panic without a message"),
     ];
     for (panics, message) in cases {
-        let (world, plan) = (Toys::default(), calm(1, 2, secs(5)));
+        let world = Toys::default();
+        let plan = calm(1, 2, secs(5));
         let mut engine = Engine::new(&world, &plan, Nervous(panics));
         assert_eq!(engine.violation(), None);
         while engine.step() {}

@@ -186,8 +186,12 @@ fn verdict(seed: u64) -> Verdict {
     };
     let mut plan = busy(seed);
     plan.phases.end = at(200);
-    let ((warm_up, trouble), heal) = ((at(0), at(100)), at(100));
-    (plan.phases.warm_up, plan.phases.trouble, plan.phases.heal) = (warm_up, trouble, heal);
+    let warm_up = at(0);
+    let trouble = at(100);
+    let heal = at(100);
+    plan.phases.warm_up = warm_up;
+    plan.phases.trouble = trouble;
+    plan.phases.heal = heal;
     let outcome = run(&world, &plan, ());
     let mut sometimes = Sometimes::new();
     sometimes.expect("never");
@@ -312,7 +316,8 @@ fn check_clocks(recorder: &Recorder) {
                 receipts += 1;
                 assert_eq!((cause.kind, cause.link), ("sent", record.link));
                 assert_eq!(record.peer, Some(cause.lane));
-                let (sent, read) = (cause.range.unwrap(), record.range.unwrap());
+                let sent = cause.range.unwrap();
+                let read = record.range.unwrap();
                 assert!(sent.0 < read.1 && read.0 < sent.1, "{sent:?} {read:?}");
             }
         }

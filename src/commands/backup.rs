@@ -208,7 +208,8 @@ fn try_download(
             .and_then(|digits| digits.parse().ok())
             .ok_or_else(unexpected)
     };
-    let (commands, undecided) = (field("commands=")?, field("undecided=")?);
+    let commands = field("commands=")?;
+    let undecided = field("undecided=")?;
     let server = client.server().map_err(failure)?.to_owned();
     let mut snapshot = Vec::new();
     let mut progress = Progress::new("saved", 0);
@@ -323,8 +324,10 @@ impl Backup {
             self.protect(|_| Some("the store is empty".into()))?;
         }
         file::write(&self.file, &copy.store)?;
-        let (keys, commands) = (count(copy.store.size().0, "key"), copy.commands);
-        let (file, after) = (self.file.display(), count(commands, "command"));
+        let keys = count(copy.store.size().0, "key");
+        let commands = copy.commands;
+        let file = self.file.display();
+        let after = count(commands, "command");
         let mut report = format!("{file}: {keys}, after {after}, from {}\n", copy.server);
         if self.alone {
             report += &format!(

@@ -192,7 +192,8 @@ impl Common {
     }
 
     fn authority(&self) -> Result<Authority, Failure> {
-        let (key, root) = (self.path("ca.key"), self.path("ca.pem"));
+        let key = self.path("ca.key");
+        let root = self.path("ca.pem");
         if root.exists() && !key.exists() {
             return Err(Failure::denied(
                 format!("{} is not next to {}", key.display(), root.display()),
@@ -222,7 +223,8 @@ impl Common {
     /// Writes a certificate and its key. Writes neither if one of them exists and `replace` is
     /// false.
     fn write(&self, name: &str, issued: &Issued, replace: bool) -> Result<(), Failure> {
-        let (key, certificate) = (format!("{name}.key"), format!("{name}.pem"));
+        let key = format!("{name}.key");
+        let certificate = format!("{name}.pem");
         let taken = [&key, &certificate].map(|name| self.path(name));
         if let Some(path) = taken.iter().find(|path| !replace && path.exists()) {
             return Err(write_failure(path, &ErrorKind::AlreadyExists.into()));

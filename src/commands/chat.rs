@@ -123,7 +123,9 @@ fn plain(
     receiver: &Receiver<Input>,
     resume: &SyncSender<()>,
 ) -> Result<ExitCode, Failure> {
-    let (mut printed, mut has_ended, mut ends_by) = (0, false, None);
+    let mut printed = 0;
+    let mut has_ended = false;
+    let mut ends_by = None;
     let mut reader_waits = false;
     loop {
         if reader_waits && client.app.session.undelivered() < MAX_UNDELIVERED / 2 {

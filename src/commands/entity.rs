@@ -444,7 +444,7 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
         .map(|(name, count)| format!("{count} in {name}"));
     let rows = [
         ("state:", summary.state.as_deref().unwrap_or("none")),
-        ("items:", &Vec::from_iter(maps).join(", ")),
+        ("items:", &maps.into_iter().collect::<Vec<_>>().join(", ")),
         ("status:", &summary.status),
         ("pending calls:", &summary.calls.to_string()),
         ("timers:", &summary.timers.to_string()),
@@ -463,7 +463,8 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
 }
 
 fn print_events(client: &Entities, target: &Target, after: u64, follow: bool) -> Result<(), Stop> {
-    let (entity_type, key) = (&target.entity_type, &target.key);
+    let entity_type = &target.entity_type;
+    let key = &target.key;
     // A request beyond the last event would wait for the next one.
     let now = client.position(entity_type, key)?;
     let last = now.number;
@@ -486,7 +487,12 @@ fn print_events(client: &Entities, target: &Target, after: u64, follow: bool) ->
 /// Prints one line of fields. They are escaped for a terminal, and exact for a pipe or file.
 fn print(fields: &[&str]) -> Result<(), Stop> {
     let line = if stdout().is_terminal() {
-        Vec::from_iter(fields.iter().copied().map(escape_untrusted)).join("\t")
+        fields
+            .iter()
+            .copied()
+            .map(escape_untrusted)
+            .collect::<Vec<_>>()
+            .join("\t")
     } else {
         fields.join("\t")
     };

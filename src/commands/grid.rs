@@ -241,7 +241,8 @@ impl RequestError {
 
 impl Operator {
     fn new(target: &Target) -> Result<Self, Failure> {
-        let (mut dialler, mut servers) = (target.tls.dialler()?, target.servers.clone());
+        let mut dialler = target.tls.dialler()?;
+        let mut servers = target.servers.clone();
         if servers.is_empty() {
             let grid = ClientAddresses::read(&target.file)?;
             dialler = dialler.for_grid(&grid)?;
@@ -409,7 +410,8 @@ impl Operator {
     /// Waits until the change that began at `version` is complete, and prints its progress.
     fn wait_for(&mut self, version: u64) -> Result<(), Failure> {
         let started = Instant::now();
-        let (mut answered, mut reported) = (started, started);
+        let mut answered = started;
+        let mut reported = started;
         loop {
             let progress = match self.request("@grid show\n") {
                 Ok(reply) if numbers(&reply, "table").get(1) > Some(&version) => return Ok(()),

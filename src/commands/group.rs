@@ -106,7 +106,9 @@ impl Group {
 
     /// Returns whether each queried server answered, is ready, and has a link to all others.
     pub(crate) fn is_complete(&self) -> bool {
-        (self.members.iter()).all(|member| self.problem(member).is_none())
+        self.members
+            .iter()
+            .all(|member| self.problem(member).is_none())
     }
 
     fn problem(&self, member: &Member) -> Option<String> {
@@ -197,10 +199,13 @@ impl Group {
     /// Formats the group as one line of JSON.
     pub(crate) fn json(&self) -> String {
         let servers = self.members.iter().map(|member| {
-            let (id, address) = (json!(member.id), json!(member.address));
+            let id = json!(member.id);
+            let address = json!(member.address);
             let problem = json!(self.problem(member));
             // The list of addresses is the same for all.
-            let fields = (member.fields()).filter(|(name, _)| !["id", "clients"].contains(name));
+            let fields = member
+                .fields()
+                .filter(|(name, _)| !["id", "clients"].contains(name));
             let mut text = format!(r#"{{"id":{id},"address":{address},"problem":{problem}"#);
             for (name, value) in fields {
                 let _ = write!(text, r#","{name}":{}"#, value_json(value));
@@ -261,7 +266,9 @@ fn value_json(value: &str) -> Value {
         "-" => Value::Null,
         "true" => true.into(),
         "false" => false.into(),
-        _ => (value.parse::<u64>()).map_or_else(|_| unescaped(value).into(), Value::from),
+        _ => value
+            .parse::<u64>()
+            .map_or_else(|_| unescaped(value).into(), Value::from),
     }
 }
 

@@ -95,7 +95,8 @@ impl Irc {
         let servers = &self.servers.0;
         let grid = servers.grid()?;
         let remotes = servers.addresses(grid.as_ref())?;
-        let (ip, tls) = (self.listen.ip(), servers.tls.read()?);
+        let ip = self.listen.ip();
+        let tls = servers.tls.read()?;
         match (grid, &tls) {
             (Some(grid), Some((_, credentials, _))) => credentials.set_nodes(grid.node_names),
             // The gateway would show a server's certificate to IRC clients.

@@ -153,7 +153,9 @@ fn cached_lab(program: &Path) -> Result<PathBuf, Failure> {
     let _lock = locked().map_err(failed(&cache, HINT))?;
     let file = fs::metadata(program).map_err(failed(program, "run the command again"))?;
     // Installers may preserve a file's mtime, but they can't set its ctime.
-    let (size, seconds, nanoseconds) = (file.len(), file.ctime(), file.ctime_nsec());
+    let size = file.len();
+    let seconds = file.ctime();
+    let nanoseconds = file.ctime_nsec();
     let unpacked = folder.join(format!("unpacked-{size}-{seconds}-{nanoseconds}"));
     if !unpacked.exists() {
         if folder.exists() {

@@ -15,7 +15,8 @@ pub(super) fn build(directory: &Path) -> Result<PathBuf, Failure> {
     let denied =
         |path: &Path, why: &str| Failure::denied(format!("{}: {why}", path.display()), HINT);
     let root = fs::canonicalize(directory).map_err(|e| denied(directory, &e.to_string()))?;
-    let (build, process) = (root.join("build"), root.join("process"));
+    let build = root.join("build");
+    let process = root.join("process");
     if build.exists() {
         check(&build).map_err(|why| denied(&build, &why))?;
         let status = run(&build, &root).map_err(|e| denied(&build, &e.to_string()))?;
@@ -47,7 +48,8 @@ fn run(program: &Path, root: &Path) -> io::Result<ExitStatus> {
 /// are obscure.
 fn check(program: &Path) -> Result<(), String> {
     let begin = || -> io::Result<(u32, Vec<u8>)> {
-        let (mut file, mut begin) = (File::open(program)?, Vec::new());
+        let mut file = File::open(program)?;
+        let mut begin = Vec::new();
         file.by_ref().take(256).read_to_end(&mut begin)?;
         Ok((file.metadata()?.permissions().mode(), begin))
     };

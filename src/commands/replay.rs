@@ -71,7 +71,8 @@ impl Replay {
         }
         #[cfg(unix)]
         if let Some(grid) = &self.grid {
-            let (zone, types) = (self.zone.clone(), chatroom_serve::agents::types());
+            let zone = self.zone.clone();
+            let types = chatroom_serve::agents::types();
             return chatroom_serve::agents::replay_agents(&self.files, grid, zone, &types);
         }
         chatroom_serve::replay::<Chat>(&self.files, |options| options)

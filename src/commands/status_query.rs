@@ -102,7 +102,8 @@ impl StatusPoller {
         let size = sizes.max().unwrap_or(0);
         let is_missing = |id: &u32| members.iter().all(|member| member.id != Some(*id));
         let missing: Vec<u32> = (0..size).filter(is_missing).collect();
-        let mut unknown: Vec<_> = (members.iter_mut())
+        let mut unknown: Vec<_> = members
+            .iter_mut()
             .filter(|member| member.id.is_none())
             .collect();
         if let ([id], [member]) = (&*missing, &mut *unknown) {
@@ -133,7 +134,9 @@ impl StatusPoller {
 fn ask(dialler: &Dialler, servers: &[Address]) -> Vec<Member> {
     let (answers, arrived) = mpsc::channel();
     for (index, (_, address)) in servers.iter().enumerate() {
-        let (dialler, address, answers) = (dialler.clone(), address.clone(), answers.clone());
+        let dialler = dialler.clone();
+        let address = address.clone();
+        let answers = answers.clone();
         // After the timeout nobody receives the answer.
         thread::spawn(move || answers.send((index, request(&dialler, &address))));
     }
@@ -172,7 +175,8 @@ fn request(dialler: &Dialler, address: &str) -> io::Result<String> {
     let mut server = dialler.connect(resolve(address)?, TIMEOUT)?;
     server.write_all(b"status\n")?;
     let by = Instant::now() + TIMEOUT;
-    let (mut read, mut chunk) = (Vec::new(), [0; 4096]);
+    let mut read = Vec::new();
+    let mut chunk = [0; 4096];
     loop {
         if let Some(reply) = first_reply(&read) {
             let reply = String::from_utf8_lossy(reply);

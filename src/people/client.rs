@@ -29,7 +29,8 @@ impl Client {
     pub(crate) fn handle(&mut self, event: ConnectionEvent) {
         match event {
             ConnectionEvent::Connected(stream, server) => {
-                (self.stream, self.server) = (Some(stream), Some(server));
+                self.stream = Some(stream);
+                self.server = Some(server);
                 self.app.session.handle_connected(now());
                 self.app.status = format!("connected to {server}");
             }

@@ -173,7 +173,8 @@ impl Screen {
             return;
         }
         let typed = std::mem::take(&mut self.typed);
-        let (value, cursor) = (self.input.value(), self.input.cursor());
+        let value = self.input.value();
+        let cursor = self.input.cursor();
         let place = value.char_indices().nth(cursor);
         let (before, after) = value.split_at(place.map_or(value.len(), |(at, _)| at));
         let value = [before, &typed, after].concat();

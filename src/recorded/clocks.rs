@@ -99,7 +99,8 @@ pub(super) fn align(count: usize, bounds: &BTreeMap<(usize, usize), Bounds>) -> 
                 (high, FAR..) => high,
                 (high, low) => (high - low).div_euclid(2),
             };
-            let (high, low) = (sure[group][next], sure[next][group]);
+            let high = sure[group][next];
+            let low = sure[next][group];
             let known = high < FAR && low < FAR;
             clocks[next] = Some(Clock {
                 ahead,

@@ -100,7 +100,8 @@ fn pick<'a>(recording: &'a Recording, indices: &[usize]) -> Vec<&'a Connection> 
 fn length(recording: &Recording) -> i128 {
     let at =
         |event: Option<&super::reading::TimedEvent>| event.map_or(0, |event| event.at.as_micros());
-    let (first, last) = (at(recording.events.first()), at(recording.events.last()));
+    let first = at(recording.events.first());
+    let last = at(recording.events.last());
     i128::from(last.saturating_sub(first))
 }
 
@@ -164,7 +165,8 @@ fn candidate(one: &Connection, other: &Connection, ranks: (usize, usize)) -> Opt
 /// Returns the number of bytes in both recordings, and in only one of them. Returns `None` if the
 /// received bytes are not those that were sent.
 fn crossed(sent: &Stream, received: &Stream, ended: bool) -> Option<(usize, usize)> {
-    let (sent, received) = (&sent.bytes, &received.bytes);
+    let sent = &sent.bytes;
+    let received = &received.bytes;
     let both = sent.len().min(received.len());
     // A recording that ends early lacks what its server sent later.
     if sent[..both] != received[..both] || (ended && received.len() > sent.len()) {

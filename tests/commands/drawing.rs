@@ -18,7 +18,8 @@ fn record(folder: &Path, ids: usize, n: usize, name: &str) -> Vec<PathBuf> {
     let host = host();
     let file = |id| folder.join(format!("{name}{id}"));
     let start = |id| {
-        let (runtime, file) = (["std", "smol"][id % 2], file(id));
+        let runtime = ["std", "smol"][id % 2];
+        let file = file(id);
         let options = format!(
             "--runtime {runtime} {SLOW_SUSPICION} --record {}",
             file.display()
@@ -75,7 +76,8 @@ fn recordings_are_aligned_to_one_clock() {
     let files = record(&folder, 3, 3, "server");
     let json = drawn(&files, "--format json");
     let lines: Vec<&str> = json.lines().collect();
-    let (mut crossed, mut came) = (0, Vec::new());
+    let mut crossed = 0;
+    let mut came = Vec::new();
     for line in &lines {
         let lane = field(line, "lane").unwrap();
         if field(line, "kind") == Some("received") {
@@ -344,7 +346,8 @@ fn long(like: &Path) -> Vec<u8> {
             .position(|each| each == what)
             .unwrap()
     };
-    let (begin, last) = (find(b"chatroom "), find(b"backoff-max "));
+    let begin = find(b"chatroom ");
+    let last = find(b"backoff-max ");
     let end = last
         + bytes[last..]
             .iter()

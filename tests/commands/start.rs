@@ -197,8 +197,10 @@ fn every_variable_in_the_sources_is_known() {
     };
     // Some belong only to other protocols; the chat accepts all the rest.
     let own = ["COMMIT", "PIPELINE", "VOTE", "FRAMING", "STATE"];
-    let (commits, mut chats): (Vec<&str>, Vec<_>) =
-        (names.iter().copied()).partition(|name| own.contains(&&name["CHATROOM_".len()..]));
+    let (commits, mut chats): (Vec<&str>, Vec<_>) = names
+        .iter()
+        .copied()
+        .partition(|name| own.contains(&&name["CHATROOM_".len()..]));
     let replicated = ["CHATROOM_MEMBERS", "CHATROOM_DURABILITY"];
     let agents = [
         "CHATROOM_ZONE",
@@ -301,7 +303,8 @@ fn too_few_descriptors_are_reported_in_one_sentence() {
 
 /// Starts a single server under `ulimit LIMIT`, with a pipe for its errors.
 fn with_ulimit(limit: &str, options: &str) -> Server {
-    let (host, script) = (host(), format!("ulimit {limit}; exec \"$0\" \"$@\""));
+    let host = host();
+    let script = format!("ulimit {limit}; exec \"$0\" \"$@\"");
     let mut shell = wrapped(&["sh", "-c", &script], &serve(host, 0, 1, options));
     shell.stderr(Stdio::piped());
     Server::spawn(shell, host, 10_000)

@@ -46,7 +46,8 @@ fn record(folder: &Path, host: Ipv4Addr) {
 
 #[test]
 fn replies_that_would_differ_are_listed_with_reasons() {
-    let (folder, host) = (folder(), host());
+    let folder = folder();
+    let host = host();
     let file =
         include_str!("../../examples/shop/shop.toml").replace("127.0.0.1", &host.to_string());
     let other = file.replace("come again", "bye");
@@ -122,7 +123,8 @@ fn replay(folder: &Path) -> String {
 
 #[test]
 fn recorded_tokens_and_leases_are_valid_in_the_replay() {
-    let (folder, host) = (folder(), host());
+    let folder = folder();
+    let host = host();
     let mut server = record_doors_and_store(&folder, host);
     let mut client = server.master();
     let token = client.ask("lock front 600000");
@@ -135,7 +137,8 @@ fn recorded_tokens_and_leases_are_valid_in_the_replay() {
 
 #[test]
 fn requests_in_sessions_and_frames_are_replayed_once() {
-    let (folder, host) = (folder(), host());
+    let folder = folder();
+    let host = host();
     let mut server = record_doors_and_store(&folder, host);
     let mut client = server.master();
     let session = client.ask("@grid session").replace("session ", "");

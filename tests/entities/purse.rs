@@ -56,9 +56,10 @@ fn run<const PER_EURO: u64, const VERSION: u32>() -> ! {
     let deposits = |world: &World<'_>| {
         let calls = world.calls::<Purse<PER_EURO, VERSION>>().into_iter();
         let done = calls.filter(|done| done.result.is_ok());
-        Vec::from_iter(done.map(|done| match done.call {
+        done.map(|done| match done.call {
             Call::Deposit { euros } => u64::from(euros),
-        }))
+        })
+        .collect::<Vec<_>>()
     };
     App::new()
         .entity::<Purse<PER_EURO, VERSION>>()

@@ -107,7 +107,8 @@ fn dial(host: Ipv4Addr, port: u16, source: Option<Ipv4Addr>, most: Duration) -> 
 fn flood(host: Ipv4Addr, port: u16, a_second: u32, stop: &AtomicBool) -> f64 {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let mut held = VecDeque::new();
-    let (mut tried, mut made) = (0, 0);
+    let mut tried = 0;
+    let mut made = 0;
     let begin = Instant::now();
     while !stop.load(Relaxed) {
         let due = (begin.elapsed().as_secs_f64() * f64::from(a_second)) as u32;
@@ -132,7 +133,8 @@ fn flood(host: Ipv4Addr, port: u16, a_second: u32, stop: &AtomicBool) -> f64 {
 
 /// Starts server 0 of 2 with default options.
 fn start(kind: Kind) -> Server {
-    let (host, options) = (host(), format!("--runtime {} --log error", kind.runtime()));
+    let host = host();
+    let options = format!("--runtime {} --log error", kind.runtime());
     let command = program(binary(), &serve(host, 0, 2, &options));
     let server = Server::spawn(command, host, MASTERS);
     server.connect(MASTERS);
@@ -195,7 +197,8 @@ fn the_accept_queue_holds_3000_waiting_clients() {
         ));
     }
     for kind in [Kind::Std, Kind::Smol] {
-        let (server, source) = (start(kind), host());
+        let server = start(kind);
+        let source = host();
         let host = server.host;
         server.stop();
         let waiting: Vec<_> = (0..WAITING)

@@ -122,7 +122,8 @@ impl ProxiedGrid {
                 let pair = Arc::new(Pair::default());
                 let listener = TcpListener::bind((grid.host, base(id) + other as u16)).unwrap();
                 let to = base(other) + other as u16;
-                let (host, shared) = (grid.host, Arc::clone(&pair));
+                let host = grid.host;
+                let shared = Arc::clone(&pair);
                 thread::spawn(move || proxy(&listener, host, to, &shared));
                 pairs.insert((id, other), pair);
             }
@@ -143,15 +144,18 @@ fn proxy(listener: &TcpListener, host: Ipv4Addr, to: u16, pair: &Arc<Pair>) {
         };
         let reset = Arc::new(AtomicBool::new(false));
         pair.resets.lock().unwrap().push(Arc::clone(&reset));
-        let (near, far) = (Arc::new(near), Arc::new(far));
+        let near = Arc::new(near);
+        let far = Arc::new(far);
         for socket in [&near, &far] {
             socket.set_read_timeout(Some(CHECK_INTERVAL)).unwrap();
             socket.set_nodelay(true).unwrap();
         }
         let directions = [(true, &near, &far), (false, &far, &near)];
         for (there, from, to) in directions {
-            let (from, to) = (Arc::clone(from), Arc::clone(to));
-            let (pair, reset) = (Arc::clone(pair), Arc::clone(&reset));
+            let from = Arc::clone(from);
+            let to = Arc::clone(to);
+            let pair = Arc::clone(pair);
+            let reset = Arc::clone(&reset);
             thread::spawn(move || {
                 let direction = if there { &pair.there } else { &pair.back };
                 if forward(&from, &to, direction, &reset).is_err() {
@@ -286,7 +290,8 @@ fn a_one_way_cut_by_the_kernel_is_detected_and_heals(kind: Kind) {
     let probe = "ip rule add pref 0 ipproto tcp dport 1 blackhole";
     // Only 2 dials 1, so this port occurs only in the packets between the two.
     let rule = |verb: &str, there: bool| {
-        let (port, number) = (if there { "dport" } else { "sport" }, link_port(1));
+        let port = if there { "dport" } else { "sport" };
+        let number = link_port(1);
         let rule = format!("rule {verb} pref 0 ipproto tcp {port} {number} blackhole");
         let done = Command::new("ip").args(rule.split(' ')).status();
         assert!(done.unwrap().success(), "{rule}");

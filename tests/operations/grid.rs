@@ -17,7 +17,8 @@ fn relay(from: TcpListener, to: (Ipv4Addr, u16)) {
                 continue;
             };
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                let mut from = from.try_clone().unwrap();
+                let mut to = to.try_clone().unwrap();
                 thread::spawn(move || {
                     let _ = std::io::copy(&mut from, &mut to);
                     let _ = to.shutdown(std::net::Shutdown::Both);
@@ -33,7 +34,8 @@ fn peers_dial_the_configured_address() {
     for runtime in RUNTIMES {
         let hosts = [host(), host(), host()];
         let bind = || TcpListener::bind((host(), 0)).unwrap();
-        let (to_all, to_2) = (bind(), bind());
+        let to_all = bind();
+        let to_2 = bind();
         let [address, route] = [&to_all, &to_2].map(|relay| relay.local_addr().unwrap());
         // No peer dials the address on which server 0 listens: they use a relay, and server 2
         // another one.
@@ -109,7 +111,9 @@ fn any_server_shows_the_status_of_the_group() {
             ["2", &two, version(sees[2]), sees[2]],
         ];
         let is_expected = |(said, status): &(String, Option<i32>)| {
-            let rows: Vec<Vec<_>> = (said.lines().skip(1))
+            let rows: Vec<Vec<_>> = said
+                .lines()
+                .skip(1)
                 .map(|line| line.split_whitespace().take(4).collect())
                 .collect();
             *status == Some(code) && rows == expected && said.contains(last)
@@ -169,7 +173,8 @@ fn command_line_overrides_environment_overrides_file() {
         command.envs([("CHATROOM_ID", "0"), ("CHATROOM_MAX_TEXT", environment)]);
         let server = Server::spawn(command, host, 10_000);
         let mut master = server.master();
-        let (right, long) = ("x".repeat(longest), "y".repeat(longest + 1));
+        let right = "x".repeat(longest);
+        let long = "y".repeat(longest + 1);
         master.send(&format!("broadcast {right}"));
         assert!(
             master
@@ -309,7 +314,8 @@ fn sighup_applies_membership_changes() {
                 log.wait_for(&[logged]);
             }
         };
-        let (mut first, second) = (start(zero, 0), start(one, 1));
+        let mut first = start(zero, 0);
+        let second = start(one, 1);
         let mut watcher = second.0.master();
         watcher.wait_for("alive", "alive 0,1");
         watcher.send("watch");
@@ -499,12 +505,11 @@ fn apply_with_replies(options: &str, replies: &[&str]) -> (Option<i32>, Vec<Stri
     let file = GridFile::new(&(on(&[host()]) + "[agent.a]\ntype = \"kv\"\n"));
     let listener = TcpListener::bind((host(), 0)).unwrap();
     let address = listener.local_addr().unwrap();
-    let replies = Vec::from_iter(
-        ["codes", "status table=1"]
-            .iter()
-            .chain(replies)
-            .map(|reply| format!("{reply}\n")),
-    );
+    let replies: Vec<_> = ["codes", "status table=1"]
+        .iter()
+        .chain(replies)
+        .map(|reply| format!("{reply}\n"))
+        .collect();
     let server = thread::spawn(move || {
         let (stream, _) = listener.accept().unwrap();
         let lines = BufReader::new(&stream).lines().map_while(Result::ok);

@@ -62,13 +62,16 @@ impl Group {
 fn parse(text: &str) -> BTreeMap<String, f64> {
     let body = text.strip_suffix("# EOF\n").expect(text);
     let mut values = BTreeMap::new();
-    let (mut family, mut kind) = (String::new(), String::new());
+    let mut family = String::new();
+    let mut kind = String::new();
     let mut last = 0.0;
     for line in body.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, of) = rest.split_once(' ').expect(line);
             assert!(["counter", "gauge", "histogram", "info"].contains(&of));
-            (family, kind, last) = (name.to_owned(), of.to_owned(), 0.0);
+            family = name.to_owned();
+            kind = of.to_owned();
+            last = 0.0;
             continue;
         }
         if line.starts_with("# HELP ") {
@@ -396,7 +399,8 @@ fn stalled_scrapers_do_not_block_the_server() {
                 socket
             })
             .collect();
-        let (mut sender, mut receiver) = (grid[0].master(), grid[1].master());
+        let mut sender = grid[0].master();
+        let mut receiver = grid[1].master();
         for i in 0..200 {
             sender.send(&format!("broadcast {i}"));
         }
@@ -451,7 +455,8 @@ fn metrics_are_off_by_default_and_private() {
             std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default()
         });
         let sockets = tables.concat();
-        let listening: Vec<_> = (sockets.lines())
+        let listening: Vec<_> = sockets
+            .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>())
             .filter(|fields| fields.get(3) == Some(&"0A"))
             .map(|fields| format!("socket:[{}]", fields[9]))

@@ -176,7 +176,8 @@ fn replicas_that_could_not_take_over_are_counted() {
     let host = host();
     let mut grid = String::from("name = \"g\"\nagent.store = { type = \"kv\", voters = 3 }\n");
     for id in 0..3 {
-        let (link, masters) = (link_port(id), master_port(id));
+        let link = link_port(id);
+        let masters = master_port(id);
         grid += &format!(
             "[[server]]\nid = {id}\nlisten = \"{host}:{link}\"\nmasters = \"{host}:{masters}\"\n\
              metrics = \"{host}:910{id}\"\n"

@@ -196,7 +196,8 @@ fn client_commands_work_with_certificates() {
     grid.cert("client test read");
     let _servers = grid.up();
     let [at, other, _] = grid.hosts.map(|host| format!("{host}:10000"));
-    let (reader, speaker) = (grid.options("read"), grid.options("speak"));
+    let reader = grid.options("read");
+    let speaker = grid.options("speak");
     let until = |arguments: &str, wanted: &str| {
         wait_for(
             || run(arguments),
@@ -281,7 +282,8 @@ fn connections_without_a_valid_certificate_are_refused() {
         grid.cert("client test read --days 0");
         for name in ["node-2", "client-speak"] {
             for end in ["pem", "key"] {
-                let (from, to) = (format!("test-{name}.{end}"), format!("other-{name}.{end}"));
+                let from = format!("test-{name}.{end}");
+                let to = format!("other-{name}.{end}");
                 fs::copy(other.path(&from), grid.path(&to)).unwrap();
             }
         }
@@ -594,7 +596,8 @@ fn no_error_contains_a_private_key() {
     };
 
     // While it runs.
-    let (host, serve) = (grid.hosts[0], grid.serve(0, ""));
+    let host = grid.hosts[0];
+    let serve = grid.serve(0, "");
     let (server, log) = grid.logged(host, 0, "");
     drop(server.master());
     for name in ["client-speak", "ca"] {
@@ -610,7 +613,9 @@ fn no_error_contains_a_private_key() {
     assert!(!is_leaked(&said), "{said}");
     drop(server);
 
-    let (client, file, folder) = (grid.options("speak"), &grid.file, grid.folder().display());
+    let client = grid.options("speak");
+    let file = &grid.file;
+    let folder = grid.folder().display();
     for arguments in [
         serve.clone(),
         format!("status --grid {file}"),
@@ -674,7 +679,8 @@ fn an_overdue_revocation_list_is_used_with_a_warning() {
     let (_server, log) = grid.logged(host, 0, "");
     let refused = refuses(grid.connect("test-client-admin", 0, 10_000), "get");
     assert!(refused, "it was revoked");
-    let (client, list) = (grid.options("speak"), grid.path("test-crl.pem"));
+    let client = grid.options("speak");
+    let list = grid.path("test-crl.pem");
     let status = run(&format!(
         "status {host}:10000 {client} --tls-crl {}",
         list.display()

@@ -74,7 +74,10 @@ impl Writer {
             let read = || {
                 let mut client = server.master();
                 client.send(&format!("agent {}\n{}", self.agent, requests.join("\n")));
-                Vec::from_iter(requests.iter().map_while(|_| client.read_line()))
+                requests
+                    .iter()
+                    .map_while(|_| client.read_line())
+                    .collect::<Vec<_>>()
             };
             // Only errors are retried: a wrong reply is wrong even if a later one is right.
             let replies = wait_for(read, |replies| {
@@ -108,7 +111,8 @@ impl Grid {
     fn new() -> Self {
         let host = host();
         let servers = [0, 1, 2].map(|id| {
-            let (links, clients) = (link_port(id), master_port(id));
+            let links = link_port(id);
+            let clients = master_port(id);
             format!(
                 "[[server]]\nid = {id}\nlisten = '{host}:{links}'\nmasters = '{host}:{clients}'\n"
             )
@@ -136,7 +140,8 @@ impl Grid {
 
 fn upgrade(release: &Release) {
     let old = release.binary.as_path();
-    let (grid, new) = (Grid::new(), Path::new(BINARY));
+    let grid = Grid::new();
+    let new = Path::new(BINARY);
     let mut servers = [0, 1, 2].map(|id| grid.start(id, old));
     wait_until_ready("before the upgrade", &mut servers);
     let writers = ["plain", "sharded", "chain", "locks"].map(|agent| Writer {

@@ -48,7 +48,11 @@ impl Sample {
         fields.insert(1, "tag".into());
         let ask = || {
             let reply = client.ask(&fields.join("\t"));
-            Vec::from_iter(reply.split('\t').skip(1).map(str::to_owned))
+            reply
+                .split('\t')
+                .skip(1)
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         // The protocol tells clients to repeat both: a slow call, to wait further, and a request
         // without effect, such as a read while the new servers spread their leaders.

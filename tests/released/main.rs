@@ -244,7 +244,8 @@ fn master(host: Ipv4Addr, port: u16) -> Option<Master> {
 /// Starts three servers of an earlier release, replaces each by one of this build, and then each by
 /// one of that release again.
 fn replace_each(load: Load, options: &str, old: &Path) {
-    let (host, state) = (host(), folder());
+    let host = host();
+    let state = folder();
     let start = |id, is_new: bool| {
         let runtime = if id == 1 { "smol" } else { "std" };
         let options = format!("--runtime {runtime} {options} --state {}", state.display());
@@ -253,7 +254,8 @@ fn replace_each(load: Load, options: &str, old: &Path) {
         Server::spawn(command, host, master_port(id))
     };
     let mut servers = [0, 1, 2].map(|id| start(id, false));
-    let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicUsize::new(0);
+    let stop = AtomicBool::new(false);
     let mut writer = Writer::new(load, host);
     let replace_all = |servers: &mut [Server; 3]| {
         for is_new in [true, false] {

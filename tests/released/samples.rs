@@ -25,7 +25,8 @@ pub(crate) struct Sample {
 impl Sample {
     fn new(from: &Path) -> Self {
         let name = from.file_name().unwrap().to_string_lossy().into_owned();
-        let (host, folder) = (host(), folder());
+        let host = host();
+        let folder = folder();
         let copied = Command::new("cp")
             .arg("-rLT")
             .args([from, &folder])

@@ -331,7 +331,8 @@ impl GridFile {
         let mut text = format!("tls-ca = \"{at}/test-ca.pem\"\n{text}");
         for id in 0..text.matches("[[server]]").count() {
             file.cert(&format!("node test {id}"));
-            let (line, own) = (format!("id = {id}\n"), format!("{at}/test-node-{id}"));
+            let line = format!("id = {id}\n");
+            let own = format!("{at}/test-node-{id}");
             let keys = format!("{line}tls-cert = \"{own}.pem\"\ntls-key = \"{own}.key\"\n");
             text = text.replace(&line, &keys);
         }

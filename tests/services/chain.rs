@@ -12,10 +12,8 @@ fn lines(master: &mut Master, count: usize) -> Vec<String> {
 #[test]
 fn requests_wait_for_the_chain_and_are_answered_in_order() {
     for runtime in RUNTIMES {
-        let (host, options) = (
-            host(),
-            format!("--protocol chain --runtime {runtime} {SLOW_SUSPICION}"),
-        );
+        let host = host();
+        let options = format!("--protocol chain --runtime {runtime} {SLOW_SUSPICION}");
         let first = Server::new(host, 0, 3, &options);
         let mut tail = first.master();
         assert_eq!(tail.ask("add a 1"), "ack commit");

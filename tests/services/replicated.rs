@@ -57,7 +57,8 @@ fn acknowledged_writes_are_durable_and_linearizable() {
 fn frames_carry_arbitrary_bytes() {
     let frame = |bytes: &[u8]| [format!("{}-", bytes.len()).as_bytes(), bytes].concat();
     let any: Vec<u8> = (0..=255).collect();
-    let (key, value) = (frame(b"a key\n\0"), frame(&any));
+    let key = frame(b"a key\n\0");
+    let value = frame(&any);
     for runtime in RUNTIMES {
         let group = store(runtime);
         group.wait_for(0, "put a 1", "ok");
@@ -386,7 +387,8 @@ fn a_minority_may_lose_its_memory_repeatedly() {
         let mut group = Group::new(3, &options);
         group.wait_for(0, "put a 0", "ok");
         for round in 1..=6 {
-            let (id, other) = (round % 3, (round + 1) % 3);
+            let id = round % 3;
+            let other = (round + 1) % 3;
             group.kill(id);
             group.wait_for(other, &format!("put a {round}"), "ok");
             group.start(id);
@@ -404,7 +406,9 @@ fn a_minority_may_lose_its_memory_repeatedly() {
 /// silently start without its data. Other grids may still share the parent folder.
 #[test]
 fn data_stored_under_another_name_is_not_ignored() {
-    let (host, state, grid) = (host(), folder(), GridFile::new(""));
+    let host = host();
+    let state = folder();
+    let grid = GridFile::new("");
     let write = |name: &str, links: u16| {
         let text = format!(
             "name = \"{name}\"\nprotocol = \"kv\"\nstate = \"{}\"\n\
@@ -438,7 +442,8 @@ fn data_stored_under_another_name_is_not_ignored() {
     assert_eq!(serve(&plain(""), "put a 1"), "ok");
     refused(&write("office", 3000), "office-kv-0", &first);
     refused(&write("office", 3001), "office-kv-0", &first);
-    let (linked, elsewhere) = (state.join(host.to_string()), folder());
+    let linked = state.join(host.to_string());
+    let elsewhere = folder();
     fs::rename(&linked, elsewhere.join("volume")).unwrap();
     std::os::unix::fs::symlink(elsewhere.join("volume"), &linked).unwrap();
     refused(&write("office", 3000), "office-kv-0", &first);

@@ -68,7 +68,8 @@ fn execute(
     locks: &mut BTreeMap<u64, Lock>,
     command: &[&[u8]],
 ) -> Result<Reply, Error> {
-    let (ok, none) = (|()| verdict(true), vec![word("none")]);
+    let ok = |()| verdict(true);
+    let none = vec![word("none")];
     Ok(match *command {
         [b"get", key] => store
             .get(key)?
@@ -150,7 +151,7 @@ fn main() -> Result<(), Error> {
         });
         println!(
             "{}",
-            Vec::from_iter(reply.into_iter().map(encode)).join(" ")
+            reply.into_iter().map(encode).collect::<Vec<_>>().join(" ")
         );
     }
     Ok(())

@@ -15,7 +15,8 @@ pub struct Frames {
 impl Frames {
     /// Connects to the first server of `config`.
     pub fn connect(config: &Config) -> Result<Self, Error> {
-        let (address, timeout) = (&config.servers[0], config.timeout);
+        let address = &config.servers[0];
+        let timeout = config.timeout;
         let connection = Connection::open(
             address,
             config.tls.as_ref(),

@@ -155,8 +155,10 @@ impl Link {
         mut attempt: impl FnMut(&mut Connection, &mut Call) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let count = self.config.servers.len();
-        let (mut failures, mut failed) = (BTreeMap::<usize, Error>::new(), None);
-        let (mut pause, mut attempts) = (BACKOFF[0], 0);
+        let mut failures = BTreeMap::<usize, Error>::new();
+        let mut failed = None;
+        let mut pause = BACKOFF[0];
+        let mut attempts = 0;
         // A request that is not repeated must not be lost on a connection that has already ended.
         self.connection
             .take_if(|connection| policy == Retry::Never && !connection.is_quiet());
@@ -224,7 +226,8 @@ impl Link {
     }
 
     fn open(&self, server: usize, deadline: Instant) -> Result<Connection, Error> {
-        let (address, tls) = (&self.config.servers[server], self.config.tls.as_ref());
+        let address = &self.config.servers[server];
+        let tls = self.config.tls.as_ref();
         Connection::open(address, tls, &self.service, deadline)
     }
 
@@ -243,10 +246,8 @@ impl Link {
             None => self.open(self.server, call.attempt())?,
         };
         if self.config.follows_leader && !connection.leads {
-            let (count, probe_timeout) = (
-                self.config.servers.len(),
-                4 * connection.greeting + LEADER_PROBE_SLACK,
-            );
+            let count = self.config.servers.len();
+            let probe_timeout = 4 * connection.greeting + LEADER_PROBE_SLACK;
             let ends = Instant::now() + call.attempt_timeout.min(call.left() / 2);
             let others = (1..count).map(|step| (self.server + step) % count);
             let leader = others

@@ -41,10 +41,8 @@ impl Store {
         ttl: Duration,
     ) -> Result<Option<Lock>, Error> {
         let random = || RandomState::new().hash_one((std::process::id(), SystemTime::now()));
-        let (key, owner) = (
-            key.as_ref().to_vec(),
-            format!("{:016x}{:016x}", random(), random()),
-        );
+        let key = key.as_ref().to_vec();
+        let owner = format!("{:016x}{:016x}", random(), random());
         let token = self.commit(&Txn::new().if_absent(&key).put_with_ttl(&key, &owner, ttl))?;
         Ok(token.map(|token| Lock {
             key,

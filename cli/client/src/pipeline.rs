@@ -143,7 +143,8 @@ impl Pipeline {
         id: u64,
         must_drain: bool,
     ) -> Result<(), Error> {
-        let (began, mut deadline) = (Instant::now(), call.attempt());
+        let began = Instant::now();
+        let mut deadline = call.attempt();
         loop {
             let mut shared = lock(&self.shared);
             while connection.is_busy()

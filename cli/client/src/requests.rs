@@ -155,7 +155,9 @@ impl Requests {
         } else {
             ("session", "@")
         };
-        let (mut out, mut room, mut awaits_session) = (Vec::new(), MAX_BYTES, false);
+        let mut out = Vec::new();
+        let mut room = MAX_BYTES;
+        let mut awaits_session = false;
         for (index, (&id, request)) in self.pending.iter_mut().take(MAX_IN_FLIGHT).enumerate() {
             let size = if index == 0 { 0 } else { request.command.len() };
             if size > room || expected.len() >= MAX_IN_FLIGHT {

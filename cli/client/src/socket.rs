@@ -31,7 +31,8 @@ fn resolve(address: &str, deadline: Instant) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let (name, (answer, answered)) = (address.to_owned(), mpsc::channel());
+    let name = address.to_owned();
+    let (answer, answered) = mpsc::channel();
     thread::Builder::new().spawn(move || answer.send(name.to_socket_addrs()))?;
     let found = answered.recv_timeout(left(deadline)?);
     Ok(found.map_err(|_| ErrorKind::TimedOut)??.collect())
@@ -77,7 +78,10 @@ impl Socket {
 
     /// Returns whether the connection is open and nothing has arrived. Does not wait.
     pub(crate) fn is_quiet(&self) -> bool {
-        let peeked = (self.stream.set_nonblocking(true)).and_then(|()| self.stream.peek(&mut [0]));
+        let peeked = self
+            .stream
+            .set_nonblocking(true)
+            .and_then(|()| self.stream.peek(&mut [0]));
         self.stream.set_nonblocking(false).is_ok()
             && peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }

@@ -315,7 +315,8 @@ pub struct Scan<'a> {
 impl Scan<'_> {
     fn read_page(&mut self, query: &[u8]) -> Result<(), Error> {
         let (page, all) = Words::parse(&self.store.read(query)?, |words| {
-            let (count, all) = (words.named("pairs")?, words.named("of")?);
+            let count = words.named("pairs")?;
+            let all = words.named("of")?;
             let page = (0..count).map(|_| Some((words.counted()?, words.counted()?)));
             Some((page.collect::<Option<Vec<_>>>()?, all))
         })?;

@@ -119,7 +119,8 @@ impl Watch {
     fn handle(&mut self, reply: &[u8], all: &mut Vec<Change>) -> Result<(), Error> {
         let changes: Vec<_>;
         (self.after, changes) = Words::parse(reply, |words| {
-            let (next, count) = (words.named("changes")?, words.number::<u64>()?);
+            let next = words.named("changes")?;
+            let count = words.number::<u64>()?;
             let changes = (0..count).map(|_| change(words));
             Some((next, changes.collect::<Option<_>>()?))
         })?;
@@ -227,7 +228,9 @@ impl Watch {
 }
 
 fn change(words: &mut Words<'_>) -> Option<Change> {
-    let (revision, kind, key) = (words.number()?, words.word(), words.counted()?);
+    let revision = words.number()?;
+    let kind = words.word();
+    let key = words.counted()?;
     let value = match kind {
         b"put" => Some(words.counted()?),
         b"delete" => None,

@@ -218,7 +218,9 @@ impl Earlier {
             return Some(self.committed.read(read).to_owned());
         };
         let changed = changes.items.range::<str, _>((from, to));
-        let changed = BTreeMap::from_iter(changed.map(|(key, value)| (&**key, value.as_deref())));
+        let changed: BTreeMap<_, _> = changed
+            .map(|(key, value)| (&**key, value.as_deref()))
+            .collect();
         let answer;
         let Items { count, page } = if changes.is_cleared || is_one_of(from, to, &changed) {
             let page = Vec::new();
@@ -229,14 +231,15 @@ impl Earlier {
         };
         let is_last_page = page.len() as u64 >= count;
         let last_read = page.last().map(|(key, _)| *key);
-        let mut merged =
-            BTreeMap::from_iter(page.into_iter().map(|(key, value)| (key, Some(value))));
-        let unread = Vec::from_iter(
-            changed
-                .keys()
-                .copied()
-                .filter(|key| !merged.contains_key(key)),
-        );
+        let mut merged: BTreeMap<_, _> = page
+            .into_iter()
+            .map(|(key, value)| (key, Some(value)))
+            .collect();
+        let unread: Vec<_> = changed
+            .keys()
+            .copied()
+            .filter(|key| !merged.contains_key(key))
+            .collect();
         let mut replaced = changed.len() - unread.len();
         if !is_last_page {
             replaced += self.committed.count(map, &unread)?;
@@ -244,7 +247,7 @@ impl Earlier {
         let count =
             (count + changed.values().flatten().count() as u64).checked_sub(replaced as u64)?;
         merged.extend(changed);
-        let mut merged = Vec::from_iter(merged);
+        let mut merged: Vec<_> = merged.into_iter().collect();
         if direction == Direction::Descending {
             merged.reverse();
         }
@@ -256,7 +259,7 @@ impl Earlier {
         let present = merged
             .into_iter()
             .filter_map(|(key, value)| Some((key, value?)));
-        let page = Vec::from_iter(present.take(limit as usize));
+        let page: Vec<_> = present.take(limit as usize).collect();
         (count == 0 || limit == 0 || !page.is_empty()).then(|| Items { count, page }.encode())
     }
 }

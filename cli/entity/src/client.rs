@@ -56,7 +56,7 @@ impl Entities {
         let client = self.0.clone();
         search::paged(move |after| {
             let page = client.keys(E::NAME, untyped::Filter::All, after)?;
-            let keys = Vec::from_iter(page.into_iter().map(|(key, _)| key));
+            let keys: Vec<_> = page.into_iter().map(|(key, _)| key).collect();
             let last = keys.last().cloned();
             Ok((keys, last))
         })
@@ -128,7 +128,8 @@ impl<E: Entity> Ref<E> {
     pub fn start(&self, idempotency_key: Option<&str>, call: E::Call) -> Result<String, Error> {
         let Call { handler, arguments } = encode::<E>(&call)?;
         let arguments = arguments.to_string();
-        (self.client).submit(E::NAME, &self.key, &handler, &arguments, idempotency_key)
+        self.client
+            .submit(E::NAME, &self.key, &handler, &arguments, idempotency_key)
     }
 
     /// Waits for the reply to a call that any process has started for the same caller.

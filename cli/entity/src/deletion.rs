@@ -34,11 +34,14 @@ pub(crate) fn check<E: Entity>(
     };
     let default = state::snapshot(&E::default())?;
     let original = original.snapshot();
-    let mut discarded = Vec::from_iter(last.keys().filter(|name| {
-        // A field that is back at its default loses nothing.
-        let value = last.get(*name);
-        value != default.get(*name) && value != original.get(*name)
-    }));
+    let mut discarded: Vec<_> = last
+        .keys()
+        .filter(|name| {
+            // A field that is back at its default loses nothing.
+            let value = last.get(*name);
+            value != default.get(*name) && value != original.get(*name)
+        })
+        .collect();
     if is_test
         && !discarded.is_empty()
         && let Some(at_delete) = rerun::<E>(attempt, Rerun::UntilDelete(deletions))

@@ -24,7 +24,10 @@ pub(crate) fn describe<E: Entity>() -> Result<Value> {
     };
     let handler = |name: &'static str| {
         let arguments = names::arguments::<E::Call>(name).map(|fields| {
-            let fields = Map::from_iter(fields.iter().map(|&field| (field.to_owned(), json!({}))));
+            let fields: Map<_, _> = fields
+                .iter()
+                .map(|&field| (field.to_owned(), json!({})))
+                .collect();
             json!({ "type": "object", "properties": fields, "additionalProperties": false })
         });
         let handler = json!({ "query": E::QUERIES.contains(&name), "arguments": arguments });
@@ -33,9 +36,9 @@ pub(crate) fn describe<E: Entity>() -> Result<Value> {
     Ok(json!({
         "upgrades_to": (E::VERSION > 1).then_some(E::VERSION),
         "io": E::IO,
-        "indexes": Vec::from_iter(E::INDEXES.iter().map(index)),
-        "maps": Vec::from_iter(maps.keys()),
-        "handlers": Map::from_iter(public_handlers::<E>().into_iter().map(handler)),
+        "indexes": E::INDEXES.iter().map(index).collect::<Vec<_>>(),
+        "maps": maps.keys().collect::<Vec<_>>(),
+        "handlers": public_handlers::<E>().into_iter().map(handler).collect::<Map<_, _>>(),
     }))
 }
 
@@ -80,7 +83,7 @@ pub(crate) fn of(registry: &Registry) -> Result<Value> {
     });
     Ok(json!({
         "types": types,
-        "tasks": Map::from_iter(tasks),
+        "tasks": tasks.into_iter().collect::<Map<_, _>>(),
         "authorizes": registry.hook.is_some(),
     }))
 }

@@ -38,10 +38,10 @@ pub(crate) fn arguments<T: DeserializeOwned>(variant: &'static str) -> Option<Na
 pub(crate) fn variants_except<T: DeserializeOwned>(excluded: Names) -> Vec<&'static str> {
     let identity = |name: &&'static str| of_variant::<T>(name).identity;
     let mut names = of::<T>().variants.to_vec();
-    let identities = BTreeSet::from_iter(names.iter().map(identity));
+    let identities: BTreeSet<_> = names.iter().map(identity).collect();
     // Code that was not derived may give all variants the same identity.
     if identities.len() > 1 {
-        let excluded = BTreeSet::from_iter(excluded.iter().map(identity));
+        let excluded: BTreeSet<_> = excluded.iter().map(identity).collect();
         names.retain(|name| !excluded.contains(&identity(name)));
     }
     names.retain(|name| !excluded.contains(name));

@@ -40,7 +40,9 @@ pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {
     CATCHING.set(outer);
     let origin = ORIGIN.take();
     result.map_err(|payload| {
-        let message = (payload.downcast_ref::<&str>().copied())
+        let message = payload
+            .downcast_ref::<&str>()
+            .copied()
             .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
             .unwrap_or("no message")
             .to_owned();

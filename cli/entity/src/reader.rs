@@ -77,7 +77,10 @@ impl Reader {
             let (newest, page) = self.read(Read::Events { after, limit }, |fields| {
                 let history = History::parse(fields)?;
                 let texts = history.events.into_iter().map(str::to_owned);
-                Ok((history.newest, Vec::from_iter((history.first..).zip(texts))))
+                Ok((
+                    history.newest,
+                    (history.first..).zip(texts).collect::<Vec<_>>(),
+                ))
             })?;
             after = page.last().map_or(newest, |(number, _)| *number);
             for (number, text) in page {

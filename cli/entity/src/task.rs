@@ -110,7 +110,9 @@ pub(crate) fn attempt(
     let attempt = Attempt {
         task,
         now: Duration::from_millis(task.time),
-        date: (task.date).unwrap_or_else(|| schedule::to_millis(SystemTime::now())),
+        date: task
+            .date
+            .unwrap_or_else(|| schedule::to_millis(SystemTime::now())),
         registry,
         reader: &Reader::new(source),
     };

@@ -107,7 +107,10 @@ impl Application {
     pub(crate) fn demand_hook(&self) -> bool {
         let mut state = self.state();
         state.needs_hook = true;
-        (state.manifest.as_ref()).is_none_or(|manifest| manifest.authorizes)
+        state
+            .manifest
+            .as_ref()
+            .is_none_or(|manifest| manifest.authorizes)
     }
 
     /// Returns whether requests may come from strangers.
@@ -136,7 +139,8 @@ impl Application {
     ) -> Result<String, Failure> {
         let manifest = self.manifest()?;
         // A server would log such a call, and its result would use the background tasks' quota.
-        (manifest.check_has_entities(question.entity_type))
+        manifest
+            .check_has_entities(question.entity_type)
             .map_err(|message| Failure::new(Code::NotFound, message))?;
         if !manifest.authorizes {
             return Ok(String::new());
@@ -218,7 +222,10 @@ impl Question<'_> {
         for name in self.headers.keys() {
             let values = self.headers.get_all(name).into_iter();
             let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
-            let joined = Vec::from_iter(values).join(if name == COOKIE { "; " } else { ", " });
+            let joined = values
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(if name == COOKIE { "; " } else { ", " });
             headers.insert(name.to_string(), joined.into());
         }
         let headers = Value::Object(headers);
@@ -331,7 +338,7 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         });
-        let replies = Vec::from_iter(asked.try_iter());
+        let replies: Vec<_> = asked.try_iter().collect();
         assert_eq!(replies.len(), MAX_QUESTIONS);
         assert!(!replies.iter().any(Reply::is_wanted));
     }

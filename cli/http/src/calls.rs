@@ -102,7 +102,9 @@ fn accepted(names @ [_, _, id]: [&str; 3]) -> Response {
     *response.status_mut() = StatusCode::ACCEPTED;
     let [entity_type, key, id] = names.map(|name| utf8_percent_encode(name, RESERVED));
     let location = HeaderValue::try_from(format!("/{entity_type}/{key}/calls/{id}"));
-    (response.headers_mut()).insert(LOCATION, location.expect("percent-encoded"));
+    response
+        .headers_mut()
+        .insert(LOCATION, location.expect("percent-encoded"));
     response::set(&mut response, RETRY_AFTER, "1");
     response
 }

@@ -15,7 +15,9 @@ pub(crate) fn parse_origin(text: &str) -> Result<String, &'static str> {
     let uri: Uri = text.parse().map_err(|_| EXPECTED)?;
     let (scheme, host) = uri.scheme_str().zip(uri.host()).ok_or(EXPECTED)?;
     let bare = format!("{scheme}://{host}");
-    let whole = (uri.port_u16()).map_or_else(|| bare.clone(), |port| format!("{bare}:{port}"));
+    let whole = uri
+        .port_u16()
+        .map_or_else(|| bare.clone(), |port| format!("{bare}:{port}"));
     if host.contains('*') || text.strip_suffix('/').unwrap_or(&text) != whole {
         return Err(EXPECTED);
     }
@@ -35,7 +37,9 @@ impl Origins {
     /// Answers a request by which a browser asks whether a page of one of these may send another.
     pub(crate) fn preflight(&self, head: &Parts) -> Option<Response> {
         self.of(&head.headers)?;
-        let asks = (head.headers).contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+        let asks = head
+            .headers
+            .contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
         if head.method != Method::OPTIONS || !asks {
             return None;
         }
@@ -49,7 +53,9 @@ impl Origins {
         response::set(&mut response, header::ACCESS_CONTROL_MAX_AGE, "600");
         // Only the hook knows which headers it reads.
         if let Some(names) = head.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
-            (response.headers_mut()).insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+            response
+                .headers_mut()
+                .insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
         }
         Some(response)
     }
@@ -60,7 +66,9 @@ impl Origins {
             response::set(response, header::VARY, "Origin");
         }
         if let Some(origin) = origin {
-            (response.headers_mut()).insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            response
+                .headers_mut()
+                .insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
             response::set(response, header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
             let exposed = "Location, Preference-Applied, Retry-After";
             response::set(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);

@@ -281,7 +281,9 @@ impl Subscriber {
         if self.admitted_until <= Instant::now() {
             self.admit().await?;
         }
-        let fetching = (self.fetching).get_or_insert_with(|| join(&self.site, &self.cursor));
+        let fetching = self
+            .fetching
+            .get_or_insert_with(|| join(&self.site, &self.cursor));
         let _ = timeout_at(self.admitted_until, fetching.changed()).await;
         let fetched = fetching.borrow().clone();
         let Some(batch) = fetched.transpose()? else {
@@ -306,7 +308,9 @@ pub(crate) fn respond(
     headers: &HeaderMap,
     opened: Result<Body, Failure>,
 ) -> Result<Response, Failure> {
-    let is_event_source = (headers.get(ACCEPT)).is_some_and(|value| value == "text/event-stream");
+    let is_event_source = headers
+        .get(ACCEPT)
+        .is_some_and(|value| value == "text/event-stream");
     let body = match opened {
         // A browser never reconnects after an error status, but it does after the end of a stream.
         Err(failure) if is_event_source && failure.status == StatusCode::SERVICE_UNAVAILABLE => {

@@ -159,7 +159,10 @@ impl Directory {
             Failure::new(Code::NotFound, message)
         };
         let missing = || refusal("; handlers expect POST".into());
-        if (name.split('/')).any(|part| part.is_empty() || part.starts_with('.')) {
+        if name
+            .split('/')
+            .any(|part| part.is_empty() || part.starts_with('.'))
+        {
             return Err(missing());
         }
         let root = self.root.canonicalize().map_err(|_| missing())?;

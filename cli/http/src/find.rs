@@ -29,7 +29,9 @@ pub(crate) async fn find(
     let parameters = parameters(&head.uri)?;
     let (find, equal) = parse(&parameters, indexes, manifest)?;
     // The conditions have served for an earlier page, so what is wrong now is the cursor.
-    let continues = (parameters.iter()).any(|(name, cursor)| name == "after" && !cursor.is_empty());
+    let continues = parameters
+        .iter()
+        .any(|(name, cursor)| name == "after" && !cursor.is_empty());
     let no_page = |mut error: Error| {
         if continues && error.code == Code::Invalid {
             error.code = Code::NotFound;
@@ -45,7 +47,10 @@ pub(crate) async fn find(
         headers: &head.headers,
     };
     site.admit(question).await?;
-    let ask = async |find| (site.ask(Request::find(entity_type, find)?, site.timeout)).await;
+    let ask = async |find| {
+        site.ask(Request::find(entity_type, find)?, site.timeout)
+            .await
+    };
     let page = skip_empty(find, site.timeout, ask).await.map_err(no_page)?;
     let page = json!({ "keys": page.keys, "next": page.next });
     Ok(response::json(page.to_string()))
@@ -80,7 +85,13 @@ fn parse(
     manifest: &Manifest,
 ) -> Result<(Find, String), Failure> {
     let index = |field: &str| indexes.iter().find(|index| index.field == field);
-    let fields = || Vec::from_iter(indexes.iter().map(|index| &*index.field)).join(", ");
+    let fields = || {
+        indexes
+            .iter()
+            .map(|index| &*index.field)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let mut find = Find::new();
     let mut equal = BTreeMap::<&str, Vec<String>>::new();
     for (at, (name, text)) in parameters.iter().enumerate() {
@@ -141,7 +152,10 @@ fn parse(
     let members = equal
         .iter()
         .map(|(field, values)| format!("{}:{}", json!(field), values[0]));
-    Ok((find, format!("{{{}}}", Vec::from_iter(members).join(","))))
+    Ok((
+        find,
+        format!("{{{}}}", members.into_iter().collect::<Vec<_>>().join(",")),
+    ))
 }
 
 #[cfg(test)]

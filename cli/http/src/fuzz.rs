@@ -105,7 +105,7 @@ async fn serve(stream: DuplexStream) -> io::Result<()> {
             .read_to_string(&mut request)
             .await?;
         assert!(!request.contains(['\n', '\r']), "{request:?}");
-        let reply = match *Vec::from_iter(request.split('\t')) {
+        let reply = match *request.split('\t').collect::<Vec<_>>() {
             ["codes"] => "codes".into(),
             ["@grid entities"] => "entities".into(),
             ["ping" | "types", tag] => format!("{tag}\tok\tA"),
@@ -154,7 +154,7 @@ fn the_corpus_passes_and_reaches_calls_events_and_files() {
     let corpus = Path::new(ROOT).join("../../corpus/http_requests");
     let read = |entry: io::Result<std::fs::DirEntry>| std::fs::read(entry?.path());
     let inputs = corpus.read_dir().unwrap().map(read);
-    let output = String::from_iter(inputs.map(|input| http_requests(&input.unwrap())));
+    let output: String = inputs.map(|input| http_requests(&input.unwrap())).collect();
     for expected in [
         r#"{"a":[1," \" "]}"#,
         "data: 2\n",

@@ -14,7 +14,8 @@ const IMPORTS: [&str; 2] = ["from", "import"];
 
 /// Returns the addresses in HTML or JavaScript that are on the same site, without their queries.
 pub(crate) fn addresses(text: &str) -> impl Iterator<Item = &str> {
-    (quoted(text).chain(unquoted(text)))
+    quoted(text)
+        .chain(unquoted(text))
         .filter_map(|literal| literal.split(['?', '#']).next())
         .filter(|address| !address.contains(':') && !address.starts_with("//"))
 }

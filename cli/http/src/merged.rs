@@ -115,11 +115,10 @@ async fn open(
     {
         return Err(first.clone());
     }
-    let mut first = String::from_iter(
-        failures
-            .iter()
-            .map(|(index, why)| merged.ended(*index, why)),
-    );
+    let mut first: String = failures
+        .iter()
+        .map(|(index, why)| merged.ended(*index, why))
+        .collect();
     first.extend([RETRY, "id: ", &merged.positions.join(","), "\n\n"]);
     let rest = stream::unfold(Some(merged), |merged| async {
         let mut merged = merged?;
@@ -160,7 +159,7 @@ fn parse(
         )));
     }
     let after = events::last_event_id(headers)?.or(after.as_deref());
-    let positions = Vec::from_iter(after.unwrap_or("0").split(',').map(String::from));
+    let positions: Vec<_> = after.unwrap_or("0").split(',').map(String::from).collect();
     match &positions[..] {
         [common] => Ok((entities, vec![common.clone(); count])),
         each if each.len() == count => Ok((entities, positions)),

@@ -95,7 +95,7 @@ pub(crate) fn document(title: &str, manifest: &Manifest) -> Value {
                 the header `Idempotency-Key`, with a new value such as a UUID, to repeat it safely.",
         },
         "paths": paths,
-        "components": { "schemas": schemas(manifest), "responses": Map::from_iter(errors) },
+        "components": { "schemas": schemas(manifest), "responses": errors.into_iter().collect::<Map<_, _>>() },
     })
 }
 
@@ -111,7 +111,7 @@ fn own(name: &str) -> Value {
 
 fn schemas(manifest: &Manifest) -> Value {
     let object = |properties: Map<String, Value>| {
-        let required = Vec::from_iter(properties.keys());
+        let required: Vec<_> = properties.keys().collect();
         json!({ "type": "object", "required": required, "properties": properties })
     };
     let text = json!({ "type": "string" });
@@ -178,7 +178,10 @@ fn call(id: &str, handler: &Handler, segments: &[&str]) -> Value {
             reported by its result.";
         parameters.push(header("Prefer", meaning));
     }
-    let arguments = (handler.arguments.clone()).unwrap_or_else(|| json!({ "type": "object" }));
+    let arguments = handler
+        .arguments
+        .clone()
+        .unwrap_or_else(|| json!({ "type": "object" }));
     // An empty body means no arguments.
     let is_required = arguments["required"].get(0).is_some() || arguments.get("$ref").is_some();
     let result = handler.result.clone().unwrap_or_else(|| json!({}));

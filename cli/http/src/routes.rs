@@ -192,7 +192,8 @@ impl Site {
         evicted: &Arc<Notify>,
     ) -> Result<Response, Failure> {
         let (head, body) = request.into_parts();
-        let (method, path) = (&head.method, head.uri.path());
+        let method = &head.method;
+        let path = head.uri.path();
         // A load balancer sends any Host header or none, and these tell a foreign page nothing.
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
             match path {
@@ -209,7 +210,7 @@ impl Site {
             return Ok(response);
         }
         let decoded = decode(path)?;
-        let segments = Vec::from_iter(decoded.iter().map(|segment| &**segment));
+        let segments: Vec<_> = decoded.iter().map(|segment| &**segment).collect();
         match (method, &segments[..]) {
             (&Method::POST, &[entity_type, key, handler]) => {
                 self.check_call(&head, role)?;

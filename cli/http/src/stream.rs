@@ -56,7 +56,7 @@ impl AsyncRead for WriteTimeout<'_> {
         );
         if matches!(read, Poll::Ready(Ok(1..))) && buffer.remaining() > 0 {
             // That was all. Unless tokio is told, each request costs a second system call.
-            let _ = (self.socket).try_io(Interest::READABLE, || {
+            let _ = self.socket.try_io(Interest::READABLE, || {
                 Err::<(), _>(ErrorKind::WouldBlock.into())
             });
         }

@@ -185,7 +185,8 @@ impl Gateway {
                 continue;
             }
             client.rooms.insert(room.clone());
-            let (nick, capabilities) = (client.nick.clone(), client.capabilities);
+            let nick = client.nick.clone();
+            let capabilities = client.capabilities;
             if let Some(nick) = nick {
                 // On an error, the session announces the room later.
                 let _ = self

@@ -174,7 +174,8 @@ impl Gateway {
     }
 
     fn dial(&mut self) {
-        let (conn, to) = (self.conns.open(), self.next_server);
+        let conn = self.conns.open();
+        let to = self.next_server;
         self.next_server = RemoteId((to.0 + 1) % self.config.servers.max(1));
         self.dial_at = None;
         self.conns.actions.push_back(Action::Dial { conn, to });
@@ -234,7 +235,8 @@ impl Gateway {
             if next.is_some() {
                 // Reading pauses while a client is rate-limited, so a buffered line counts as a
                 // sign of life.
-                (client.last_heard, client.pinged) = (self.now, false);
+                client.last_heard = self.now;
+                client.pinged = false;
             }
             match next {
                 Some(Ok(line)) => self.command(slot, &line),
@@ -426,7 +428,8 @@ impl Machine for Gateway {
             if client.finished {
                 return Err(ApiMisuse::WrongState);
             }
-            (client.last_heard, client.pinged) = (self.now, false);
+            client.last_heard = self.now;
+            client.pinged = false;
             client.input.extend_from_slice(bytes);
             self.handle_input(conn.slot());
         }

@@ -172,7 +172,8 @@ impl Gateway {
         let Some(client) = self.clients.get(&slot) else {
             return;
         };
-        let (conn, capabilities) = (client.conn, client.capabilities);
+        let conn = client.conn;
+        let capabilities = client.capabilities;
         self.batches += 1;
         let batch = capabilities.batch.then(|| self.batches.to_string());
         let frame = |mark: char, what: &str| {

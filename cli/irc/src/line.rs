@@ -24,8 +24,11 @@ pub(crate) fn truncate(line: &str) -> &str {
 
 /// Returns whether a text matches a mask, in which `*` stands for any text and `?` for a character.
 pub(crate) fn matches(mask: &str, text: &str) -> bool {
-    let (mask, text) = (mask.as_bytes(), text.as_bytes());
-    let (mut at, mut from, mut star) = (0, 0, None);
+    let mask = mask.as_bytes();
+    let text = text.as_bytes();
+    let mut at = 0;
+    let mut from = 0;
+    let mut star = None;
     while let Some(byte) = text.get(from) {
         match mask.get(at) {
             Some(b'*') => {
@@ -33,13 +36,15 @@ pub(crate) fn matches(mask: &str, text: &str) -> bool {
                 at += 1;
             }
             Some(wanted) if *wanted == b'?' || wanted.eq_ignore_ascii_case(byte) => {
-                (at, from) = (at + 1, from + 1);
+                at += 1;
+                from += 1;
             }
             // The last star has to stand for one more character.
             Some(_) | None => match star {
                 Some((last, begin)) => {
                     star = Some((last, begin + 1));
-                    (at, from) = (last + 1, begin + 1);
+                    at = last + 1;
+                    from = begin + 1;
                 }
                 None => return false,
             },

@@ -100,7 +100,8 @@ impl Gateway {
             return self.sign_in(slot);
         }
         let line = format!(":{} NICK {name}", self.prefix(client));
-        let (conn, rooms) = (client.conn, client.rooms.clone());
+        let conn = client.conn;
+        let rooms = client.rooms.clone();
         let client = self.clients.get_mut(&slot);
         let Some(old) = client.and_then(|client| client.nick.replace(name.clone())) else {
             return;

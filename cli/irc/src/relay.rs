@@ -308,7 +308,8 @@ impl Gateway {
         let head = format!(":{source} {command} {} :{begin}", line.room);
         // Only texts of programs contain control characters.
         let text = text.replace(char::is_control, "\u{fffd}");
-        let (first, id) = (self.times.of(line), message_id(line));
+        let first = self.times.of(line);
+        let id = message_id(line);
         let texts = chunks(&text, MAX_LINE - 2 - head.len() - end.len());
         let messages = (0..).zip(texts).map(|(index, text)| Message {
             tags: Tags {

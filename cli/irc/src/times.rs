@@ -54,7 +54,8 @@ impl Times {
         if std::mem::replace(&mut self.has_replayed, true) {
             return;
         }
-        (self.next, self.times) = (0, VecDeque::new());
+        self.next = 0;
+        self.times = VecDeque::new();
         let mut latest = Time::from_millis(0);
         let said = lines.map(|line| {
             let is_right = line.time <= now && latest <= line.time.after(MAX_DELAY);

@@ -71,10 +71,8 @@ fn client_whose_role_is_too_low_is_told_so() {
 #[test]
 fn rooms_are_relayed_as_channels() {
     let mut world = World::new();
-    let (ann, bob) = (
-        world.sign_in("ann", ""),
-        world.sign_in("bob", "echo-message"),
-    );
+    let ann = world.sign_in("ann", "");
+    let bob = world.sign_in("bob", "echo-message");
     assert_eq!(
         world.request(ann, "JOIN #Lobby"),
         [
@@ -254,7 +252,8 @@ fn fail_over(past: &[&str], later: &str) {
 #[test]
 fn flooding_clients_are_throttled_and_silent_ones_disconnected() {
     let mut world = World::new();
-    let (ann, new) = (world.sign_in("ann", ""), world.accept());
+    let ann = world.sign_in("ann", "");
+    let new = world.accept();
     world.bytes(ann, &"PING a\r\n".repeat(100));
     assert!(world.read(ann).len() < 50);
     world.pass(20_000);
@@ -324,7 +323,8 @@ fn clients_are_not_silent_while_their_lines_wait() {
 #[test]
 fn nicks_of_former_clients_can_be_used_elsewhere() {
     let mut world = World::new();
-    let (ann, bob) = (world.enter("ann", ""), world.enter("bob", ""));
+    let ann = world.enter("ann", "");
+    let bob = world.enter("bob", "");
     world.deliver(0);
     // Ann leaves the room, then changes her nick, or quits.
     world.request(ann, "PART #lobby");
@@ -371,7 +371,8 @@ fn shutdown_is_announced_to_clients_and_grid() {
 #[test]
 fn notices_stay_notices() {
     let mut world = World::new();
-    let (ann, bob) = (world.enter("ann", ""), world.enter("bob", ""));
+    let ann = world.enter("ann", "");
+    let bob = world.enter("bob", "");
     world.deliver(0);
     world.read(ann);
     for line in [
@@ -420,7 +421,8 @@ fn messages_can_have_several_recipients() {
 #[test]
 fn queries_are_answered_for_what_they_name() {
     let mut world = World::new();
-    let (ann, bob) = (world.sign_in("ann", ""), world.accept());
+    let ann = world.sign_in("ann", "");
+    let bob = world.accept();
     // A real name may be empty.
     world.bytes(bob, "NICK bob\r\nUSER bob 0 * :\r\n");
     assert!(world.read(bob)[0].contains(" 001 bob "));
@@ -466,7 +468,8 @@ fn queries_are_answered_for_what_they_name() {
 #[test]
 fn no_line_is_longer_than_clients_accept() {
     let mut world = World::new();
-    let (ann, bob) = (world.enter("ann", ""), world.enter("bob", ""));
+    let ann = world.enter("ann", "");
+    let bob = world.enter("bob", "");
     world.deliver(0);
     world.read(ann);
     let long = "é".repeat(245);

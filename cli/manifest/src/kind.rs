@@ -56,15 +56,18 @@ impl Kind {
         } = alternatives;
         types.retain(|name| *name != "null");
         values.retain(|value| !value.is_null());
-        let mut kinds = Vec::from_iter(types.into_iter().map(|name| match name {
-            "string" => Self::Text,
-            "integer" => Self::Integer,
-            "number" => Self::Number,
-            "boolean" => Self::Boolean,
-            "date" => Self::Date,
-            "uuid" => Self::Uuid,
-            _ => Self::Unknown,
-        }));
+        let mut kinds: Vec<_> = types
+            .into_iter()
+            .map(|name| match name {
+                "string" => Self::Text,
+                "integer" => Self::Integer,
+                "number" => Self::Number,
+                "boolean" => Self::Boolean,
+                "date" => Self::Date,
+                "uuid" => Self::Uuid,
+                _ => Self::Unknown,
+            })
+            .collect();
         if !values.is_empty() {
             kinds.push(Self::OneOf(values));
         }
@@ -124,7 +127,7 @@ impl Kind {
             Self::Uuid => json!({ "type": "string", "format": "uuid" }),
             Self::OneOf(values) => json!({ "enum": values }),
             Self::Union(kinds) => {
-                json!({ "anyOf": Vec::from_iter(kinds.iter().map(Self::schema)) })
+                json!({ "anyOf": kinds.iter().map(Self::schema).collect::<Vec<_>>() })
             }
         }
     }
@@ -155,7 +158,9 @@ impl Kind {
             Self::Text => Ok(json!(text).to_string()),
             Self::Instant => {
                 // The `+` of an offset arrives as a space, unless it was escaped.
-                let mended = (text.rsplit_once(' ')).map(|(time, zone)| format!("{time}+{zone}"));
+                let mended = text
+                    .rsplit_once(' ')
+                    .map(|(time, zone)| format!("{time}+{zone}"));
                 let mut readings = [text].into_iter().chain(mended.as_deref());
                 let date = readings.find(|text| instant::parse(text).is_some());
                 date.map(|date| json!(date).to_string())
@@ -188,7 +193,7 @@ impl Kind {
                 found.map(Value::to_string).ok_or_else(|| {
                     format!(
                         "one of {}",
-                        Vec::from_iter(values.iter().map(spell)).join(", ")
+                        values.iter().map(spell).collect::<Vec<_>>().join(", ")
                     )
                 })
             }
@@ -198,7 +203,9 @@ impl Kind {
 
 fn is_uuid(text: &str) -> bool {
     text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-        && (text.bytes()).all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+        && text
+            .bytes()
+            .all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
 
 /// What a JSON schema allows: all values of some types or formats, and some further values.

@@ -52,7 +52,9 @@ impl Manifest {
 
     /// Returns the names of the types that keep the background tasks of its functions.
     pub fn job_types(&self) -> impl Iterator<Item = String> {
-        (self.tasks.keys()).map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
+        self.tasks
+            .keys()
+            .map(|function| format!("{JOB_TYPE_PREFIX}{function}"))
     }
 
     /// Describes the indexes of one of its types.
@@ -182,7 +184,10 @@ impl Type {
 
     fn index_fields(&self) -> String {
         let encode = |index: Index| [index.field, index.collation, index.default.to_string()];
-        Vec::from_iter(self.all_indexes().flat_map(encode)).join("\t")
+        self.all_indexes()
+            .flat_map(encode)
+            .collect::<Vec<_>>()
+            .join("\t")
     }
 
     fn check(&self) -> Result<(), String> {

@@ -12,10 +12,12 @@ fn millis(date: &str) -> u64 {
 #[test]
 fn each_schedule_has_its_dates() {
     let lines = include_str!("schedules.txt").lines();
-    let cases = Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#')));
+    let cases: Vec<_> = lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
     assert!(!cases.is_empty());
     for case in cases {
-        let fields = Vec::from_iter(case.split('|').map(str::trim));
+        let fields: Vec<_> = case.split('|').map(str::trim).collect();
         let [rule, zone, from, after, dates] = fields[..] else {
             panic!("{case}: expected five fields");
         };

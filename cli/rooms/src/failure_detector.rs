@@ -32,7 +32,8 @@ impl Default for FailureDetector {
 impl FailureDetector {
     /// Handles a new connection. The requests sent on connecting count as its first probe.
     pub(crate) const fn handle_connected(&mut self, now: Time) {
-        (self.last, self.probed_at) = (now, Some(now));
+        self.last = now;
+        self.probed_at = Some(now);
     }
 
     /// Handles a line from the server. The timeout can shrink only while the connection `is_new`.

@@ -45,9 +45,13 @@ impl Time {
                     .then(|| sum * 10 + u64::from(byte - b'0'))
             })
         };
-        let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-        let (hour, minute) = (number(11, 13)?, number(14, 16)?);
-        let (second, milli) = (number(17, 19)?, number(20, 23)?);
+        let year = number(0, 4)?;
+        let month = number(5, 7)?;
+        let day = number(8, 10)?;
+        let hour = number(11, 13)?;
+        let minute = number(14, 16)?;
+        let second = number(17, 19)?;
+        let milli = number(20, 23)?;
         let days = days_before(year, month, day)?;
         let time = Self(days * DAY + ((hour * 60 + minute) * 60 + second) * SECOND + milli);
         // Formatting the result detects fields out of range and wrong separators.
@@ -98,7 +102,8 @@ fn days_before(year: u64, month: u64, day: u64) -> Option<u64> {
         return None;
     }
     let year = year.checked_sub(u64::from(month <= 2))?;
-    let (era, of_era) = (year / 400, year % 400);
+    let era = year / 400;
+    let of_era = year % 400;
     let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day.checked_sub(1)?;
     (era * ERA + of_era * 365 + of_era / 4 - of_era / 100 + of_year).checked_sub(EPOCH)
 }
@@ -107,7 +112,8 @@ fn days_before(year: u64, month: u64, day: u64) -> Option<u64> {
 /// [`days_before`].
 const fn date(days: u64) -> (u64, u64, u64) {
     let days = days + EPOCH;
-    let (era, of_era) = (days / ERA, days % ERA);
+    let era = days / ERA;
+    let of_era = days % ERA;
     let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     let from_march = (5 * of_year + 2) / 153;

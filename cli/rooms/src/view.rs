@@ -365,7 +365,8 @@ impl View {
             };
             self.bytes -= old.text.len();
             if let (Some(name), Ok(text)) = (old.name, Text::new(&old.text)) {
-                let (time, verb) = (old.time, Verb::Tells(old.room, text));
+                let time = old.time;
+                let verb = Verb::Tells(old.room, text);
                 let text = Message { time, name, verb }.to_string();
                 self.texts.remove(text.as_str());
             }

@@ -108,7 +108,8 @@ impl Client {
                 return;
             };
             self.session.handle_connected(now);
-            (self.server, self.incarnation) = (Some((server, 0)), grid.incarnations[server]);
+            self.server = Some((server, 0));
+            self.incarnation = grid.incarnations[server];
         }
         let Some((server, mut read)) = self.server else {
             return;
@@ -281,7 +282,9 @@ fn people_leave_by_message_or_server_failure() {
         deliver(&mut view, server, 1, what);
         deliver(&mut view, server, 2, what);
     }
-    let (ann, other, bob) = (person("ann", 0), person("ann", 1), person("bob", 1));
+    let ann = person("ann", 0);
+    let other = person("ann", 1);
+    let bob = person("bob", 1);
     let joined = [&ann, &other, &bob].map(|who| Event::Joined(who.clone(), lobby.clone()));
     assert_eq!(poll_all(&mut view), joined);
     assert!(view.is_shared(&ann.name) && !view.is_shared(&bob.name));
@@ -361,7 +364,9 @@ fn a_replay_from_another_server_causes_no_events() {
 
 #[test]
 fn own_people_move_to_a_server_that_has_not_noticed_the_failure() {
-    let (mut session, ann, lobby) = (Session::default(), name("ann"), Room::lobby());
+    let mut session = Session::default();
+    let ann = name("ann");
+    let lobby = Room::lobby();
     session
         .perform(at(1), &ann, Verb::Joins(lobby.clone()))
         .expect("there is room");
@@ -391,7 +396,8 @@ fn own_people_move_to_a_server_that_has_not_noticed_the_failure() {
 
 #[test]
 fn the_name_is_free_on_the_previous_server() {
-    let (mut session, ann) = (Session::default(), name("ann"));
+    let mut session = Session::default();
+    let ann = name("ann");
     session
         .perform(at(1), &ann, Verb::Joins(Room::lobby()))
         .expect("there is room");
@@ -607,7 +613,9 @@ fn presence_is_announced_periodically_and_to_restarted_servers() {
 
 #[test]
 fn people_stay_when_another_client_with_their_name_quits() {
-    let (mut session, ann, lobby) = (Session::default(), name("ann"), Room::lobby());
+    let mut session = Session::default();
+    let ann = name("ann");
+    let lobby = Room::lobby();
     session.handle_connected(at(1));
     session.handle_line(at(1), "alive 0");
     session
@@ -656,7 +664,8 @@ fn nobody_leaves_while_the_client_is_asleep() {
 
 #[test]
 fn timeouts_continue_after_the_clock_was_set_back() {
-    let (mut session, ann) = (Session::default(), name("ann"));
+    let mut session = Session::default();
+    let ann = name("ann");
     session
         .perform(at(9000), &ann, Verb::Joins(Room::lobby()))
         .expect("there is room");
@@ -697,7 +706,10 @@ fn an_unresponsive_server_is_reported() {
 fn distant_servers_get_the_time_they_need() {
     const ROUND_TRIP: u64 = 1800;
     let mut session = Session::default();
-    let (mut now, mut connections, mut sent, mut replies) = (at(1), 0, 0, Vec::new());
+    let mut now = at(1);
+    let mut connections = 0;
+    let mut sent = 0;
+    let mut replies = Vec::new();
     session.handle_connected(now);
     for _ in 0..3000 {
         now = now.after(10);

@@ -108,7 +108,8 @@ impl Attempt {
         if let Ok(task) = Task::parse(&self.fields)
             && let Origin::Job(attempt) = task.origin
         {
-            let (function, owner) = (&self.function, shell_word(attempt.owner));
+            let function = &self.function;
+            let owner = shell_word(attempt.owner);
             warn!(
                 "task {function} of {owner}: attempt {}: {what}",
                 attempt.number
@@ -232,7 +233,7 @@ impl BackgroundTasks {
 
     fn stop_where(&mut self, io: &mut impl Io, is_meant: impl Fn(&Attempt) -> bool) {
         let meant = self.attempts.iter().filter(|(_, each)| is_meant(each));
-        for id in Vec::from_iter(meant.map(|(id, _)| *id)) {
+        for id in meant.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.stop(io, id, Code::Failed, SHUTDOWN);
         }
     }
@@ -506,7 +507,7 @@ impl BackgroundTasks {
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
         if self.now >= self.next_scan {
             self.next_scan = self.now + SCAN_INTERVAL;
-            for id in Vec::from_iter(self.workers.keys().copied()) {
+            for id in self.workers.keys().copied().collect::<Vec<_>>() {
                 self.stop_overdue(io, id);
                 self.check_health(io, id);
                 self.review(io, id);

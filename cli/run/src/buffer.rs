@@ -105,7 +105,8 @@ mod tests {
     const LINE: Take = |input| input.line(12);
 
     fn messages(bytes: &[u8], chunk: usize, take: Take) -> io::Result<Vec<String>> {
-        let (mut input, mut found) = (Input::default(), Vec::new());
+        let mut input = Input::default();
+        let mut found = Vec::new();
         for chunk in bytes.chunks(chunk) {
             input.fill(chunk)?;
             while let Some(message) = take(&mut input)? {

@@ -145,7 +145,10 @@ impl Connection {
             (true, false) => 1,
             (false, _) => 0,
         };
-        let known = (self.offer.as_ref()).filter(|(_, known)| Arc::ptr_eq(known, manifest));
+        let known = self
+            .offer
+            .as_ref()
+            .filter(|(_, known)| Arc::ptr_eq(known, manifest));
         let known_window = known.map(|(window, _)| *window);
         if known_window == Some(window) {
             return;

@@ -38,7 +38,10 @@ pub(crate) struct Folder {
 impl Folder {
     /// Combines the options with the folder's grid file, if there is one. Changes nothing.
     pub(crate) fn read(application: &Path, options: &LocalOptions) -> Result<Self, Failure> {
-        let path = (options.state.clone()).unwrap_or_else(|| default_path(application));
+        let path = options
+            .state
+            .clone()
+            .unwrap_or_else(|| default_path(application));
         let grid = path.join("grid.toml");
         let mut stored = Vec::new();
         if grid.exists() {
@@ -142,7 +145,8 @@ fn default_path(application: &Path) -> PathBuf {
     };
     // Version 0.1.0 knew no packages, and its data must not seem lost.
     if plain.exists() && !qualified.exists() {
-        let (old, new) = (plain.display(), qualified.display());
+        let old = plain.display();
+        let new = qualified.display();
         warn!("using {old}; rename it to {new}, or pass --state if it is another application's");
         return plain;
     }
@@ -218,7 +222,8 @@ fn an_edit_keeps_links_permissions_and_line_ends() {
     use std::os::unix::fs::{PermissionsExt, symlink};
     let folder = std::env::temp_dir().join(format!("chatroom-folder-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
-    let (real, link) = (folder.join("real.toml"), folder.join("grid.toml"));
+    let real = folder.join("real.toml");
+    let link = folder.join("grid.toml");
     let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let old = new_document(&[[3000, 10000].map(address)]).to_string();
     fs::write(&real, old.replace('\n', "\r\n")).unwrap();

@@ -28,7 +28,8 @@ impl<E: Send + 'static> Inbox<E> {
         let (waker, wakeups) = UnixStream::pair()?;
         wakeups.set_nonblocking(true)?;
         waker.set_nonblocking(true)?;
-        let (stop, hangup) = (Arc::default(), Arc::default());
+        let stop = Arc::default();
+        let hangup = Arc::default();
         flag::register(SIGHUP, Arc::clone(&hangup))?;
         // A second Ctrl-C ends the process at once.
         flag::register_conditional_default(SIGINT, Arc::clone(&stop))?;
@@ -39,7 +40,8 @@ impl<E: Send + 'static> Inbox<E> {
             pipe::register(signal, waker.try_clone()?)?;
         }
         let (sender, events) = mpsc::channel();
-        let (waker, had_terminal) = (Arc::new(waker), io::stderr().is_terminal());
+        let waker = Arc::new(waker);
+        let had_terminal = io::stderr().is_terminal();
         Ok(Self {
             wakeups,
             waker,
@@ -53,7 +55,8 @@ impl<E: Send + 'static> Inbox<E> {
 
     /// Returns a function with which any thread delivers an event.
     pub(crate) fn poster(&self) -> impl Fn(E) + Send + Sync + use<E> {
-        let (sender, waker) = (self.sender.clone(), Arc::clone(&self.waker));
+        let sender = self.sender.clone();
+        let waker = Arc::clone(&self.waker);
         move |event| {
             // These fail only if the supervisor is exiting, or already has wakeups to read.
             let _ = sender.send(event);

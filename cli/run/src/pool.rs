@@ -295,7 +295,8 @@ impl Pool {
         }
         worker.heard = Some(self.now);
         if worker.role == Role::Successor {
-            (self.mains).promote(io, &mut self.workers, id, manifest, self.now);
+            self.mains
+                .promote(io, &mut self.workers, id, manifest, self.now);
         }
         self.send_next(io, id);
         Ok(())
@@ -428,7 +429,8 @@ impl Pool {
 
     fn handle_failed_start(&mut self, io: &mut impl Io, worker: Worker, what: &str) {
         let why = format!("the code does not start: its worker {what}");
-        (self.mains).handle_failed_start(&self.workers, &worker, &why, self.now);
+        self.mains
+            .handle_failed_start(&self.workers, &worker, &why, self.now);
         let mut tasks = worker.unsent;
         match worker.role {
             Role::Slow => tasks.append(&mut self.slow_calls),
@@ -443,7 +445,8 @@ impl Pool {
 
     fn blame(&mut self, io: &mut impl Io, task: Task, what: &str) {
         let [kind, key, handler] = task.names();
-        let (key, options) = (shell_word(key), &self.repair_options);
+        let key = shell_word(key);
+        let options = &self.repair_options;
         if task.crashes < MAX_CRASHES - 1 {
             warn!("{}, the worker {what}", task.place());
         } else {
@@ -467,7 +470,8 @@ impl Pool {
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
         self.abandon_runs(io);
         self.purge_cancelled(io);
-        (self.reads).flush(io, &mut self.workers, &self.claims, self.now);
+        self.reads
+            .flush(io, &mut self.workers, &self.claims, self.now);
         self.feed_mains(io);
         let ids: Vec<_> = self.workers.keys().copied().collect();
         for id in ids {
@@ -541,7 +545,9 @@ impl Pool {
             worker.role == Role::Main && worker.has_room(flow, self.concurrency)
         };
         let admits = |worker: &Worker, flow| has_room(worker, flow) && worker.pace.admits(flow);
-        while let Some(worker) = (self.workers.values_mut())
+        while let Some(worker) = self
+            .workers
+            .values_mut()
             .filter(|worker| self.fresh.has(|flow| admits(worker, flow)))
             .min_by_key(|worker| worker.load())
             && let Some(task) = self.fresh.pop(&worker.pace, |flow| admits(worker, flow))
@@ -620,7 +626,9 @@ impl Pool {
         }
         if !self.slow_calls.is_empty()
             && self.count(Role::Slow) < MAX_SLOW_WORKERS
-            && (self.with_role(Role::Slow)).all(|id| self.workers[&id].is_draining())
+            && self
+                .with_role(Role::Slow)
+                .all(|id| self.workers[&id].is_draining())
         {
             self.start(io, Role::Slow);
         }
@@ -682,7 +690,7 @@ fn failed(why: &str) -> String {
 
 /// Returns the types in a worker's `hello`, or what was expected instead.
 fn parse_hello(message: &str) -> Result<Vec<String>, String> {
-    let types = BTreeSet::from_iter(Hello::parse(message)?.types);
+    let types: BTreeSet<_> = Hello::parse(message)?.types.into_iter().collect();
     Ok(types.into_iter().map(str::to_owned).collect())
 }
 

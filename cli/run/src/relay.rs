@@ -391,7 +391,7 @@ impl pool::Io for Relay {
 
 impl background_tasks::Io for Relay {
     fn ask(&mut self, route: usize, request: &str) {
-        let mut connections = Vec::from_iter(self.connections.values_mut());
+        let mut connections: Vec<_> = self.connections.values_mut().collect();
         connections.sort_by_key(|connection| !connection.target.is_own);
         if let Some(index) = route.checked_rem(connections.len()) {
             connections[index].send(request);

@@ -60,8 +60,10 @@ impl Site {
         options: &Options,
         credentials: Option<(Files, Credentials, Identity)>,
     ) -> Result<Self, Failure> {
-        let (file, all) = (GridFile::read(grid)?, ClientAddresses::read(grid)?);
-        let (id, last) = (own_id(&options.attach)?, file.servers() - 1);
+        let file = GridFile::read(grid)?;
+        let all = ClientAddresses::read(grid)?;
+        let id = own_id(&options.attach)?;
+        let last = file.servers() - 1;
         let wrong = |message: &str, hint| Failure::usage(message, hint).at(grid.display());
         if id > last {
             let message = format!("there is no server {id}: expected an id up to {last}");
@@ -125,7 +127,8 @@ impl Site {
         }
         files.revoked = files.revoked.or_else(|| path("tls-crl"));
         site.config = site.config.tls(tls.clone());
-        (site.tls, site.gateway_files) = (Some(tls), Some(files));
+        site.tls = Some(tls);
+        site.gateway_files = Some(files);
         Ok(site)
     }
 

@@ -293,11 +293,15 @@ impl Supervisor {
         if !self.is_supported {
             // The gateway may reach a starting grid a moment before the supervisor does.
             let may_wait = self.support_due.is_some();
-            return (self.questions).retain(|(_, reply)| may_wait && reply.is_wanted());
+            return self
+                .questions
+                .retain(|(_, reply)| may_wait && reply.is_wanted());
         }
         for (request, reply) in self.questions.drain(..) {
             let (claim, task) = self.relay.questions.add(&request, reply);
-            (self.schedulers.pool).handle_task(&mut self.relay, claim, task);
+            self.schedulers
+                .pool
+                .handle_task(&mut self.relay, claim, task);
         }
     }
 
@@ -307,7 +311,9 @@ impl Supervisor {
             pool,
             background_tasks,
         } = &mut self.schedulers;
-        let Some(manifest) = (pool.manifest()).filter(|new| !Arc::ptr_eq(new, &self.manifest))
+        let Some(manifest) = pool
+            .manifest()
+            .filter(|new| !Arc::ptr_eq(new, &self.manifest))
         else {
             return;
         };

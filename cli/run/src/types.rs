@@ -29,7 +29,12 @@ const OTHER_CHANGES: i32 = 3;
 
 /// Returns the entity types of the code, and then those that keep its background tasks.
 pub(crate) fn all_types(manifest: &Manifest) -> Vec<String> {
-    Vec::from_iter(manifest.types.keys().cloned().chain(manifest.job_types()))
+    manifest
+        .types
+        .keys()
+        .cloned()
+        .chain(manifest.job_types())
+        .collect()
 }
 
 /// What the grid has of the code.

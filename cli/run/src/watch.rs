@@ -60,7 +60,9 @@ fn stamps(program: &Program) -> Stamps {
 
 /// Returns the Python files in a folder and in its packages.
 fn modules(folder: &Path) -> Vec<PathBuf> {
-    let (mut folders, mut found, mut budget) = (vec![folder.to_owned()], Vec::new(), MAX_ENTRIES);
+    let mut folders = vec![folder.to_owned()];
+    let mut found = Vec::new();
+    let mut budget = MAX_ENTRIES;
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder)
             .into_iter()

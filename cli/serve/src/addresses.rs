@@ -62,7 +62,8 @@ impl Serve {
                 "any host"
             }
         };
-        let (links, clients) = (reach(site.links), reach(site.clients));
+        let links = reach(site.links);
+        let clients = reach(site.clients);
         match &site.grid {
             Some(grid) if self.options.tls.is_on() => format!(
                 "connections require a certificate of grid {grid}: \

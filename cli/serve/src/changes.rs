@@ -160,21 +160,24 @@ mod tests {
             fs::create_dir_all(folder.join(name)).unwrap();
             fs::write(folder.join(name).join("file"), name).unwrap();
         }
-        let (file, other) = (folder.join("first/file"), folder.join("second/file"));
+        let file = folder.join("first/file");
+        let other = folder.join("second/file");
         detects(&[&other, &file], || {
             fs::write(&file, "longer than before").unwrap()
         });
         detects(&[&file], || fs::rename(&other, &file).unwrap());
         // A copy that keeps the time, of a file with the same length.
         detects(&[&file], || {
-            let (before, text) = (file.metadata().unwrap(), fs::read(&file).unwrap());
+            let before = file.metadata().unwrap();
+            let text = fs::read(&file).unwrap();
             fs::write(&file, vec![b'x'; text.len()]).unwrap();
             let opened = fs::File::options().write(true).open(&file).unwrap();
             opened.set_modified(before.modified().unwrap()).unwrap();
         });
         // This is how Kubernetes replaces mounted files.
         fs::write(&other, "another length").unwrap();
-        let (current, mounted) = (folder.join("current"), folder.join("mounted"));
+        let current = folder.join("current");
+        let mounted = folder.join("mounted");
         symlink("first", &current).unwrap();
         symlink("current/file", &mounted).unwrap();
         detects(&[&mounted], || {

@@ -89,7 +89,8 @@ pub fn check_environment(command: &Command) -> Result<(), Failure> {
 
 /// Rejects different values in the two variables of a renamed option, since one would be ignored.
 fn check_agreement(alias: &Alias) -> Result<(), Failure> {
-    let (current, former) = (alias.variable, alias.former_variable);
+    let current = alias.variable;
+    let former = alias.former_variable;
     let value_of = |name| env::var_os(name).filter(|value| !value.is_empty());
     match (value_of(current), value_of(former)) {
         (Some(value), Some(former_value)) if value != former_value => Err(Failure::usage(

@@ -90,10 +90,8 @@ impl PeerTracker {
         // The field keeps its released name, because programs parse the log.
         info!(server, %links, masters = %clients, metrics, runtime, version, "listening");
         info!(server, "{access}");
-        let (dials, awaits) = (
-            format_ids(0..*server),
-            format_ids(*server + 1..remotes.len() as u32),
-        );
+        let dials = format_ids(0..*server);
+        let awaits = format_ids(*server + 1..remotes.len() as u32);
         match (dials.is_empty(), awaits.is_empty()) {
             (true, true) => info!(server, "no peers: a grid of one server"),
             (true, false) => info!(server, %awaits, "peers expected"),

@@ -102,7 +102,8 @@ fn warn_of_differences(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMa
                 format!("--{option} {}", values.join(","))
             }
         };
-        let (own, first) = (value(own), value(first));
+        let own = value(own);
+        let first = value(first);
         if own != first {
             let failure = Failure::usage(
                 format!("server {id} has {own}, but server 0 has {first}"),
@@ -152,7 +153,8 @@ impl GridCommand {
                     }
                     let (chosen, options) = self.check(&file, id)?;
                     if chosen != first {
-                        let (first, chosen) = (first.name(), chosen.name());
+                        let first = first.name();
+                        let chosen = chosen.name();
                         let failure = Failure::usage(
                             format!("server {id} runs {chosen}, but server 0 runs {first}"),
                             "set `protocol` and `order` at the top of the file, for all servers",
@@ -161,7 +163,8 @@ impl GridCommand {
                     }
                     warn_of_differences(&file, id, &options, &first_options);
                 }
-                let (name, servers) = (file.name(), file.servers());
+                let name = file.name();
+                let servers = file.servers();
                 let agents = file.all_agents(&self.types)?;
                 match agents.agents.len() {
                     0 => output::print_line(format_args!("{name}: a grid of {servers}"))?,
@@ -183,7 +186,8 @@ impl GridCommand {
                 }
             }
             Action::WhatIf(given) => {
-                let ((_, replayer), file) = (self.simulator()?, GridFile::read(&given.file)?);
+                let (_, replayer) = self.simulator()?;
+                let file = GridFile::read(&given.file)?;
                 return replayer(given, (file.agents(&self.types)?, file.servers()));
             }
             Action::Example { servers } => output::print(grid_file::example(*servers).as_bytes())?,

@@ -419,7 +419,8 @@ impl GridFile {
     }
 
     fn check_addresses(&self) -> Result<(), Failure> {
-        let (remotes, mut known) = (self.remotes()?, HashMap::new());
+        let remotes = self.remotes()?;
+        let mut known = HashMap::new();
         for (id, remote) in (0_u32..).zip(&remotes) {
             if let Some(before) = known.insert(remote, id) {
                 return Err(Failure::usage(
@@ -652,7 +653,8 @@ log = \"info\"
 ",
     );
     for id in 0..servers {
-        let (links, clients) = (3000 + id, 10_000 + id);
+        let links = 3000 + id;
+        let clients = 10_000 + id;
         text.push_str(&format!(
             "\n[[server]]\nid = {id}\nlisten = \"127.0.0.1:{links}\"\nclients = \"127.0.0.1:{clients}\"\n"
         ));
@@ -812,7 +814,9 @@ mod tests {
     fn schema_of(arg: &clap::Arg) -> Value {
         let help = arg.get_help().map(ToString::to_string);
         let mut schema = json!({ "description": help });
-        let names: Vec<_> = (arg.get_possible_values().iter())
+        let names: Vec<_> = arg
+            .get_possible_values()
+            .iter()
             .flat_map(|value| value.get_name_and_aliases().map(str::to_owned))
             .collect();
         if !arg.get_action().takes_values() {

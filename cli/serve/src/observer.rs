@@ -211,8 +211,10 @@ impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
     fn handle_event(&mut self, now: Instant, event: &NodeEvent<TextEvent>) {
         self.now = now;
         self.peers.check(now);
-        let (server, kind) = (self.server, kind(event));
-        let (level, admitted) = (kind.level, self.admits(kind));
+        let server = self.server;
+        let kind = kind(event);
+        let level = kind.level;
+        let admitted = self.admits(kind);
         if let Some(metrics) = &self.metrics {
             metrics.record(event);
         }
@@ -265,7 +267,8 @@ impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
     fn inspect(&mut self, now: Instant, machine: &Monitored<Secured<AnyServer<'a>>>) {
         self.now = now;
         self.peers.check(now);
-        let (server, machine) = (self.server, machine.machine().machine());
+        let server = self.server;
+        let machine = machine.machine().machine();
         self.kinds.end(now, |ended| log_suppressed(server, &ended));
         let count = machine.counters().refused - self.refused;
         self.refused += count;

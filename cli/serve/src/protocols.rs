@@ -200,7 +200,10 @@ fn chain(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
         ..Default::default()
     };
     let service = Service::<Chain> {
-        non_default: Vec::from_iter(frames_replies.then(|| "--framing length".to_owned())),
+        non_default: frames_replies
+            .then(|| "--framing length".to_owned())
+            .into_iter()
+            .collect(),
         ..Service::new(options)
     };
     serve.serve(service, only_check)

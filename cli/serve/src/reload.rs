@@ -139,7 +139,8 @@ impl GridState {
     /// Reloads the file and adopts its peer addresses and DNS names. `fixed` is the reason why the
     /// number of servers cannot change, if there is one.
     fn reload(&mut self, fixed: Option<&str>) -> Result<Reloaded, Failure> {
-        let (path, id) = (self.path.display(), self.id);
+        let path = self.path.display();
+        let id = self.id;
         let file = GridFile::read(&self.path)?;
         if file.name() != self.grid {
             let text = format!(
@@ -159,7 +160,8 @@ impl GridState {
         let mut remotes = file.remotes()?;
         let routes = self.routes.clone().unwrap_or_else(|| file.routes(id));
         apply_routes(&mut remotes, &routes)?;
-        let (before, now) = (self.remotes.len(), remotes.len());
+        let before = self.remotes.len();
+        let now = remotes.len();
         if let Some(reason) = fixed.filter(|_| before != now) {
             let text = format!("{path} now has {now} servers instead of {before}, but {reason}");
             return Ok(Reloaded::Unchanged(text));

@@ -137,7 +137,8 @@ macro_rules! settings {
 
         /// Returns the shared settings that differ from their defaults, as on the command line.
         pub(crate) fn non_default<O>(config: &AnyConfig<O>) -> Vec<String> {
-            let (limits, times) = (Limits::default(), Times::default());
+            let limits = Limits::default();
+            let times = Times::default();
             let mut options = Vec::new();
             $(if config.limits.$limit != limits.$limit {
                 options.push(format!("--{} {}", $long, config.limits.$limit));
@@ -154,7 +155,8 @@ macro_rules! settings {
         /// Returns the settings of the chat that differ from their defaults, as on the command
         /// line.
         pub(crate) fn non_default_chat(chat: &Options) -> Vec<String> {
-            let (default, mut options) = (Options::default(), Vec::new());
+            let default = Options::default();
+            let mut options = Vec::new();
             $(if chat.$option != default.$option {
                 options.push(format!("--{} {}", $option_long, chat.$option));
             })*
@@ -206,7 +208,8 @@ macro_rules! settings {
             let version = value(text, "chatroom")?.ok_or_else(|| required("chatroom"))?;
             let id = value(text, "id")?.ok_or_else(|| required("id"))?;
             let servers = value(text, "servers")?.ok_or_else(|| required("servers"))?;
-            let (mut config, mut chat) = (AnyConfig::new(id, servers), Options::default());
+            let mut config = AnyConfig::new(id, servers);
+            let mut chat = Options::default();
             config.grid = value(text, "grid")?.unwrap_or_else(String::new).into();
             config.clients = value(text, "clients")?.unwrap_or_else(String::new).into();
             set(text, "seed", &mut config.seed)?;
@@ -352,7 +355,9 @@ mod tests {
                 "backoff-min",
                 "backoff-max",
             ];
-            let line = (sizes.map(|name| format!("--max-{name}={size}")).into_iter())
+            let line = sizes
+                .map(|name| format!("--max-{name}={size}"))
+                .into_iter()
                 .chain(times.map(|name| format!("--{name}={time}")));
             let command = Settings::augment_args(Command::new("serve").no_binary_name(true));
             let matches = command.try_get_matches_from(line).ok()?;

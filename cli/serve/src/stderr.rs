@@ -13,7 +13,8 @@ pub fn print_error(bytes: &[u8]) {
 /// Redacts PEM blocks in `text`. Users sometimes pass a file's contents instead of its name, and
 /// errors quote the argument, which may be a private key.
 pub(crate) fn without_keys(text: &str) -> String {
-    let (mut kept, mut rest) = (String::new(), text);
+    let mut kept = String::new();
+    let mut rest = text;
     while let Some((before, key)) = rest.split_once("-----BEGIN ") {
         kept += before;
         kept += "(the contents of a file)";

@@ -88,7 +88,8 @@ impl Recovery {
             let recovery = self.clone();
             Box::leak(Box::new(ProcessSupervisor { recovery, calls }))
         };
-        let (recording, plain) = (leak(calls), leak(None));
+        let recording = leak(calls);
+        let plain = leak(None);
         let (own, built_in) = types.split_at(agent_types::count_custom(types));
         let own = own.iter().map(|kind| kind.supervised(recording));
         own.chain(built_in.iter().map(|kind| kind.supervised(plain)))

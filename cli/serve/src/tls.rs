@@ -356,7 +356,8 @@ mod tests {
         fs::create_dir_all(&folder).unwrap();
         let (authority, root) = Authority::new("test", 2).unwrap();
         let [old, new] = [1, 2].map(|days| {
-            let (grid, holder) = ("test".to_owned(), Holder::Node(0));
+            let grid = "test".to_owned();
+            let holder = Holder::Node(0);
             let identity = Identity { grid, holder };
             authority.issue("x", &identity, days).unwrap()
         });

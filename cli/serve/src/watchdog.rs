@@ -114,14 +114,16 @@ impl<'a> Watchdog<'a> {
     fn sample(&mut self) {
         let running = self.calls.and_then(Calls::running);
         if running != self.running {
-            (self.running, self.observations) = (running, 0);
+            self.running = running;
+            self.observations = 0;
         }
         self.observations = self.observations.saturating_add(1);
         *self.liveness.hung_call() = self
             .running
             .clone()
             .filter(|_| self.observations >= SAMPLES);
-        let (server, hang) = (self.server, self.liveness.hang());
+        let server = self.server;
+        let hang = self.liveness.hang();
         if hang == self.reported {
             return;
         }
@@ -150,7 +152,8 @@ mod tests {
 
     #[test]
     fn one_long_call_hangs_but_many_short_ones_do_not() {
-        let (calls, liveness) = (Calls::default(), Liveness::new(HANG_TIMEOUT));
+        let calls = Calls::default();
+        let liveness = Liveness::new(HANG_TIMEOUT);
         let mut watchdog = Watchdog::new(0, Arc::clone(&liveness), Some(&calls));
         for _ in 0..2 * SAMPLES {
             calls.record("till", "restore", || watchdog.sample());

@@ -127,7 +127,8 @@ mod tests {
         windows.count(at(4_000), "b", none);
         let mut ended = Vec::new();
         windows.end_all(at(6_000), |window| ended.push((window.key, window.length)));
-        let (six, two) = (Duration::from_millis(6_000), Duration::from_millis(2_000));
+        let six = Duration::from_millis(6_000);
+        let two = Duration::from_millis(2_000);
         assert_eq!(ended, [(Some("a"), six), (Some("b"), two)]);
         windows.end_all(at(6_000), none);
     }

@@ -109,7 +109,8 @@ impl Action {
             "continue" => Self::Continue(id()?),
             "restart" => Self::Restart(id()?),
             "cut" | "mend" | "lag" => {
-                let (from, to) = (id()?, id()?);
+                let from = id()?;
+                let to = id()?;
                 if from == to {
                     return Err(format!("server {from} has no link to itself"));
                 }

@@ -143,7 +143,8 @@ impl Grid {
     pub(crate) fn handle_client_connected(&self, id: usize, incarnation: u32) {
         let server = &mut self.servers.borrow_mut()[id];
         // A request over an earlier connection gets no reply.
-        (server.log_requested, server.status_requested) = (false, false);
+        server.log_requested = false;
+        server.status_requested = false;
         if server.incarnation == incarnation && server.status == Status::Starting {
             server.status = Status::Up;
         }

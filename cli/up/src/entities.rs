@@ -77,9 +77,11 @@ pub(crate) fn client(settings: &Settings) -> Result<Clients, String> {
 /// Asks about all items at the same time, so that one without an answer does not delay the others.
 fn at_once<T: Sync, A: Send>(items: &[T], ask: impl Fn(&T) -> A + Sync) -> Vec<A> {
     thread::scope(|scope| {
-        let askers = Vec::from_iter(items.iter().map(|item| scope.spawn(|| ask(item))));
+        let askers: Vec<_> = items.iter().map(|item| scope.spawn(|| ask(item))).collect();
         let answers = askers.into_iter().map(|asker| asker.join());
-        Vec::from_iter(answers.map(|answer| answer.unwrap_or_else(|panic| resume_unwind(panic))))
+        answers
+            .map(|answer| answer.unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect::<Vec<_>>()
     })
 }
 
@@ -169,7 +171,8 @@ fn page_of_keys(
 
 fn show(clients: &Clients, parameters: &Parameters) -> Answer {
     let client = &clients.any;
-    let (entity_type, key) = (parameters.text("type")?, parameters.text("key")?);
+    let entity_type = parameters.text("type")?;
+    let key = parameters.text("key")?;
     let summary = client.show(entity_type, key)?;
     let pending = match client.pending(entity_type, key, "") {
         // The server has version 0.1.0.
@@ -210,8 +213,8 @@ fn show(clients: &Clients, parameters: &Parameters) -> Answer {
         "arguments": summary.arguments,
         "reason": summary.reason,
         "maps": summary.maps,
-        "pending": Value::from_iter(pending),
-        "letters": Value::from_iter(letters),
+        "pending": pending.into_iter().collect::<Value>(),
+        "letters": letters.into_iter().collect::<Value>(),
     }))
 }
 

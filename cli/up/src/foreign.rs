@@ -109,7 +109,9 @@ impl Grid {
         let Some(&question) = questions.get(next) else {
             return;
         };
-        (server.question, server.asked, server.unanswered) = (Some(question), question, 0);
+        server.question = Some(question);
+        server.asked = question;
+        server.unanswered = 0;
         if let Some(commands) = &server.commands {
             let _ = commands.try_send(format!("{question}\n"));
         }

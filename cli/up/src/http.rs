@@ -157,7 +157,8 @@ pub(crate) async fn serve(grid: Rc<Grid>, site: Site, listener: Async<TcpListene
             Timer::after(PAUSE).await;
             continue;
         };
-        let (task_grid, site) = (Rc::clone(&grid), Rc::clone(&site));
+        let task_grid = Rc::clone(&grid);
+        let site = Rc::clone(&site);
         grid.spawn(async move {
             let stream = Arc::new(stream);
             let answer = async |request| routes::answer(&task_grid, &site, &stream, request).await;

@@ -71,7 +71,8 @@ mod tests {
         let text = format!("one\n\n{}\nrest", "x".repeat(KEPT + 9));
         let whole = vec!["one".to_owned(), String::new(), "x".repeat(KEPT)];
         for size in [1, 2, 3, 7, 1000] {
-            let (mut lines, mut found) = (Lines::default(), Vec::new());
+            let mut lines = Lines::default();
+            let mut found = Vec::new();
             for chunk in text.as_bytes().chunks(size) {
                 lines.read(chunk, |line| {
                     found.push(String::from_utf8_lossy(line).into_owned())

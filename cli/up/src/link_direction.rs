@@ -207,7 +207,8 @@ mod tests {
     #[test]
     fn a_server_is_heard_until_its_last_connection_closes() {
         let direction = LinkDirection::default();
-        let (one, two) = (Reception::new(&direction), Reception::new(&direction));
+        let one = Reception::new(&direction);
+        let two = Reception::new(&direction);
         assert!(!direction.is_heard());
         one.begin();
         one.begin();

@@ -89,7 +89,8 @@ impl MessageIndex {
                 )
             }
             None => {
-                let (id, shown) = (self.next, excerpt(text, MAX_TEXT).into());
+                let id = self.next;
+                let shown = excerpt(text, MAX_TEXT).into();
                 self.next += 1;
                 stream.texts.push_back(LoggedMessage {
                     id,

@@ -151,7 +151,8 @@ mod system {
     /// Enters a user namespace in which this process may create network namespaces. The user id
     /// stays the same.
     pub(super) fn enter_user_namespace() -> io::Result<()> {
-        let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+        let user = geteuid().as_raw();
+        let group = getegid().as_raw();
         unshare(UnshareFlags::NEWUSER)?;
         fs::write("/proc/self/setgroups", "deny")?;
         fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
@@ -311,7 +312,8 @@ mod tests {
             Ok(networks) => networks,
             Err(error) => return skipped(&format!("separate networks: {error}")),
         };
-        let (one, two) = (networks.of(0), networks.of(1));
+        let one = networks.of(0);
+        let two = networks.of(1);
         assert!(one.listening_ports().unwrap().is_empty());
         let listener = one.listen(3000).unwrap();
         assert_eq!(one.listening_ports().unwrap(), [3000]);

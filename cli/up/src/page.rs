@@ -175,7 +175,8 @@ impl Grid {
             }
         });
         let servers = Value::Array(servers.collect());
-        let (mut directions, mut lags) = (String::new(), Vec::new());
+        let mut directions = String::new();
+        let mut lags = Vec::new();
         for from in 0..self.n() {
             for to in 0..self.n() {
                 let direction = self.direction(from, to);
@@ -206,7 +207,8 @@ impl Grid {
         let mut all = Vec::new();
         for step in 0..n * n {
             let index = (step + last.next_direction) % (n * n);
-            let (from, to) = (index / n, index % n);
+            let from = index / n;
+            let to = index % n;
             let before = all.len();
             self.direction(from, to)
                 .take_traffic(from, to, now, &mut all);

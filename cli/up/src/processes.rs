@@ -92,7 +92,8 @@ impl Grid {
         self.spawn(read_log(Rc::clone(self), id, server.incarnation, log));
         if self.foreign().is_some() {
             // A child process may keep the output pipe open, so poll for the server's exit too.
-            let (grid, incarnation) = (Rc::clone(self), server.incarnation);
+            let grid = Rc::clone(self);
+            let incarnation = server.incarnation;
             self.spawn(async move { grid.ended(id, incarnation).await });
         }
         self.spawn(run_client(

@@ -52,10 +52,8 @@ pub(crate) async fn serve(
 
 /// Relays one connection, from its dial to its end.
 async fn link(grid: &Rc<Grid>, dialler: usize, target: usize, near: &Async<TcpStream>, port: u16) {
-    let (out, back) = (
-        grid.direction(dialler, target),
-        grid.direction(target, dialler),
-    );
+    let out = grid.direction(dialler, target);
+    let back = grid.direction(target, dialler);
     let since = Instant::now();
     while out.cut.get() || back.cut.get() {
         if since.elapsed() > HOLD {
@@ -73,7 +71,8 @@ async fn link(grid: &Rc<Grid>, dialler: usize, target: usize, near: &Async<TcpSt
         Some(_) => Reception::unused,
         None => Reception::new,
     };
-    let (there, here) = (reception(out), reception(back));
+    let there = reception(out);
+    let here = reception(back);
     zip(
         forward(grid, out, near, &far, &there, &here),
         forward(grid, back, &far, near, &here, &there),

@@ -98,7 +98,8 @@ impl Server {
     /// Empties the web UI's copy of the server's log.
     pub(crate) fn clear_log(&mut self) {
         self.tail.clear();
-        (self.logged, self.new_entries) = (0, 0);
+        self.logged = 0;
+        self.new_entries = 0;
     }
 
     pub(crate) fn log(&mut self, text: LoggedMessage) {

@@ -33,7 +33,8 @@ impl Grid {
         executor: Rc<LocalExecutor<'static>>,
     ) -> io::Result<Rc<Self>> {
         let n = usize::from(settings.servers);
-        let (mut found, mut client_ports) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut client_ports = Vec::new();
         match &settings.source {
             Source::Started(_) => found = ports::find(settings.servers, std::process::id())?,
             Source::Foreign(_) => {
@@ -77,7 +78,8 @@ impl Grid {
         for (dialler, found) in found.into_iter().enumerate() {
             for (target, listener) in found.relays.into_iter().enumerate() {
                 let (_, base) = grid.ports[target];
-                let (listener, port) = (Async::new(listener)?, base + target as u16);
+                let listener = Async::new(listener)?;
+                let port = base + target as u16;
                 let relay = relay::serve(Rc::clone(&grid), dialler, target, listener, port);
                 grid.spawn(relay);
             }

@@ -167,7 +167,8 @@ impl Clients {
     /// Ends the turns that have expired, and closes the clients that have delayed the replies to
     /// others for too long.
     pub(crate) fn handle_memory_timeout(&mut self, out: &mut Outputs) {
-        let (now, budget) = (out.now, &mut self.budget);
+        let now = out.now;
+        let budget = &mut self.budget;
         budget.turns.retain(|&(_, until)| until > now);
         let expired = budget
             .holding_since

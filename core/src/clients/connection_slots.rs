@@ -75,7 +75,8 @@ impl Clients {
     /// [`PLACE_TIMEOUT`], or is refused.
     pub(crate) fn request_slot(&mut self, out: &mut Outputs, request: SlotRequest<'_>) -> bool {
         let SlotRequest { conn, owes, .. } = request;
-        let (now, is_operator) = (out.now, request.is_operator && !self.is_legacy);
+        let now = out.now;
+        let is_operator = request.is_operator && !self.is_legacy;
         if self.use_slot(now, conn) || self.assign_slot(out, conn, is_operator) {
             return true;
         }
@@ -119,7 +120,8 @@ impl Clients {
         let Some(client) = self.get_mut(conn) else {
             return Vec::new();
         };
-        (client.finished, client.gone) = (true, gone);
+        client.finished = true;
+        client.gone = gone;
         if client.slot_deadline.take().is_none() {
             return Vec::new();
         }
@@ -266,7 +268,9 @@ impl Clients {
     /// Returns the clients that wait for a slot, in order of arrival.
     fn slot_waiters(&self) -> Vec<Conn> {
         let queues = [Wait::Check, Wait::Slot, Wait::AnySlot].map(|wait| self.waiting.queue(wait));
-        let mut waiters: Vec<_> = (queues.into_iter().flatten())
+        let mut waiters: Vec<_> = queues
+            .into_iter()
+            .flatten()
             .filter(|(_, conn)| self.get(**conn).is_some_and(Client::waits_for_slot))
             .collect();
         waiters.sort_unstable();
@@ -305,7 +309,8 @@ impl Clients {
         self.queue_error(out, conn, code, why);
         self.pause(out, conn);
         self.wake(conn);
-        let (now, by) = (out.now, out.now + PLACE_TIMEOUT);
+        let now = out.now;
+        let by = out.now + PLACE_TIMEOUT;
         out.gate(Owner::Clients).mark_closing(now, conn);
         self.slots.dismissed.push_back((by, conn));
         out.timers.set_at_latest(Timer::ConnectionSlot, by);

@@ -94,7 +94,8 @@ impl Clients {
     /// Restarts the tickets if nobody waits, so that a model checker recognises equal states.
     pub(crate) const fn reset_tickets(&mut self) {
         if self.waiting.len == 0 {
-            (self.waiting.next_ticket, self.waiting.next_owed) = (0, 0);
+            self.waiting.next_ticket = 0;
+            self.waiting.next_owed = 0;
         }
     }
 
@@ -119,8 +120,10 @@ impl Clients {
     /// protocol may finish a request without sending anything.
     pub(crate) fn wake_answered(&mut self, owes: &dyn Fn(Conn) -> bool) {
         let list = &mut self.waiting;
-        let (queue, from) = (&list.queues[Wait::Reply as usize], list.next_owed);
-        let (mut answered, mut owed) = (Vec::new(), 0);
+        let queue = &list.queues[Wait::Reply as usize];
+        let from = list.next_owed;
+        let mut answered = Vec::new();
+        let mut owed = 0;
         for (&ticket, &conn) in queue.range(from..).chain(queue.range(..from)) {
             if owed == OWED_PER_CALL {
                 list.next_owed = ticket;

@@ -28,7 +28,8 @@ impl Mesh {
     /// Adopts the message version and limits from a peer's `hello`, or defaults if it sent none.
     /// Only the first call in a session has an effect.
     pub(super) fn adopt_peer_limits(&mut self, conn: Conn, peer: u32, hello: Option<&Hello<'_>>) {
-        let (own, longest) = (self.peer_limits(), self.limits.message());
+        let own = self.peer_limits();
+        let longest = self.limits.message();
         let link = self.links[conn.slot()].as_mut();
         let Some(link) = link.filter(|link| link.messages.is_none()) else {
             return;
@@ -125,7 +126,8 @@ impl Mesh {
                 .max_message
                 .is_some_and(|max_message| max_message < length)
         {
-            (known.max_message, link.fast_path_max) = (Some(length), length);
+            known.max_message = Some(length);
+            link.fast_path_max = length;
             self.update_message_limit();
         }
         Ok(())

@@ -179,7 +179,8 @@ impl Mesh {
         link.incarnation = hello.incarnation;
         link.resumes = Resumes::Yes;
         link.expected_prefix = wire::prefix(self.word, peer);
-        let (began, stream) = (link.began, link.stream);
+        let began = link.began;
+        let stream = link.stream;
         let resume_at = hello
             .resume_at
             .filter(|(of, at)| *of == self.incarnation && (oldest..=began).contains(&at.offset));
@@ -206,7 +207,8 @@ impl Mesh {
     pub(super) fn continue_without_hello(&mut self, out: &mut Outputs, conn: Conn, peer: u32) {
         self.adopt_peer_limits(conn, peer, None);
         let known = &mut self.peers[peer as usize];
-        (known.sends_hello, known.incompatible) = (false, false);
+        known.sends_hello = false;
+        known.incompatible = false;
         known.incarnation = 0;
         known.received = None;
         self.retain_from(peer, None);
@@ -274,7 +276,8 @@ impl Mesh {
                 && link.peer().is_some()
                 && let Stream::Waiting { until, count } = link.stream
             {
-                let (conn, offset) = (link.conn, link.offset);
+                let conn = link.conn;
+                let offset = link.offset;
                 if until <= out.now {
                     self.begin_stream(out, conn, Position { count, offset });
                 } else {
@@ -325,7 +328,8 @@ impl Mesh {
         link.acknowledged = at.offset;
         link.ack_at = at.offset + link.ack_every;
         if is_new {
-            (known.incarnation, known.received) = (link.incarnation, None);
+            known.incarnation = link.incarnation;
+            known.received = None;
             let began = link.began;
             self.retain_from(peer, Some(began));
             self.trim();

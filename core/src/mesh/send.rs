@@ -229,7 +229,8 @@ impl Mesh {
             return Ok(());
         }
         if streamed > 0 {
-            let (from, to) = (link.offset - streamed, link.offset);
+            let from = link.offset - streamed;
+            let to = link.offset;
             self.lagging -= usize::from(to == self.log.end());
             // A block can become free only when a link passes its end, or when no session lags any
             // more; checking on every call would be quadratic. Broadcasts that are retained for

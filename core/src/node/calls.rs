@@ -36,7 +36,8 @@ impl AnyNode<'_> {
             // The driver should have checked `refusal` and not started this node.
             return self.crash();
         }
-        let (servers, incarnation) = (self.mesh.servers(), self.mesh.incarnation());
+        let servers = self.mesh.servers();
+        let incarnation = self.mesh.incarnation();
         if let Some(rollback) = &mut self.mesh.rollback {
             rollback.start(servers, incarnation, self.volumes.durable());
             self.store_rollback_state();
@@ -221,7 +222,8 @@ impl AnyNode<'_> {
         match &mut self.mesh.rollback {
             Some(rollback) if is_rollback_volume => {
                 rollback.recover(record);
-                let (before, servers) = (rollback.servers, self.mesh.servers());
+                let before = rollback.servers;
+                let servers = self.mesh.servers();
                 if !self.features.grows && before != 0 && before != servers {
                     self.refusal.refuse(format!(
                         "the files are from a grid of {before} servers, and this grid has \
@@ -497,7 +499,8 @@ impl AnyNode<'_> {
         }
         let awaits_reply = self.protocol.owes(conn);
         self.needs_flush |= awaits_reply && !gone && self.protocol.client_finished(conn);
-        let (out, clients) = (&mut self.out, &mut self.clients);
+        let out = &mut self.out;
+        let clients = &mut self.clients;
         let waits = |client: &&mut Client| {
             awaits_reply || client.queue_cost() > 0 || !client.unprocessed.is_empty()
         };

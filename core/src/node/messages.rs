@@ -52,7 +52,8 @@ impl AnyNode<'_> {
         let mut are_clean = |rest| any_bytes || *clean.get_or_insert_with(|| has_valid_lines(rest));
         let mut cut = false;
         let reason = loop {
-            let (within, rest) = (reader.framer.is_empty(), bytes);
+            let within = reader.framer.is_empty();
+            let rest = bytes;
             let is_frame = any_bytes && reader.framer.is_frame_next;
             let mut fault = CloseReason::TooLong;
             let next = if is_frame {
@@ -92,7 +93,7 @@ impl AnyNode<'_> {
             let result = if is_frame {
                 self.mesh.handle_frame(&mut self.out, conn, line)
             } else {
-                (self.mesh).handle_line(&mut self.out, conn, line, is_clean)
+                self.mesh.handle_line(&mut self.out, conn, line, is_clean)
             };
             match result {
                 Ok(message) => {
@@ -147,7 +148,8 @@ impl AnyNode<'_> {
         let Some((peer, mut run)) = self.mesh.run(conn, bytes) else {
             return 0;
         };
-        let (offered, mark) = (run.max_bytes(), self.mesh.output_mark());
+        let offered = run.max_bytes();
+        let mark = self.mesh.output_mark();
         self.with(|protocol, cx| protocol.messages(cx, peer, conn, &mut run));
         assert!(
             self.mesh.output_mark() == mark,

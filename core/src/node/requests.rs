@@ -74,7 +74,8 @@ impl AnyNode<'_> {
         let received = framer.len() + bytes.len();
         // The buffered input is about to be consumed, and must not count against its own replies.
         self.clients.count_input(conn);
-        let (broadcasts, cost) = (self.out.counters.broadcasts, self.volumes.cost());
+        let broadcasts = self.out.counters.broadcasts;
+        let cost = self.volumes.cost();
         self.limits.text = self.mesh.max_client_message;
         // One check of the whole input is several times faster than one for each line.
         let text = if framed {
@@ -130,7 +131,8 @@ impl AnyNode<'_> {
                 }
                 Err(NoFrame::NoLength) => {
                     let why = "invalid frame: expected LENGTH-BYTES, as in 6-status";
-                    let (reason, code) = (CloseReason::Malformed, ErrorCode::Invalid);
+                    let reason = CloseReason::Malformed;
+                    let code = ErrorCode::Invalid;
                     let out = &mut self.out;
                     self.clients.dismiss(out, conn, reason, code, why);
                     break;
@@ -214,7 +216,8 @@ impl AnyNode<'_> {
         let Some(mut run) = self.mesh.client_run(bytes, command, longest) else {
             return 0;
         };
-        let (offered, mark) = (run.max_bytes(), self.mesh.output_mark());
+        let offered = run.max_bytes();
+        let mark = self.mesh.output_mark();
         self.with(|protocol, cx| protocol.broadcasts(cx, conn, &mut run));
         assert!(
             self.mesh.output_mark() == mark,

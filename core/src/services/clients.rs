@@ -145,7 +145,8 @@ impl Services {
                 continue;
             };
             client.is_paused = false;
-            let (buffered, has_finished) = (client.buffered.take(), client.has_finished);
+            let buffered = client.buffered.take();
+            let has_finished = client.has_finished;
             cx.out.push(Action::Resume(conn));
             self.pass(cx, conn, &buffered.unwrap_or_default());
             if has_finished {
@@ -320,7 +321,8 @@ impl Services {
             return Ok(());
         };
         client.first.drain(..first);
-        let (at, is_over) = (client.at, client.is_refused && client.first.is_empty());
+        let at = client.at;
+        let is_over = client.is_refused && client.first.is_empty();
         if is_over {
             self.close_client(cx, conn);
         }

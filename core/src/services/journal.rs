@@ -87,7 +87,8 @@ fn parse(record: &[u8]) -> Option<(&str, u8, u64, &[u8])> {
     let (head, body) = record.split_at_checked(memchr(b'\n', record)? + 1)?;
     let mut words = core::str::from_utf8(head).ok()?.trim_end().split(' ');
     let service = words.next()?;
-    let (volume, number) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let volume = words.next()?.parse().ok()?;
+    let number = words.next()?.parse().ok()?;
     words
         .next()
         .is_none()
@@ -129,7 +130,8 @@ impl Journal {
     fn push(&mut self, volume: usize, number: u64, is_copy: bool, record: Vec<u8>) {
         let at = self.end();
         let length = record.len();
-        (self.length, self.needed) = (self.length + length, self.needed + length);
+        self.length += length;
+        self.needed += length;
         self.entries.push_back(Entry {
             volume,
             number,
@@ -352,7 +354,8 @@ mod tests {
                 if let Some(through) = through {
                     self.log = self.log.split_off(&(through + 1));
                 }
-                let (log, next) = (&mut self.log, &mut self.next);
+                let log = &mut self.log;
+                let next = &mut self.next;
                 self.journal.compact(|record| {
                     log.insert(*next, record.to_vec());
                     *next += 1;
@@ -394,7 +397,8 @@ mod tests {
                 match what {
                     0..=5 => {
                         let record = format!("{step} {}", "x".repeat(count as usize * 5)).into_bytes();
-                        let (log, next) = (&mut disk.log, &mut disk.next);
+                        let log = &mut disk.log;
+                        let next = &mut disk.next;
                         disk.journal.store(volume, &record, |record| {
                             log.insert(*next, record.to_vec());
                             *next += 1;

@@ -315,7 +315,8 @@ impl Services {
         // This cannot fail, because the same configuration was valid at the first start.
         if let Ok(node) = config.protocol.node(index, &config) {
             service.node = node;
-            (service.ended, service.accepts) = (None, [true; 2]);
+            service.ended = None;
+            service.accepts = [true; 2];
             service.volumes.clear();
             self.start_service(cx, index);
             self.broadcast_service_list(cx);
@@ -327,7 +328,8 @@ impl Services {
 
     /// Starts a service with what was recovered.
     fn start_service(&mut self, cx: &mut Cx<'_>, index: usize) {
-        let (now, service) = (cx.now(), &mut self.services[index]);
+        let now = cx.now();
+        let service = &mut self.services[index];
         for (id, volume) in (0..).map(VolumeId).zip(service.node.volumes()) {
             let stored = self.journal.volume(&service.name, id.0);
             self.owners.insert(stored, (index, id));

@@ -82,7 +82,8 @@ fn a_web_page_cannot_command_a_protocol_that_takes_any_line() {
 #[test]
 fn subscribers_share_published_lines() {
     let mut server = Server::with_budget(32 * LONGEST);
-    let (lines, frames) = (server.crowd(100, "watch\n"), server.crowd(100, "5-watch"));
+    let lines = server.crowd(100, "watch\n");
+    let frames = server.crowd(100, "5-watch");
     let texts = || (0..100).map(|number| format!("{number:01000}"));
     server.crowd(
         1,
@@ -104,8 +105,10 @@ fn subscribers_share_published_lines() {
 #[test]
 fn a_line_for_thousands_is_written_to_a_few_hundred_in_each_call() {
     let mut server = Server::start(Node::new(Config::new(0, 1)).unwrap());
-    let (watchers, speaker) = (server.crowd(2_000, "watch\n"), server.connect());
-    let (mut received, mut expected) = (vec![String::new(); watchers.len()], String::new());
+    let watchers = server.crowd(2_000, "watch\n");
+    let speaker = server.connect();
+    let mut received = vec![String::new(); watchers.len()];
+    let mut expected = String::new();
     for call in 0..30 {
         if call < 20 {
             server.send(speaker, &format!("say {call}\n"));

@@ -37,7 +37,8 @@ struct Client {
 
 impl Client {
     fn new(conn: Conn, habit: Habit, random: &mut Random) -> Self {
-        let (mut requests, mut expected) = (String::new(), String::new());
+        let mut requests = String::new();
+        let mut expected = String::new();
         for _ in 0..random.pick(1..4) {
             let is_large = habit == Habit::StopsMidRequest || random.pick(0..2) == 0;
             let padding = if is_large {

@@ -80,7 +80,8 @@ mod tests {
     fn first_difference_is_always_shown() {
         for same in [0, 1, BEFORE, 1000, 100_000] {
             let prefix = "é".repeat(same);
-            let (recorded, got) = (format!("{prefix}x{prefix}"), format!("{prefix}y{prefix}"));
+            let recorded = format!("{prefix}x{prefix}");
+            let got = format!("{prefix}y{prefix}");
             let difference = Difference::new(1, Instant::ZERO, "start", &recorded, &got);
             assert_ne!(difference.recorded, difference.got);
             assert!(difference.recorded.contains('x') && difference.got.contains('y'));

@@ -326,7 +326,8 @@ impl Codec {
         let mut fields = Fields(rest);
         let now = self.now.as_micros().wrapping_add(fields.varint()?);
         self.now = Instant::from_micros(now);
-        let (conn, role) = (fields.conn()?, *fields.one_of(&Role::ALL)?);
+        let conn = fields.conn()?;
+        let role = *fields.one_of(&Role::ALL)?;
         match fields.0 {
             [] => Ok(Some((self.now, conn, role))),
             _ => Err(TRAILING),
@@ -362,13 +363,15 @@ impl Codec {
                 return Ok(Record::Call(now, Call::Bytes(conn, fields.0)));
             }
             tag::SENT => {
-                let (conn, count) = (fields.conn()?, fields.varint()?);
+                let conn = fields.conn()?;
+                let count = fields.varint()?;
                 self.sent.clear();
                 self.sent.extend_from_slice(fields.0);
                 return Ok(Record::Call(now, Call::Sent(conn, count, fields.0)));
             }
             tag::SENT_AGAIN => {
-                let (conn, count) = (fields.conn()?, fields.varint()?);
+                let conn = fields.conn()?;
+                let count = fields.varint()?;
                 Record::Call(now, Call::Sent(conn, count, &self.sent))
             }
             tag::DISCONNECTED => {
@@ -380,15 +383,18 @@ impl Codec {
             tag::TIMEOUT => Record::Call(now, Call::Timeout),
             tag::SHUTDOWN => Record::Call(now, Call::Shutdown),
             tag::RECOVERED => {
-                let (volume, number) = (VolumeId(fields.byte()?), fields.varint()?);
+                let volume = VolumeId(fields.byte()?);
+                let number = fields.varint()?;
                 return Ok(Record::Call(now, Call::Recovered(volume, number, fields.0)));
             }
             tag::RECOVERY_DONE => {
-                let (volume, next) = (VolumeId(fields.byte()?), fields.varint()?);
+                let volume = VolumeId(fields.byte()?);
+                let next = fields.varint()?;
                 Record::Call(now, Call::RecoveryDone(volume, next))
             }
             tag::STORED => {
-                let (volume, count) = (VolumeId(fields.byte()?), fields.varint()?);
+                let volume = VolumeId(fields.byte()?);
+                let count = fields.varint()?;
                 return Ok(Record::Call(now, Call::Stored(volume, count, fields.0)));
             }
             tag::IDLE_UNTIL => {

@@ -344,7 +344,8 @@ fn fill<'a>(
     slices: &mut [IoSlice<'a>; MAX_CHUNKS],
     pieces: impl Iterator<Item = &'a [u8]>,
 ) -> usize {
-    let (mut count, mut length) = (0, 0);
+    let mut count = 0;
+    let mut length = 0;
     for (slice, chunk) in slices.iter_mut().zip(pieces) {
         *slice = IoSlice::new(chunk);
         count += 1;

@@ -19,7 +19,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             return Ok(());
         };
         let now = self.system.now();
-        let (machine, batcher) = (&mut self.machine, &mut self.batcher);
+        let machine = &mut self.machine;
+        let batcher = &mut self.batcher;
         let volumes = machine.volumes();
         let files = Files::open(
             disk,

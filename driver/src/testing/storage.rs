@@ -345,10 +345,12 @@ pub fn hung_disk_delays_no_input<R: Runtime>() {
 /// Returns the offsets of the last batch in a segment, and of its end.
 fn last_batch(segment: &[u8]) -> (usize, usize) {
     let mut scan = Scan::new(segment).unwrap();
-    let (mut begin, mut end) = (0, scan.intact_len());
+    let mut begin = 0;
+    let mut end = scan.intact_len();
     while scan.next().unwrap().is_some() {
         if scan.intact_len() > end {
-            (begin, end) = (end, scan.intact_len());
+            begin = end;
+            end = scan.intact_len();
         }
     }
     (begin, end)
@@ -369,7 +371,8 @@ pub fn torn_tail_is_truncated<R: Runtime>() {
         let mut scan = Scan::new(&whole).unwrap();
         while scan.next().unwrap().is_some() {}
         // Three blocks of a batch that was not synced, one of which was not written.
-        let (mut batch, mut torn) = (Vec::new(), whole.clone());
+        let mut batch = Vec::new();
+        let mut torn = whole.clone();
         encode_record(scan.number(), &[1; 1200], &mut batch);
         encode_batch(scan.batches(), &batch, &mut torn);
         torn[whole.len() + lost * BLOCK_SIZE..][..BLOCK_SIZE].fill(0);

@@ -373,7 +373,8 @@ impl Machine for Toy {
             slot.sent = 0;
             slot.flood = slot.flood.saturating_sub(CHUNK_SIZE);
             if slot.output.is_empty() {
-                let (paused, closes) = (slot.paused, slot.close_when_sent);
+                let paused = slot.paused;
+                let closes = slot.close_when_sent;
                 slot.paused = false;
                 if closes {
                     self.close(conn);

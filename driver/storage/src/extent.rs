@@ -37,7 +37,9 @@ pub(crate) fn name(volumes: &[Volume]) -> Option<String> {
 /// Encodes the contents of the file: a header, and one record with the extent of each volume. Both
 /// are there twice, so that a write which is interrupted leaves one copy whole.
 pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) -> Vec<u8> {
-    let (mut file, mut record, mut batch) = (Vec::new(), Vec::new(), Vec::new());
+    let mut file = Vec::new();
+    let mut record = Vec::new();
+    let mut batch = Vec::new();
     for (volume, extent) in volumes.iter().zip(extents) {
         record.push(u8::try_from(volume.name.len()).unwrap_or(u8::MAX));
         record.extend_from_slice(volume.name.as_bytes());
@@ -95,7 +97,8 @@ mod tests {
 
     #[test]
     fn an_interrupted_write_leaves_the_old_extents_or_the_new() {
-        let (name, kind) = ("log", VolumeKind::Log);
+        let name = "log";
+        let kind = VolumeKind::Log;
         let volumes = [Volume { name, kind }];
         let extents = [7, 1 << 40].map(|next| Extent {
             next,

@@ -53,7 +53,8 @@ impl Mark {
 
     /// Decodes the last byte of a block; `None` if it is damaged.
     fn decode(byte: u8) -> Option<Self> {
-        let (batch, last) = (byte >> 2 & 15, byte & 2 != 0);
+        let batch = byte >> 2 & 15;
+        let last = byte & 2 != 0;
         if byte.count_ones() <= 1 {
             Some(Self::Unwritten)
         } else {
@@ -103,7 +104,8 @@ impl Checksum {
     /// added.
     pub(crate) fn head(self, record: &[u8]) -> [u8; RECORD_OVERHEAD] {
         let checksum = self.0.to_le_bytes();
-        let ([a, b, c, d], [e, f, g, h]) = (encode_length(record), checksum);
+        let [a, b, c, d] = encode_length(record);
+        let [e, f, g, h] = checksum;
         [a, b, c, d, e, f, g, h]
     }
 }
@@ -375,7 +377,8 @@ impl<'a> Scan<'a> {
         if *head != checksum.head(record) {
             return self.corrupt("a record's checksum is wrong");
         }
-        let (number, begin) = (self.number, self.at + RECORD_OVERHEAD);
+        let number = self.number;
+        let begin = self.at + RECORD_OVERHEAD;
         self.number += 1;
         self.at = begin + size;
         Ok(Some(Record {
@@ -392,7 +395,8 @@ impl<'a> Scan<'a> {
     /// Reads the next batch. Returns `false` if there is none, or only a torn one.
     fn next_batch(&mut self) -> Result<bool, Damage> {
         self.batch.clear();
-        (self.at, self.offset) = (0, self.intact);
+        self.at = 0;
+        self.offset = self.intact;
         let expected = (self.batches % BATCH_MODULUS) as u8;
         let mut torn = false;
         for (at, block) in self.file[self.intact..].chunks(BLOCK_SIZE).enumerate() {

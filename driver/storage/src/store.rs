@@ -302,7 +302,8 @@ impl<D: Disk> Store<D> {
                 log.open = true;
                 log.name.clone_from(name);
                 // Keep the file's length, or the next recovery would report it as truncated.
-                let (length, is_torn) = (scan.intact_len(), scan.is_torn());
+                let length = scan.intact_len();
+                let is_torn = scan.is_torn();
                 let mut bytes = bytes;
                 bytes[length..].fill(0);
                 if is_torn {
@@ -401,7 +402,8 @@ impl<D: Disk> Store<D> {
     /// what is durable.
     pub fn commit(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
         // Whether files were created or replaced, and whether they became longer.
-        let (mut names, mut longer) = (false, false);
+        let mut names = false;
+        let mut longer = false;
         let files = self.files();
         let has_bytes = |part: &&Part| part.count > 0 || part.chunk.is_some();
         for part in batch.parts.iter().filter(has_bytes) {
@@ -433,7 +435,8 @@ impl<D: Disk> Store<D> {
             self.disk.sync_names().map_err(Error::Disk)?;
             self.removed = false;
         }
-        let (is_new, before) = (names && self.files() > files, self.unneeded.len());
+        let is_new = names && self.files() > files;
+        let before = self.unneeded.len();
         for part in &batch.parts {
             if let Some(through) = part.discard {
                 self.discard(part.volume, through);
@@ -518,7 +521,8 @@ impl<D: Disk> Store<D> {
             return Ok(false);
         };
         let volume = &self.volumes[part.volume.index()];
-        let (name, mut blocks) = (snapshot_name(volume), Vec::new());
+        let name = snapshot_name(volume);
+        let mut blocks = Vec::new();
         let new = format!("{name}{TEMP_SUFFIX}");
         // The file's header occupies block 0.
         let mut offset = (1 + at) * BLOCK_SIZE;
@@ -564,7 +568,9 @@ impl<D: Disk> Store<D> {
             log.push_segment(segment);
             log.name = segment_name(volume, segment);
             log.open = true;
-            (log.length, log.reserved, log.batches) = (0, 0, 1);
+            log.length = 0;
+            log.reserved = 0;
+            log.batches = 1;
             if let Some((spare, length)) = self.spares.take() {
                 self.disk.rename(&spare, &log.name).map_err(Error::Disk)?;
                 log.reserved = length;

@@ -274,7 +274,8 @@ impl Counter {
         let number = |word: Option<&str>| word.and_then(|word| word.parse().ok());
         match words.next() {
             Some("get") => {
-                let (total, count) = (self.sum.total, self.sum.count);
+                let total = self.sum.total;
+                let count = self.sum.count;
                 let text = format!("total {total} of {count}\n");
                 self.reply(conn, text.as_bytes());
                 true

@@ -81,14 +81,17 @@ proptest! {
     #[test]
     fn missing_blocks_of_the_last_batch_are_no_corruption(batches in batches(), lost in vec(any::<bool>(), 12)) {
         prop_assume!(!batches.is_empty());
-        let (before, mut whole) = (file(7, &batches[..batches.len() - 1]), file(7, &batches));
+        let before = file(7, &batches[..batches.len() - 1]);
+        let mut whole = file(7, &batches);
         let blocks = whole[before.len()..].chunks_mut(BLOCK_SIZE).zip(&lost);
-        let (mut some, mut all) = (false, true);
+        let mut some = false;
+        let mut all = true;
         for (block, &lost) in blocks {
             if lost {
                 block.fill(0);
             }
-            (some, all) = (some || lost, all && lost);
+            some = some || lost;
+            all = all && lost;
         }
         let expected = if some { &batches[..batches.len() - 1] } else { &batches[..] };
         prop_assert_eq!(read(&whole), Ok((expected.concat(), some && !all)));
@@ -97,7 +100,8 @@ proptest! {
     #[test]
     fn a_missing_block_before_the_last_batch_is_corruption(batches in batches(), lost in any::<prop::sample::Index>()) {
         prop_assume!(batches.len() > 1);
-        let (before, mut whole) = (file(7, &batches[..batches.len() - 1]), file(7, &batches));
+        let before = file(7, &batches[..batches.len() - 1]);
+        let mut whole = file(7, &batches);
         let lost = lost.index(before.len() / BLOCK_SIZE);
         whole[lost * BLOCK_SIZE..][..BLOCK_SIZE].fill(0);
         let corrupt = matches!(read(&whole), Err(Damage::Corrupt { .. }));

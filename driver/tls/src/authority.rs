@@ -359,8 +359,10 @@ mod tests {
             let certificate = params.signed_by(&authority.key, &root.issuer()).unwrap();
             pem("CERTIFICATE", certificate.der())
         };
-        let (roots, between) = (certify(&root), certify(&own));
-        let (grid, holder) = ("test".to_owned(), Holder::Node(0));
+        let roots = certify(&root);
+        let between = certify(&own);
+        let grid = "test".to_owned();
+        let holder = Holder::Node(0);
         let node = Identity { grid, holder };
         let issued = own.issue("x", &node, 1).unwrap();
         let folder = std::env::temp_dir().join(format!("chatroom-chain-{}", std::process::id()));
@@ -395,7 +397,8 @@ mod tests {
     fn revocation_lists_grow() {
         let (authority, _) = Authority::new("office", 1).unwrap();
         let [first, second] = [0, 1].map(|id| {
-            let (grid, holder) = ("office".to_owned(), Holder::Node(id));
+            let grid = "office".to_owned();
+            let holder = Holder::Node(id);
             let issued = authority.issue("x", &Identity { grid, holder }, 1);
             issued.unwrap().certificate
         });

@@ -479,7 +479,8 @@ mod tests {
         fs::create_dir_all(&folder).unwrap();
         let (authority, root) = Authority::new("test", 2).unwrap();
         let (other, _) = Authority::new("test", 2).unwrap();
-        let (grid, holder) = ("test".to_owned(), Holder::Node(0));
+        let grid = "test".to_owned();
+        let holder = Holder::Node(0);
         let own = Identity { grid, holder };
         let issued = authority.issue("x", &own, 1).unwrap();
         let files = Files {
@@ -529,7 +530,8 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("chatroom-tls-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let (authority, root) = Authority::new("test", 2).unwrap();
-        let (grid, holder) = ("test".to_owned(), Holder::Node(0));
+        let grid = "test".to_owned();
+        let holder = Holder::Node(0);
         let issued = authority.issue("x", &Identity { grid, holder }, 1).unwrap();
         let file = |name: &str, text: &str| {
             let path = folder.join(name);

@@ -389,7 +389,8 @@ mod tests {
                 .into(),
         };
         let node = |grid: &str, id| {
-            let (grid, holder) = (grid.to_owned(), Holder::Node(id));
+            let grid = grid.to_owned();
+            let holder = Holder::Node(id);
             Ok(Identity { grid, holder })
         };
         let unknown = |name: &str| Err(Unidentified::Unknown(Some(name.to_owned())));

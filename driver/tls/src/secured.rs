@@ -543,7 +543,8 @@ impl<M: Machine> Machine for Secured<M> {
         };
         layer.now = now;
         let session = layer.session(conn).ok_or(ApiMisuse::Stale)?;
-        let (failed, finished) = (session.failed, session.finished);
+        let failed = session.failed;
+        let finished = session.finished;
         match loss {
             Disconnect::Broken => {
                 layer.remove(conn);

@@ -152,7 +152,8 @@ impl Session {
         }
         while self.out.len() - self.sent < ENCRYPT_AHEAD {
             let mut slices = [IoSlice::new(&[]); MAX_CHUNKS];
-            let (mut count, mut length) = (0, 0);
+            let mut count = 0;
+            let mut length = 0;
             while count < MAX_CHUNKS && length < RECORD {
                 let chunk = machine.pending(self.conn, self.encrypted + length);
                 let chunk = &chunk[..chunk.len().min(RECORD - length)];

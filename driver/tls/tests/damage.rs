@@ -36,7 +36,8 @@ fn converse(record: usize, pieces: &[usize], flip: Option<usize>) -> String {
     config.max_fragment_size = Some(record);
     let name = ServerName::try_from("node").unwrap();
     let mut tls = ClientConnection::new(Arc::new(config), name).unwrap();
-    let (mut sent, mut received) = (0, String::new());
+    let mut sent = 0;
+    let mut received = String::new();
     let mut sizes = pieces.iter().cycle();
     for _ in 0..3 {
         tls.writer().write_all(b"alive\n").unwrap();

@@ -299,10 +299,8 @@ impl Machine for Echo {
             Ok(slot) => slot,
         };
         slot.queued.drain(..count);
-        let (done, resume) = (
-            slot.queued.is_empty(),
-            slot.paused && slot.queued.len() < HIGH_WATER / 2,
-        );
+        let done = slot.queued.is_empty();
+        let resume = slot.paused && slot.queued.len() < HIGH_WATER / 2;
         slot.paused &= !resume;
         if done && slot.stage == Stage::Finished {
             self.end(conn, false);
@@ -365,7 +363,8 @@ impl Machine for Echo {
             let missing = |slot: &Slot| slot.stage != Stage::Dialling;
             if self.slots.iter().all(missing) && self.slots.len() < 5 && self.ending.is_none() {
                 self.dialled = true;
-                let (conn, to) = (self.take(Stage::Dialling), RemoteId(0));
+                let conn = self.take(Stage::Dialling);
+                let to = RemoteId(0);
                 self.push(Action::Dial { conn, to });
             }
         }

@@ -206,7 +206,8 @@ impl AgentType {
         function: &'static str,
         code: impl FnOnce() -> T,
     ) -> Option<T> {
-        let (mut code, mut result) = (Some(code), None);
+        let mut code = Some(code);
+        let mut result = None;
         let mut run = || result = code.take().map(|code| code());
         if let Some(supervisor) = self.supervisor {
             supervisor.call(agent, function, &mut run);

@@ -40,11 +40,13 @@ pub fn import(store: &KeyValue, name: &str, is_sharded: bool) -> (Manifest, Vec<
             "not restored: leases, because {name} is sharded. Their keys expire after the lease's time, unless they are written again"
         ));
     }
-    let (mut parts, mut part, mut buckets) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut buckets = BTreeMap::new();
     for (bucket, store) in stores {
         buckets.insert(bucket, store.used() as u64);
         let (store, alarm) = Store::adopting(store);
-        let packed = Packed::new(KIND, Arc::new(store), Vec::from_iter(alarm));
+        let packed = Packed::new(KIND, Arc::new(store), alarm.into_iter().collect::<Vec<_>>());
         let address = BucketAddress { agent: 0, bucket };
         let mut export = BucketExport::new(address, packed, Arc::new(Store::default()));
         while !export.write(MAX_PART, &mut part, &mut Garbage::default()) {

@@ -123,7 +123,7 @@ impl Manifest {
                 needs,
                 is_sharded: from.flag()?,
                 has_data: from.flag()?,
-                buckets: BTreeMap::from_iter(from.list(bucket)?),
+                buckets: from.list(bucket)?.into_iter().collect(),
             })
         };
         let from = &mut bytes;

@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_pause_does_not_count() {
-        let (mut clock, at) = (LogClock::default(), Instant::from_micros);
+        let mut clock = LogClock::default();
+        let at = Instant::from_micros;
         clock.set_running(at(100), true);
         clock.set(at(110), 7);
         clock.set_running(at(115), false);

@@ -210,7 +210,9 @@ impl Composition {
     /// Gives each entity type a route to every entity type, under the receiver's name, unless it
     /// has a route with that name already.
     pub(crate) fn with_entity_routes(mut self) -> Self {
-        let entities = (self.agents.iter())
+        let entities = self
+            .agents
+            .iter()
             .filter(|agent| self.kind(&agent.kind).is_some_and(AgentType::is_entity));
         let names: BTreeSet<_> = entities.map(|agent| agent.name.clone()).collect();
         for agent in self
@@ -304,7 +306,8 @@ impl Composition {
         }
         let attributes = kind.attributes.iter().copied().collect();
         for (name, value) in &agent.attributes {
-            let (setting, value) = (format!("attrs.{name}"), format!("{value:?}"));
+            let setting = format!("attrs.{name}");
+            let value = format!("{value:?}");
             check.name(setting, value, name, "attribute", &attributes);
         }
         // The other attributes of the built-in types with a quota are sizes.
@@ -329,7 +332,8 @@ impl Composition {
         }
         let routes: BTreeSet<_> = kind.routes.iter().copied().collect();
         for (route, targets) in &agent.routes {
-            let (setting, value) = (format!("routes.{route}"), shown(targets));
+            let setting = format!("routes.{route}");
+            let value = shown(targets);
             if !routes.contains("*") {
                 check.name(&*setting, value, route, "route", &routes);
             }

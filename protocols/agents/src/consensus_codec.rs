@@ -13,7 +13,8 @@ pub(crate) fn write_ballot(out: &mut Vec<u8>, ballot: Ballot) {
 
 /// Reads a ballot, and fails unless its replica id is below `replicas`.
 pub(crate) fn ballot(from: &mut &[u8], replicas: u32) -> Option<Ballot> {
-    let (round, server) = (from.number()?, from.small()?);
+    let round = from.number()?;
+    let server = from.small()?;
     (server < replicas).then_some(Ballot { round, server })
 }
 
@@ -36,7 +37,8 @@ fn value(from: &mut &[u8], replicas: u32) -> Option<Bytes> {
     Some(match from.byte()? {
         0 => Bytes::Noop,
         1 => {
-            let (after, members) = (from.number()?, Members::parse(from.text()?)?);
+            let after = from.number()?;
+            let members = Members::parse(from.text()?)?;
             if members.is_empty() || members.ids().any(|id| id >= replicas) {
                 return None;
             }
@@ -99,7 +101,8 @@ pub(crate) fn read_message(from: &mut &[u8], replicas: u32) -> Option<Message<By
     Some(match from.byte()? {
         0 => Message::Disk(from.number()?),
         1 => {
-            let (flags, frontier) = (from.number()?, from.number()?);
+            let flags = from.number()?;
+            let frontier = from.number()?;
             let leading = match flags & 1 {
                 0 => None,
                 _ => Some(ballot(from, replicas)?),

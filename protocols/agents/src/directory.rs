@@ -50,7 +50,8 @@ impl Agent {
 
     /// Returns the error text for a message that can't be routed to a single bucket.
     pub(crate) fn why_unroutable(&self, message: &[u8]) -> String {
-        let (name, echo) = (&self.name, crate::agent::echo(message));
+        let name = &self.name;
+        let echo = crate::agent::echo(message);
         if self.kind.is_store() {
             format!(
                 "{echo}: {name} is sharded, and this concerns all of its keys or several: expected one key, and `ttl` in place of a lease"
@@ -104,7 +105,8 @@ impl Directory {
                 .push(AgentType::of::<Register>(TABLE).built_in());
         }
         for (table_entry, settings) in table.agents.iter().zip(table.settings()) {
-            let (index, spec) = (directory.agents.len(), &table_entry.spec);
+            let index = directory.agents.len();
+            let spec = &table_entry.spec;
             // Whether an upgrade still needs the former type depends on each replica's log and
             // peers.
             let kind = directory.kind(&spec.kind).copied().ok_or_else(|| {

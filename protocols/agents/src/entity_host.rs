@@ -311,7 +311,8 @@ impl EntityHost {
     }
 
     fn is_free_of_io(&self, server: &impl Server, request: &EntityRequest<'_>) -> bool {
-        (self.declarations).is_free_of_io(&server.directory().agents[request.agent].name)
+        self.declarations
+            .is_free_of_io(&server.directory().agents[request.agent].name)
     }
 
     /// Returns whether a request has begun to run early.
@@ -324,7 +325,10 @@ impl EntityHost {
     ) -> bool {
         self.submit_released(cx, server);
         self.is_free_of_io(server, request)
-            && (self.dispatcher.early).start(cx, server, &mut self.supervisors, waiter, request)
+            && self
+                .dispatcher
+                .early
+                .start(cx, server, &mut self.supervisors, waiter, request)
                 == early::Start::RunsEarly
     }
 
@@ -339,7 +343,8 @@ impl EntityHost {
         self.dispatcher.early.make_way(server, request);
         self.submit_released(cx, server);
         if let Some(logged) =
-            (self.calls).submit(cx, server, &mut self.connections, waiter, request)?
+            self.calls
+                .submit(cx, server, &mut self.connections, waiter, request)?
         {
             self.recent.note_request(cx.now(), server, request, logged);
             if self.is_free_of_io(server, request) {
@@ -662,7 +667,10 @@ fn entity_types(directory: &Directory) -> impl Iterator<Item = &str> {
 }
 
 fn unknown_type(directory: &Directory, waiter: &Waiter, name: &str) -> UnknownType {
-    let known = Vec::from_iter(entity_types(directory).take(20)).join(", ");
+    let known = entity_types(directory)
+        .take(20)
+        .collect::<Vec<_>>()
+        .join(", ");
     let expected = if known.is_empty() {
         "an agent with type = \"entity\""
     } else {

@@ -319,7 +319,8 @@ impl fmt::Display for AgentsEvent {
                 message,
                 ..
             } => {
-                let (sender, message) = (sender.describe(), String::from_utf8_lossy(message));
+                let sender = sender.describe();
+                let message = String::from_utf8_lossy(message);
                 write!(f, "{sender} asks {agent}: {message}")
             }
             Self::InSession { sender, session, number } => {
@@ -334,7 +335,8 @@ impl fmt::Display for AgentsEvent {
             Self::Read {
                 agent, observed, ..
             } => {
-                let (index, sender) = (observed.index, observed.sender.describe());
+                let index = observed.index;
+                let sender = observed.sender.describe();
                 let message = String::from_utf8_lossy(&observed.message);
                 write!(f, "{sender} reads {agent} after {index} messages: {message}")
             }
@@ -343,7 +345,8 @@ impl fmt::Display for AgentsEvent {
                 shard,
                 observed,
             } => {
-                let (index, sender) = (observed.index, observed.sender.describe());
+                let index = observed.index;
+                let sender = observed.sender.describe();
                 let message = String::from_utf8_lossy(&observed.message);
                 write!(
                     f,

@@ -259,7 +259,8 @@ impl Gateway {
 
     /// Returns an error text if the agent's backlog is too large to accept another request.
     pub(crate) fn overload(&self, agent: u64) -> Option<String> {
-        let (size, most) = (*self.backlogs.get(&agent)?, self.max_backlog);
+        let size = *self.backlogs.get(&agent)?;
+        let most = self.max_backlog;
         (size > most).then(|| {
             format!(
                 "{size} bytes already wait for the agent on this server: expected at most {most}"
@@ -375,7 +376,8 @@ impl Gateway {
     }
 
     pub(crate) fn count_lines(&mut self, conn: Conn) {
-        let (last, client) = (self.last, self.client(conn));
+        let last = self.last;
+        let client = self.client(conn);
         client.counts_lines_after = client.counts_lines_after.min(last);
     }
 
@@ -540,7 +542,8 @@ impl Gateway {
         let others = waiting.len().saturating_sub(1);
         let mut more = Vec::with_capacity(MAX_BATCH_BYTES.min(others * OVERHEAD));
         while let Some(first) = waiting.next() {
-            let (mut last, body) = (first, stream.text(first));
+            let mut last = first;
+            let body = stream.text(first);
             more.clear();
             while body.len() + more.len() < MAX_BATCH_BYTES
                 && let Some(next) = waiting.next_if(|waiting| waiting.number == last.number + 1)
@@ -725,7 +728,9 @@ impl Gateway {
         let deadline = self.ticks.saturating_sub(timeout);
         let why = Unanswered::Deferred.text();
         let error = || Reply::Error(ErrorCode::Uncertain, why.into());
-        let (mut sends, mut overdue, mut evicted) = (Vec::new(), Vec::new(), Vec::new());
+        let mut sends = Vec::new();
+        let mut overdue = Vec::new();
+        let mut evicted = Vec::new();
         let mut held_up = core::mem::take(&mut self.blocked);
         held_up.extend(self.throttled.keys());
         for conn in held_up {
@@ -902,7 +907,8 @@ mod tests {
     }
 
     fn submit(gateway: &mut Gateway, agent: usize, text: &[u8]) -> u64 {
-        let (agent, bucket) = (agent as u64, 0);
+        let agent = agent as u64;
+        let bucket = 0;
         gateway.submit(
             Instant::ZERO,
             None,

@@ -132,7 +132,8 @@ impl<A: Agent> Alone<A> {
     }
 
     fn handle(&mut self, port: &str, sender: Address, message: &[u8]) -> Vec<String> {
-        let (index, mut outputs) = (self.index, Vec::new());
+        let index = self.index;
+        let mut outputs = Vec::new();
         let mut turn = Turn {
             format: Format::LATEST,
             address: OWN_ADDRESS,

@@ -150,7 +150,9 @@ impl Recovered {
         if let Some(open) = &mut self.open
             && open.chunks.first().is_some_and(|chunk| is_known(chunk))
         {
-            (open.is_skipped, open.chunks, open.records) = (true, Vec::new(), Vec::new());
+            open.is_skipped = true;
+            open.chunks = Vec::new();
+            open.records = Vec::new();
         }
     }
 
@@ -190,11 +192,14 @@ impl Recovered {
         let Some(open) = self.open.take() else {
             return Progress::None;
         };
-        (self.is_whole, self.from, self.size) = (true, open.from, open.size);
+        self.is_whole = true;
+        self.from = open.from;
+        self.size = open.size;
         if open.is_skipped {
             return Progress::None;
         }
-        (self.chunks, self.records) = (open.chunks, open.records);
+        self.chunks = open.chunks;
+        self.records = open.records;
         Progress::Checkpoint
     }
 }
@@ -289,7 +294,8 @@ impl Journal {
 
     /// Marks a recovered group's records as live, so that truncation keeps them.
     pub(crate) fn keep(&mut self, group: Owner, recovered: &Recovered) {
-        let (from, size) = (recovered.from, recovered.size);
+        let from = recovered.from;
+        let size = recovered.size;
         self.needed.insert(group, Needed { from, size });
         self.needed_size += size;
     }
@@ -355,7 +361,8 @@ impl Journal {
                 let last = write(3, &[]);
                 self.postponed.remove(&group);
                 let open = self.open.remove(&group).expect("the checkpoint has begun");
-                let (first, size) = (open.from, open.size + size);
+                let first = open.from;
+                let size = open.size + size;
                 let needed = self.needed.entry(group).or_insert(Needed {
                     from: first,
                     size: 0,

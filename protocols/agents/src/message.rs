@@ -195,7 +195,8 @@ impl Confirmation {
     }
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        let (slot, outputs) = (from.number()?, from.checksum()?);
+        let slot = from.number()?;
+        let outputs = from.checksum()?;
         let state = if from.flag()? {
             Some(StateChecksum {
                 snapshot: from.checksum()?,

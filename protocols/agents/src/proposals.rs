@@ -99,7 +99,8 @@ impl Proposals {
     /// Allows proposals. Called once `state` includes all values of earlier leaders.
     pub(crate) fn open(&mut self, state: &State) {
         if self.log.is_none() {
-            (self.log, self.last) = (Some(state.audit.log), state.now);
+            self.log = Some(state.audit.log);
+            self.last = state.now;
         }
     }
 
@@ -246,7 +247,8 @@ impl Proposals {
 
     /// Returns the output checksums of applied values that this leader has yet to propose.
     fn confirmations<'a>(&self, state: &'a State) -> impl Iterator<Item = Confirmation> + use<'a> {
-        let (batches, first) = (state.audit.unconfirmed.iter(), self.confirmed);
+        let batches = state.audit.unconfirmed.iter();
+        let first = self.confirmed;
         batches
             .map(|batch| batch.expected)
             .filter(move |expected| expected.slot >= first)
@@ -279,7 +281,8 @@ impl Proposals {
         if !self.has_pending(now, state, scope) {
             return None;
         }
-        (self.last, self.wants_time) = (self.clock.time(now), false);
+        self.last = self.clock.time(now);
+        self.wants_time = false;
         let mut value = Vec::with_capacity(self.queue.next_size() + 64);
         value.number(self.last);
         let is_audited = self.format.max(state.format) >= Format::V1;
@@ -296,10 +299,8 @@ impl Proposals {
         }
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);
-            let (settings, assignment) = (
-                &*scope.agent.settings,
-                scope.table_entry.assignment(scope.group),
-            );
+            let settings = &*scope.agent.settings;
+            let assignment = scope.table_entry.assignment(scope.group);
             Entry::Settings {
                 epoch,
                 settings: settings.clone(),

@@ -328,7 +328,8 @@ impl Response {
     }
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        let (id, group) = (QueryId::read(from)?, from.number()?);
+        let id = QueryId::read(from)?;
+        let group = from.number()?;
         let result = match from.byte()? {
             0 => QueryResult::Declined,
             1 => QueryResult::Replies(from.list(|from| {

@@ -604,7 +604,8 @@ impl Reference {
             texts.push(reply.into());
         }
         check(!texts.is_empty(), Self::ANSWERS, [found.step, step], || {
-            let (sender, message) = (sender.describe(), echo(&found.message));
+            let sender = sender.describe();
+            let message = echo(&found.message);
             format!("{sender}, {message}, is answered, though no agent has answered it")
         })?;
         if let Some(request) = gateway.remove(request) {
@@ -926,10 +927,8 @@ impl Reference {
             return;
         };
         let settings = Arc::clone(&history.settings.1);
-        let (mut outputs, sender) = (
-            Vec::new(),
-            &Address(observed.sender.0.clone(), Probe::armed()),
-        );
+        let mut outputs = Vec::new();
+        let sender = &Address(observed.sender.0.clone(), Probe::armed());
         let mut turn = Turn {
             format: crate::format::Format::LATEST,
             address,

@@ -289,7 +289,8 @@ impl Replica {
 
     /// Prepares for shutdown: a leader logs the current time, and proposes no more messages.
     pub(crate) const fn wind_down(&mut self) {
-        (self.proposals.is_draining, self.proposals.wants_time) = (true, true);
+        self.proposals.is_draining = true;
+        self.proposals.wants_time = true;
     }
 
     pub(crate) fn has_values_in_flight(&self) -> bool {
@@ -416,8 +417,10 @@ impl Replica {
             }
             _ => return,
         };
-        let (bucket, from, at, after) =
-            (message.bucket, message.from, message.last(), message.after);
+        let bucket = message.bucket;
+        let from = message.from;
+        let at = message.last();
+        let after = message.after;
         let applied = self.state.last_applied(bucket, from, at.epoch);
         let is_held_off = if from.is_agent() {
             self.pressure >= Backpressure::Agents || self.state.is_overdrawn(env.scope, &message)
@@ -616,13 +619,15 @@ impl Replica {
     /// Makes all progress that is possible: applies committed values, proposes new ones, and sends
     /// the outboxes. Called after each batch of inputs.
     pub(crate) fn run(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        let (now, scope) = (env.now, env.scope);
+        let now = env.now;
+        let scope = env.scope;
         let epoch = if self.state.has_begun() {
             self.state.epoch
         } else {
             new_epoch(&env)
         };
-        (self.proposals.format, self.proposals.bounds) = (env.format, Some(env.bounds));
+        self.proposals.format = env.format;
+        self.proposals.bounds = Some(env.bounds);
         self.proposals.expire_pause(now);
         self.schedule_download(env, outputs);
         // A new leader must know that it is one, and have applied all decisions, before it makes a
@@ -630,7 +635,8 @@ impl Replica {
         self.drain(env, outputs);
         loop {
             self.throttle(env, outputs);
-            let (proposals, state) = (&mut self.proposals, &self.state);
+            let proposals = &mut self.proposals;
+            let state = &self.state;
             match &mut self.log {
                 Log::Direct if self.repair.is_some() => break,
                 Log::Direct => {
@@ -852,7 +858,8 @@ fn misses_voter(consensus: &Consensus<Bytes, QuorumRule>) -> bool {
 fn send(env: ReplicaEnv<'_>, to: u32, message: &ToReplica, outputs: &mut Outputs) {
     let host = env.scope.group.replicas.get(to as usize);
     if let Some(host) = host.filter(|host| host.since.is_some()) {
-        let (group, begin) = (env.scope.group.id, outputs.bytes.len());
+        let group = env.scope.group.id;
+        let begin = outputs.bytes.len();
         outputs.bytes.number(env.generation);
         message.write(&mut outputs.bytes);
         let range = begin..outputs.bytes.len();

@@ -57,7 +57,8 @@ impl Settings {
             ..Self::default()
         };
         for _ in 0..from.number()? {
-            let (name, value) = (from.text()?, from.text()?);
+            let name = from.text()?;
+            let value = from.text()?;
             settings.attributes.insert(name.into(), value.into());
         }
         for _ in 0..from.number()? {

@@ -44,7 +44,8 @@ fn items<T, C: FromIterator<T>>(list: &str, read: impl Fn(&str) -> Option<T>) ->
 /// Prints the configuration as one line, which [`from_str`](FromStr) parses.
 impl fmt::Display for AgentSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, kind) = (escape(&self.name), escape(&self.kind));
+        let name = escape(&self.name);
+        let kind = escape(&self.kind);
         write!(f, "{name} type={kind} voters={}", self.voters)?;
         if let Some(shards) = self.shards {
             write!(f, " shards={shards}")?;

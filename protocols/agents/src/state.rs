@@ -281,7 +281,8 @@ impl State {
                         self.set(scope, settings)?;
                         self.notify_entities(&before);
                         self.open_batch(scope, effects);
-                        (self.assignment, self.assigned_at) = (assignment, slot);
+                        self.assignment = assignment;
+                        self.assigned_at = slot;
                         self.begin_rehash(scope, had_begun);
                         self.find_next_expiry();
                     }
@@ -346,7 +347,8 @@ impl State {
         mut message: AgentMessage<'_>,
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        let (id, from) = (message.bucket, message.from);
+        let id = message.bucket;
+        let from = message.from;
         let before = self.last_applied(id, from, message.at.epoch);
         let mut known = before;
         if !self.holds(scope, id)
@@ -355,7 +357,8 @@ impl State {
         {
             return Ok(());
         }
-        let (kind, epoch) = (&self.settings.kind, self.epoch);
+        let kind = &self.settings.kind;
+        let epoch = self.epoch;
         let new = || Bucket::new(scope.kind(kind), epoch);
         let bucket = match self.buckets.entry(id) {
             btree_map::Entry::Occupied(known) => known.into_mut(),
@@ -429,16 +432,20 @@ mod tests {
 
     #[test]
     fn the_epoch_that_was_quiet_for_longest_is_forgotten() {
-        let (mut epochs, most) = (Vec::new(), MAX_EPOCHS as u64);
+        let mut epochs = Vec::new();
+        let most = MAX_EPOCHS as u64;
         let mut hear = |epoch| {
             let at = |number| Position { epoch, number };
             advance(&mut epochs, at(0), at(1));
-            Vec::from_iter(epochs.iter().map(|position| position.epoch))
+            epochs
+                .iter()
+                .map(|position| position.epoch)
+                .collect::<Vec<_>>()
         };
         for epoch in 1..=most {
-            assert_eq!(hear(epoch), Vec::from_iter(1..=epoch));
+            assert_eq!(hear(epoch), (1..=epoch).collect::<Vec<_>>());
         }
-        assert_eq!(hear(1), Vec::from_iter((2..=most).chain([1])));
-        assert_eq!(hear(99), Vec::from_iter((3..=most).chain([1, 99])));
+        assert_eq!(hear(1), (2..=most).chain([1]).collect::<Vec<_>>());
+        assert_eq!(hear(99), (3..=most).chain([1, 99]).collect::<Vec<_>>());
     }
 }

@@ -145,7 +145,8 @@ impl Group {
     ) -> Self {
         // Servers whose files differ in any of these values must compute different group ids.
         let mut identity = Vec::new();
-        let (first, end) = (buckets.start.into(), buckets.end.into());
+        let first = buckets.start.into();
+        let end = buckets.end.into();
         let numbers = [agent, shard as u64, first, end, version].into_iter();
         let numbers = numbers.chain(voters.iter().map(|id| u64::from(*id)));
         numbers.for_each(|number| identity.number(number));
@@ -211,7 +212,7 @@ impl Table {
     /// Only the ids of such agents are kept, so this tries each id that one could have had.
     pub(crate) fn had_namesake(&self, agent: &TableEntry) -> bool {
         let others = self.agents.iter().map(|other| other.id);
-        let mut ids = BTreeSet::from_iter(others.chain(self.removed.iter().copied()));
+        let mut ids: BTreeSet<_> = others.chain(self.removed.iter().copied()).collect();
         ids.remove(&agent.id);
         (0..8).any(|variant| {
             let spec = AgentSpec {

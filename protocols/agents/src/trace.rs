@@ -194,7 +194,8 @@ impl AgentsEvent {
 
 impl Observed {
     fn write(&self, out: &mut Vec<u8>) {
-        let (bucket, now) = (self.bucket.into(), self.now.as_micros());
+        let bucket = self.bucket.into();
+        let now = self.now.as_micros();
         for number in [
             self.epoch,
             self.version,
@@ -239,7 +240,8 @@ mod tests {
 
     #[test]
     fn what_was_traced_is_read() {
-        let (client, sender) = (Conn::new(3, 9), Address::new(Origin::Timer));
+        let client = Conn::new(3, 9);
+        let sender = Address::new(Origin::Timer);
         let observed = Observed {
             epoch: 1,
             version: 2,
@@ -252,7 +254,10 @@ mod tests {
             message: b"a\n\xff".into(),
             marks: vec![u64::MAX, 0],
         };
-        let (agent, shard, is_error, text) = ("till".into(), 6, true, b"late".into());
+        let agent = "till".into();
+        let shard = 6;
+        let is_error = true;
+        let text = b"late".into();
         for event in [
             AgentsEvent::Table(Table::default().into()),
             AgentsEvent::Handled {

@@ -72,7 +72,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_map_and_stays_small(back in prop::collection::vec(0..6_u64, 0..600)) {
-            let (mut window, mut map) = (Window::default(), BTreeMap::new());
+            let mut window = Window::default();
+            let mut map = BTreeMap::new();
             for (number, back) in (10..).zip(back) {
                 window.push(number, back);
                 map.insert(number, back);

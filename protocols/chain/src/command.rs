@@ -42,7 +42,8 @@ pub(crate) fn parse(line: &str) -> Result<Command, String> {
         ));
     }
     let update = |song: &str, url: Option<&str>| {
-        let (song, url) = (song.into(), url.map(String::from));
+        let song = song.into();
+        let url = url.map(String::from);
         Command::Update(Update { song, url })
     };
     Ok(match words[..] {

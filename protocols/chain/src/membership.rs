@@ -189,7 +189,9 @@ impl Membership {
     /// Leaves the chain or abandons the attempt to join one, and starts a new generation.
     pub(crate) fn leave(&mut self) {
         self.generation.attempt = self.generation.attempt.wrapping_add(1);
-        (self.view, self.asked, self.alone_since) = (None, None, None);
+        self.view = None;
+        self.asked = None;
+        self.alone_since = None;
     }
 
     /// Returns this server's status if it must be broadcast, because it has changed or a peer has
@@ -251,7 +253,8 @@ impl Membership {
 
     fn install(&mut self, view: View) -> Option<Change> {
         self.version = self.version.max(view.version);
-        (self.view, self.asked) = (Some(view), None);
+        self.view = Some(view);
+        self.asked = None;
         Some(Change::Configured)
     }
 
@@ -378,7 +381,9 @@ impl Membership {
         if !self.peers.iter().all(prevails) {
             return None;
         }
-        let (id, generation, version) = (self.id, self.generation, self.version.saturating_add(1));
+        let id = self.id;
+        let generation = self.generation;
+        let version = self.version.saturating_add(1);
         let members = vec![Member {
             id,
             generation,

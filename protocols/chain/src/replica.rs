@@ -319,7 +319,8 @@ impl<U: Clone, R: Rules> Replica<U, R> {
             .length
             .is_some_and(|length| length <= self.history.len())
         {
-            (self.is_ready, self.is_complete) = (true, true);
+            self.is_ready = true;
+            self.is_complete = true;
         }
         Ok(())
     }
@@ -354,7 +355,8 @@ impl<U: Clone, R: Rules> Replica<U, R> {
     }
 
     fn poll_successor(&mut self) -> Option<(u32, Body<U>)> {
-        let (to, next) = (self.successor?, self.downstream.length?);
+        let to = self.successor?;
+        let next = self.downstream.length?;
         if core::mem::take(&mut self.downstream.must_fetch) {
             return Some((to, Body::Fetch(self.history.len())));
         }
@@ -368,7 +370,8 @@ impl<U: Clone, R: Rules> Replica<U, R> {
 
     fn poll_predecessor(&mut self) -> Option<(u32, Body<U>)> {
         let to = self.predecessor.filter(|_| self.is_ready)?;
-        let (length, stable) = (self.history.len(), self.stable().len());
+        let length = self.history.len();
+        let stable = self.stable().len();
         if self.upstream.reported.replace(stable) != Some(stable) {
             return Some((to, Body::Ack { length, stable }));
         }

@@ -163,7 +163,8 @@ impl<R: Rules> Chain<R> {
                 cx.emit(ChainEvent::Appended(update.clone()));
             }
         }
-        let (is_complete, stable) = (self.replica.is_complete(), self.replica.stable().len());
+        let is_complete = self.replica.is_complete();
+        let stable = self.replica.stable().len();
         if is_complete != self.reported.0 {
             cx.emit(ChainEvent::Complete);
         }
@@ -438,9 +439,11 @@ impl<R: Rules> Protocol for Chain<R> {
     }
 
     fn status(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        let (fields, unready) = (cx.status(), cx.readiness(self));
+        let fields = cx.status();
+        let unready = cx.readiness(self);
         let chain = comma_separated(&self.members());
-        let (stable, sent) = (self.replica.stable().len(), self.replica.sent().len());
+        let stable = self.replica.stable().len();
+        let sent = self.replica.sent().len();
         let status =
             format!("status {fields} chain=[{chain}] stable={stable} sent={sent}{unready}");
         cx.reply(client, &self.framed(&status));

@@ -93,7 +93,8 @@ impl<'a> Words<'a> {
     }
 
     fn generation(&mut self) -> Option<Generation> {
-        let (incarnation, attempt) = (self.number()?, self.number()?);
+        let incarnation = self.number()?;
+        let attempt = self.number()?;
         Some(Generation {
             incarnation,
             attempt,
@@ -108,7 +109,8 @@ impl<'a> Words<'a> {
     }
 
     fn message(&mut self, kind: &str) -> Option<Message<Update>> {
-        let (configuration, number) = (self.number()?, self.number()?);
+        let configuration = self.number()?;
+        let number = self.number()?;
         let body = match kind {
             "update" => Body::Update(number, self.update()?),
             "copy" => Body::Copy(number, self.update()?),
@@ -128,9 +130,12 @@ impl<'a> Words<'a> {
     /// Parses a view. Its members must be distinct ids below `servers`, and its tail must be
     /// `sender`.
     fn view(&mut self, sender: u32, servers: u32) -> Option<View> {
-        let (version, mut members) = (self.number()?, Vec::<Member>::new());
+        let version = self.number()?;
+        let mut members = Vec::<Member>::new();
         while !self.0.is_empty() {
-            let (id, generation, since) = (self.number()?, self.generation()?, self.number()?);
+            let id = self.number()?;
+            let generation = self.generation()?;
+            let since = self.number()?;
             if id >= servers || members.iter().any(|member| member.id == id) {
                 return None;
             }
@@ -144,7 +149,8 @@ impl<'a> Words<'a> {
     }
 
     fn status(&mut self, kind: &str, sender: u32, servers: u32) -> Option<Status> {
-        let (generation, length) = (self.generation()?, self.number()?);
+        let generation = self.generation()?;
+        let length = self.number()?;
         let role = match kind {
             "outside" => Role::Outside,
             "joining" => Role::Joining {

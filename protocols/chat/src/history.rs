@@ -68,7 +68,8 @@ impl Entry {
     }
 
     const fn notification(self) -> Notification {
-        let (server, number) = (self.kind_and_id % SERVERS, self.number as u64);
+        let server = self.kind_and_id % SERVERS;
+        let number = self.number as u64;
         match self.kind_and_id / SERVERS {
             0 => Notification::Delivered {
                 sender: server,
@@ -116,12 +117,14 @@ impl History {
     /// Returns the last `count` lines, or as many of them as fit into `bytes`. `log` must end with
     /// the last delivered message in this history.
     pub(crate) fn last(&self, log: &Log, count: usize, bytes: usize) -> Vec<u8> {
-        let (mut size, mut begins_at) = (0, log.len());
+        let mut size = 0;
+        let mut begins_at = log.len();
         let mut lines = Vec::new();
         let (newer, older) = self.entries.split_at(self.next);
         for entry in older.iter().chain(newer).rev().take(count) {
             let notification = entry.notification();
-            let (head, end) = (notification.head(), begins_at);
+            let head = notification.head();
+            let end = begins_at;
             let mut payload = end..end;
             if let Notification::Delivered { length, .. } = notification {
                 payload.start -= length;
@@ -155,7 +158,8 @@ mod tests {
 
     #[test]
     fn last_returns_the_newest_lines_that_fit() {
-        let (mut history, mut log) = (History::default(), Log::default());
+        let mut history = History::default();
+        let mut log = Log::default();
         deliver(&mut history, &mut log, 1, "a,b");
         history.push(Notification::Up(2));
         deliver(&mut history, &mut log, 2, "c");
@@ -178,7 +182,8 @@ mod tests {
 
     #[test]
     fn history_is_bounded() {
-        let (mut history, mut log) = (History::default(), Log::default());
+        let mut history = History::default();
+        let mut log = Log::default();
         for sender in 0..=HISTORY as u32 {
             deliver(&mut history, &mut log, sender, "x");
         }

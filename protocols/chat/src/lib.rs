@@ -235,7 +235,8 @@ impl Chat {
         self.announces_at = None;
         for index in 0..self.gaps.len() {
             let gap = &mut self.gaps[index];
-            let (peer, count) = (gap.peer, core::mem::take(&mut gap.count));
+            let peer = gap.peer;
+            let count = core::mem::take(&mut gap.count);
             if count == 0 {
                 continue;
             }
@@ -441,7 +442,9 @@ impl Protocol for Chat {
     }
 
     fn status(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        let (fields, texts, bytes) = (cx.status(), self.texts(), self.bytes());
+        let fields = cx.status();
+        let texts = self.texts();
+        let bytes = self.bytes();
         let unready = cx.readiness(self);
         let line = format!("status {fields} texts={texts} bytes={bytes}{unready}\n");
         reply_lines(cx, client, line.as_bytes());

@@ -149,7 +149,8 @@ mod tests {
     #[test]
     fn every_command_and_spelling_is_parsed() {
         let add = |song: &str, url: &str| {
-            let (song, url) = (song.into(), url.into());
+            let song = song.into();
+            let url = url.into();
             Ok(Command::Change(Op::Add { song, url }))
         };
         let some = |ids: &[u32]| ids.iter().copied().collect::<Servers>();

@@ -211,7 +211,8 @@ impl<R: Rules> Commit<R> {
 
     /// Takes the requests of the next round, bounded by the pipeline and the size of a message.
     fn next_round(&mut self) -> Vec<Request> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for Request { op, .. } in self.requests.iter().take(self.options.pipeline as usize) {
             bytes += op.len() + OP_OVERHEAD;
             if count > 0 && bytes > ROUND_MAX {
@@ -227,7 +228,8 @@ impl<R: Rules> Commit<R> {
             return;
         };
         let requests = self.next_round();
-        let (seq, term) = (self.ledger.report.next_seq(), rank.term);
+        let seq = self.ledger.report.next_seq();
+        let term = rank.term;
         let round = Round {
             txn: Txn { seq, term },
             ops: Arc::new(
@@ -287,7 +289,8 @@ impl<R: Rules> Commit<R> {
         let Some(work) = &self.work else {
             return;
         };
-        let (rank, normal) = (work.rank, work.kind == Kind::Round);
+        let rank = work.rank;
+        let normal = work.kind == Kind::Round;
         let mut others = work.servers.without(self.id);
         let report = self.ledger.report.clone();
         let (message, partly) = match (step, report) {
@@ -310,7 +313,8 @@ impl<R: Rules> Commit<R> {
             ) => {
                 let has = |server: &u32| work.has_committable(*server, pending.round.txn);
                 others = others.iter().filter(|server| !has(server)).collect();
-                let (txn, refused) = (pending.round.txn, pending.round.refused());
+                let txn = pending.round.txn;
+                let refused = pending.round.refused();
                 let message = if normal {
                     Message::PreCommitVoted(rank, txn, refused)
                 } else {
@@ -369,7 +373,8 @@ impl<R: Rules> Commit<R> {
     /// Begins a step that ends once all of `waiting` have answered.
     pub(crate) fn await_answers(&mut self, cx: &mut Cx<'_>, step: Step, waiting: Servers) {
         if let Some(work) = &mut self.work {
-            (work.step, work.waiting) = (step, waiting);
+            work.step = step;
+            work.waiting = waiting;
             self.advance(cx);
         }
     }

@@ -45,7 +45,8 @@ impl Journal {
         self.incomplete |= self.next == 0 && number > 0;
         // A snapshot replaces all earlier records, so it does not matter if some are missing.
         self.incomplete &= !record.starts_with(SNAPSHOT);
-        (self.next, self.durable) = (number + 1, number + 1);
+        self.next = number + 1;
+        self.durable = number + 1;
         self.bytes_since_snapshot += record.len();
     }
 

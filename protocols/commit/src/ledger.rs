@@ -101,7 +101,8 @@ impl Ledger {
         let grid = *self.grid.get_or_insert(rank);
         self.journal.store(cx, &format!("up {rank} {up} {grid}"));
         self.rank = self.rank.max(Some(rank));
-        (self.up_as_of, self.up) = (Some(rank), up);
+        self.up_as_of = Some(rank);
+        self.up = up;
     }
 
     /// Stores another server's playlist. It replaces this server's own once it is durable.

@@ -194,7 +194,8 @@ fn send_status<P>(
         "follower"
     };
     let leader = coordinator.map_or_else(|| "-".into(), |id| format!("{id}"));
-    let (fields, unready) = (cx.status(), cx.readiness(protocol));
+    let fields = cx.status();
+    let unready = cx.readiness(protocol);
     let quorum = quorum.map_or_else(String::new, |quorum| format!(" quorum={quorum}"));
     let line = format!("status {fields} role={role} leader={leader}{quorum}{unready}\n");
     cx.reply(client, line.as_bytes());

@@ -146,7 +146,8 @@ impl<R: Rules> Commit<R> {
             }
             let (latest, last) = grids.entry(grid).or_insert_with(|| (as_of, up.clone()));
             if as_of > *latest {
-                (*latest, *last) = (as_of, up.clone());
+                *latest = as_of;
+                *last = up.clone();
             } else if as_of == *latest {
                 *last = last.intersection(up);
             }
@@ -429,7 +430,9 @@ impl<R: Rules> Commit<R> {
             return;
         };
         self.ledger.rank = Some(Rank { term, number: 0 });
-        (self.installing, self.work, self.announced) = (None, None, false);
+        self.installing = None;
+        self.work = None;
+        self.announced = false;
         if self.is_coordinator() {
             self.elect(cx);
         } else {
@@ -458,7 +461,8 @@ impl<R: Rules> Commit<R> {
         let (Some(next), Some(rank)) = (others.iter().find(waited), self.ledger.rank) else {
             return false;
         };
-        let Some(term) = self.next_term_of(&Servers::from_iter([next]), rank.term + 1) else {
+        let Some(term) = self.next_term_of(&[next].into_iter().collect::<Servers>(), rank.term + 1)
+        else {
             return false;
         };
         let next = Rank { term, number: 0 };
@@ -496,9 +500,13 @@ impl<R: Rules> Commit<R> {
             cx.emit(CommitEvent::Left);
         }
         self.failed = true;
-        (self.mode, self.members) = (Mode::Out, Servers::default());
-        (self.announced, self.grace) = (false, None);
-        (self.installing, self.incoming, self.held_state_req) = (None, None, None);
+        self.mode = Mode::Out;
+        self.members = Servers::default();
+        self.announced = false;
+        self.grace = None;
+        self.installing = None;
+        self.incoming = None;
+        self.held_state_req = None;
         // This server's decisions still take effect once they are durable. Nobody waits for its
         // answers.
         let lasts = |action: &Deferred| {
@@ -567,7 +575,8 @@ impl<R: Rules> Commit<R> {
         // A server that was alone may know a later term, and accepts no earlier one. All members
         // must know the new term before any server stores it: see `elect_next`.
         if let Some(latest) = latest.filter(|latest| *latest >= rank)
-            && let Some(term) = self.next_term_of(&Servers::from_iter([self.id]), latest.term + 1)
+            && let Some(term) =
+                self.next_term_of(&[self.id].into_iter().collect::<Servers>(), latest.term + 1)
         {
             self.ledger.rank = Some(Rank { term, number: 0 });
             self.elect(cx);
@@ -637,7 +646,7 @@ impl<R: Rules> Commit<R> {
     /// comes first in the rotation. Returns whether it did.
     fn take_lead(&mut self, cx: &mut Cx<'_>, next: Option<u32>) -> bool {
         let back: Servers = match next {
-            Some(next) => Servers::from_iter([next]),
+            Some(next) => [next].into_iter().collect::<Servers>(),
             None => self.statuses.keys().copied().chain([self.id]).collect(),
         };
         let from = self.latest_rank().map_or(0, |rank| rank.term + 1);
@@ -674,7 +683,7 @@ impl<R: Rules> Commit<R> {
         let servers = reports.keys().copied().chain([self.id]).collect();
         let latest = self.latest_rank();
         let from = latest.map_or(0, |rank| rank.term + 1);
-        let me = Servers::from_iter([self.id]);
+        let me: Servers = [self.id].into_iter().collect();
         // Keep this server's own term, unless some server knows a later one.
         let term = match self
             .ledger

@@ -116,9 +116,11 @@ impl fmt::Display for Message {
             Self::Status(status) => {
                 let rank =
                     |rank: Option<Rank>| rank.map_or(String::from("-"), |rank| format!("{rank}"));
-                let (known, up_as_of) = (rank(status.rank), rank(status.up_as_of));
+                let known = rank(status.rank);
+                let up_as_of = rank(status.up_as_of);
                 let grid = rank(status.grid);
-                let (mode, announced) = (status.mode.word(), u8::from(status.announced));
+                let mode = status.mode.word();
+                let announced = u8::from(status.announced);
                 let Status {
                     alive, up, report, ..
                 } = status;

@@ -118,7 +118,8 @@ impl<R: Rules> Commit<R> {
         rank: Rank,
         mut pending: PendingRound,
     ) {
-        let (report, txn) = (&self.ledger.report, pending.round.txn);
+        let report = &self.ledger.report;
+        let txn = pending.round.txn;
         if txn.seq != report.next_seq() || !self.accepts_coordinator(cx, from, rank) {
             return;
         }

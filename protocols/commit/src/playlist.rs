@@ -104,7 +104,8 @@ mod tests {
         let mut entries = (0..).map(|i| (format!("{i:0WORD_MAX$}"), "u".repeat(WORD_MAX)));
         for (song, url) in entries.by_ref() {
             let op = Op::Add { song, url };
-            let (fits, commit) = (playlist.has_room(&op, concurrent * ENTRY_MAX), true);
+            let fits = playlist.has_room(&op, concurrent * ENTRY_MAX);
+            let commit = true;
             let txn = Txn { seq: 1, term: 1 };
             playlist.apply(&Decision { txn, op, commit });
             if !fits {

@@ -176,7 +176,8 @@ mod tests {
     use alloc::string::{String, ToString};
 
     fn add(song: &str, url: &str) -> Op {
-        let (song, url) = (String::from(song), String::from(url));
+        let song = String::from(song);
+        let url = String::from(url);
         Op::Add { song, url }
     }
 
@@ -190,7 +191,9 @@ mod tests {
     #[test]
     fn formatted_rounds_parse_back() {
         let song = String::from("not");
-        let (one, two, three) = (add("s", "u"), add("add", "not"), Op::Delete { song });
+        let one = add("s", "u");
+        let two = add("add", "not");
+        let three = Op::Delete { song };
         let partly = round(&[(one.clone(), true), (two.clone(), false), (three, true)]);
         let single = round(&[(one, true)]);
         for (decided, text) in [

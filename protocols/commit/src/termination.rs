@@ -77,7 +77,8 @@ impl<R: Rules> Commit<R> {
         let Some(work) = &mut self.work else {
             return;
         };
-        let (kind, rank) = (work.kind, work.rank);
+        let kind = work.kind;
+        let rank = work.rank;
         work.reports.insert(self.id, own.clone());
         if kind == Kind::Elect && self.ledger.up_as_of != Some(rank) {
             // Store the membership under the new term. Recovery from a total failure must ignore
@@ -96,7 +97,8 @@ impl<R: Rules> Commit<R> {
         if let Some((&donor, best)) = best
             && best.position() != own.position()
         {
-            (work.step, work.waiting) = (Step::CatchUp, Servers::from_iter([self.id]));
+            work.step = Step::CatchUp;
+            work.waiting = [self.id].into_iter().collect::<Servers>();
             match &best.last {
                 // Termination rules T1 and T2: adopt another server's decision.
                 Some(last) if follows(kind, &own, best) => {
@@ -153,7 +155,7 @@ impl<R: Rules> Commit<R> {
         if work.kind == Kind::Form {
             // No server can continue without this one, so it decides alone. The others must not
             // learn a decision before it is on this server's disk.
-            work.servers = Servers::from_iter([self.id]);
+            work.servers = [self.id].into_iter().collect::<Servers>();
         }
         let pending = work.reports.values().filter_map(|r| r.pending.as_ref());
         let Some(latest) = pending.max_by_key(|pending| (pending.round.txn, pending.committable))
@@ -188,8 +190,10 @@ impl<R: Rules> Commit<R> {
         if work.kind == Kind::Elect {
             return self.finish_reconciliation(cx);
         }
-        let (rank, servers) = (work.rank, work.servers.clone());
-        (work.step, work.waiting) = (Step::Install, servers.clone());
+        let rank = work.rank;
+        let servers = work.servers.clone();
+        work.step = Step::Install;
+        work.waiting = servers.clone();
         // Store the membership here first, as `last_to_fail` assumes. Otherwise this server could
         // restart and use the same rank for a different membership.
         self.ledger.store_up(cx, rank, servers.clone());
@@ -237,7 +241,8 @@ impl<R: Rules> Commit<R> {
         let Some(work) = &self.work else {
             return;
         };
-        let (rank, servers) = (work.rank, work.servers.without(self.id));
+        let rank = work.rank;
+        let servers = work.servers.without(self.id);
         let new = servers.iter().filter(|id| !self.members.contains(*id));
         send_to(cx, &new.collect(), &Message::Begin(rank));
         self.finish_reconciliation(cx);
@@ -272,7 +277,8 @@ impl<R: Rules> Commit<R> {
         let alive: Servers = cx.alive().into_iter().collect();
         self.members = servers.intersection(&alive);
         self.mode = Mode::Member;
-        (self.grace, self.installing) = (None, None);
+        self.grace = None;
+        self.installing = None;
         if let Some(rank) = self.ledger.rank
             && self.ledger.up != self.members
         {

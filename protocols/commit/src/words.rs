@@ -144,7 +144,8 @@ impl<'a> Words<'a> {
 
     pub(crate) fn pending(&mut self) -> Option<Pending> {
         let committable = self.committable()?;
-        let (txn, participants) = (self.txn()?, self.servers()?);
+        let txn = self.txn()?;
+        let participants = self.servers()?;
         Some(Pending {
             txn,
             op: self.op()?,
@@ -179,7 +180,8 @@ impl<'a> Words<'a> {
 
     pub(crate) fn pending_round(&mut self) -> Option<PendingRound> {
         let committable = self.committable()?;
-        let (txn, participants) = (self.txn()?, self.servers()?);
+        let txn = self.txn()?;
+        let participants = self.servers()?;
         let ops = self.ops()?;
         Some(PendingRound {
             round: Round {
@@ -194,7 +196,8 @@ impl<'a> Words<'a> {
     /// Parses a decided round.
     pub(crate) fn round(&mut self) -> Option<Round> {
         let commit = self.commit()?;
-        let (txn, ops) = (self.txn()?, self.ops()?);
+        let txn = self.txn()?;
+        let ops = self.ops()?;
         let ops = Arc::new(ops);
         let round = Round { txn, ops };
         Some(if commit { round } else { round.aborted() })

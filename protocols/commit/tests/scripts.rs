@@ -118,7 +118,8 @@ impl Master {
             self.grid.step();
         }
         let (id, command) = line.split_once(' ').expect(line);
-        let (id, verb) = (id.parse().ok(), command.split(' ').next());
+        let id = id.parse().ok();
+        let verb = command.split(' ').next();
         if verb == Some("start") {
             return self.start(id.expect(line));
         }
@@ -180,7 +181,8 @@ fn run(script: &str, seed: u64) -> Result<Vec<String>, String> {
 
 fn run_scripts(seeds: u64) {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/commit");
-    let (mut scripts, mut wrong) = (0, vec![]);
+    let mut scripts = 0;
+    let mut wrong = vec![];
     for entry in fs::read_dir(folder).expect("it is there") {
         let path = entry.expect("it is readable").path();
         if path.extension() != Some("input".as_ref()) || path.with_extension("errors").exists() {
@@ -188,7 +190,8 @@ fn run_scripts(seeds: u64) {
         }
         scripts += 1;
         let read = |ending| fs::read_to_string(path.with_extension(ending)).expect(ending);
-        let (script, expected) = (read("input"), read("output"));
+        let script = read("input");
+        let expected = read("output");
         let expected = Ok(expected.lines().map(str::to_owned).collect());
         let mut runs = (0..seeds).map(|seed| (seed, run(&script, seed)));
         let first = runs.find(|(_, printed)| *printed != expected);

@@ -158,7 +158,8 @@ impl<V: Value> Acceptor<V> {
             let value = value.clone();
             return out.send(to, Message::Chosen(slot, value));
         }
-        let (frontier, promised) = (log.frontier(), self.promised);
+        let frontier = log.frontier();
+        let promised = self.promised;
         // Others may need this server for a majority before it has learned everything.
         let max_ahead = if self.accepted.len() as u64 >= MAX_AHEAD_WHEN_FULL {
             MAX_AHEAD_WHEN_FULL
@@ -240,7 +241,9 @@ impl<V: Value> Acceptor<V> {
             out.send(to, Message::Chosen(slot, value));
         }
         for (slot, (at, value)) in self.accepted.range(from..) {
-            let (slot, at, value) = (*slot, *at, value.clone());
+            let slot = *slot;
+            let at = *at;
+            let value = value.clone();
             out.send(to, Message::Pvalue(ballot, slot, at, value));
         }
         out.send(to, Message::P1b(ballot));

@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn pauses_double() {
         let ms = Duration::from_millis;
-        let (pause, mut now) = (ms(100), Instant::ZERO);
+        let pause = ms(100);
+        let mut now = Instant::ZERO;
         let mut attempt = Attempt::first(now);
         for expected in [100, 200, 400, 800] {
             assert!(

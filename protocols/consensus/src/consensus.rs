@@ -302,7 +302,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     pub fn set_members(&mut self, now: Instant, members: Members) {
         self.step_down(now);
         self.group.memberships = Memberships::new(members);
-        (self.election.next_attempt, self.election.failed_ballots) = (now, 0);
+        self.election.next_attempt = now;
+        self.election.failed_ballots = 0;
     }
 
     /// Raises [`Config::servers`] to `servers`, if it is lower. The members stay the same.
@@ -454,7 +455,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             if status.knows_leader {
                 votes.remove(&peer);
             } else {
-                let (number, from) = (*number, self.log.frontier());
+                let number = *number;
+                let from = self.log.frontier();
                 self.out.send(peer, Message::PreVote(number, from));
             }
         }
@@ -504,7 +506,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Starts an election, steps down or keeps waiting, depending on which peers are up. Must be
     /// called after every message, connection change and tick.
     pub fn update_candidacy(&mut self, now: Instant) {
-        let (quorate, is_led) = (self.is_quorate(), self.group.leader().is_some());
+        let quorate = self.is_quorate();
+        let is_led = self.group.leader().is_some();
         match &self.role {
             // Another server was elected before this one's promise was durable.
             Role::Scouting(scout) if !scout.sent && is_led && !scout.takes_over => {
@@ -527,10 +530,12 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.election.next_attempt = now + self.pause;
         if !matches!(self.role, Role::PreVoting { .. }) {
             self.election.pre_votes += 1;
-            let (number, votes) = (self.election.pre_votes, Votes::new());
+            let number = self.election.pre_votes;
+            let votes = Votes::new();
             self.role = Role::PreVoting { number, votes };
         }
-        let (number, from) = (self.election.pre_votes, self.log.frontier());
+        let number = self.election.pre_votes;
+        let from = self.log.frontier();
         self.out.broadcast(Message::PreVote(number, from));
         self.handle_pre_vote_granted(now, self.group.id, number);
     }
@@ -558,7 +563,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     fn back_off(&mut self, now: Instant) {
         let pause = self.ballot_time();
-        let (id, servers) = (self.group.id, self.group.peers.len());
+        let id = self.group.id;
+        let servers = self.group.peers.len();
         self.election.back_off(now, pause, id, servers);
     }
 
@@ -622,7 +628,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             let other = self.group.peers.get(promised.server as usize);
             if !other.is_some_and(|other| other.up) {
                 // It is the ballot of a dead leader: nobody competes.
-                (self.election.next_attempt, self.election.failed_ballots) = (now, 0);
+                self.election.next_attempt = now;
+                self.election.failed_ballots = 0;
             }
         }
     }
@@ -652,7 +659,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         {
             if !leader.has_promises(&self.group, leader.next) {
                 if leader.should_request_promises(now, self.pause.times(RESEND_TIMEOUT)) {
-                    let (ballot, from) = (leader.ballot, self.log.frontier());
+                    let ballot = leader.ballot;
+                    let from = self.log.frontier();
                     self.out.broadcast(Message::P1a(ballot, from));
                 }
                 break;
@@ -671,7 +679,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// is based on the latest members.
     #[cold]
     pub fn propose_change(&mut self, change: Change) {
-        let (since, frontier) = (self.group.memberships.since(), self.log.frontier());
+        let since = self.group.memberships.since();
+        let frontier = self.log.frontier();
         if let Some(leader) = self.role.leader_mut() {
             leader.queue_change(since, frontier, change);
         }
@@ -691,7 +700,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             known.insert(id, self.group.disk_of(id));
         }
         if known != **members && self.group.quorums.has_begun(&known) {
-            let (after, members) = (self.group.memberships.since(), known);
+            let after = self.group.memberships.since();
+            let members = known;
             self.propose_change(Change { after, members });
         }
     }
@@ -793,7 +803,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 self.out.send(peer, Message::PreVote(number, from));
             }
             Role::Scouting(scout) if scout.sent => {
-                let (ballot, from) = (scout.ballot, scout.from);
+                let ballot = scout.ballot;
+                let from = scout.from;
                 self.out.send(peer, Message::P1a(ballot, from));
             }
             Role::Leading(leader) => {
@@ -808,7 +819,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Resends overdue requests. A leader resends proposals, which a lagging acceptor may have
     /// refused. A candidate resends its phase 1 request once it has caught up further.
     fn resend_late(&mut self, now: Instant) {
-        let (frontier, pause) = (self.log.frontier(), self.pause.times(RESEND_TIMEOUT));
+        let frontier = self.log.frontier();
+        let pause = self.pause.times(RESEND_TIMEOUT);
         let late = match &mut self.role {
             Role::Follower | Role::PreVoting { .. } => false,
             // Acceptors that have only a snapshot of some of these slots refused, and may promise
@@ -857,7 +869,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
         self.log.forget_below(slot);
         self.acceptor.forget_below(slot);
-        (self.group.memberships, self.next) = (members, slot);
+        self.group.memberships = members;
+        self.next = slot;
         self.deliver();
     }
 }

@@ -268,7 +268,8 @@ impl<V: Value> Leader<V> {
 
     /// Begins phase 2 of the next slot, and returns the request.
     pub(crate) fn propose(&mut self, now: Instant, value: V) -> Message<V> {
-        let (ballot, slot) = (self.ballot, self.next);
+        let ballot = self.ballot;
+        let slot = self.next;
         self.next += 1;
         self.commanders.push_back(Commander {
             slot,

@@ -50,7 +50,8 @@ impl Learner {
     /// Called when a peer's answer is complete.
     pub(crate) fn end(&mut self, peer: u32) {
         if self.has_asked(peer) {
-            (self.asked, self.failures) = (None, 0);
+            self.asked = None;
+            self.failures = 0;
         }
     }
 

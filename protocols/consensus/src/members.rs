@@ -241,7 +241,9 @@ impl Memberships {
     /// Writes the members at the beginning of a snapshot, unless they are the initial ones.
     pub fn write(&self, text: &mut String) {
         if self.since > 0 {
-            let (since, before, latest) = (self.since, &self.previous, &self.latest);
+            let since = self.since;
+            let before = &self.previous;
+            let latest = &self.latest;
             // Writing to a string never fails.
             let _ = write!(text, "+{since} {before} {latest} ");
         }

@@ -73,10 +73,8 @@ impl<'a> Pending<'a> {
             date,
             detail,
         } = *self;
-        let (due_in, date) = (
-            crate::fields::Optional(due_in),
-            crate::fields::Optional(date),
-        );
+        let due_in = crate::fields::Optional(due_in);
+        let date = crate::fields::Optional(date);
         *result += &format!("\t{cursor}\t{kind}\t{name}\t{target}\t{due_in}\t{date}\t{detail}");
     }
 }

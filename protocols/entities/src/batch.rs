@@ -59,7 +59,9 @@ impl fmt::Display for Batch<'_> {
             write!(f, "\t{EARLY}")?;
         }
         for task in &self.further {
-            let (id, time, origin) = (task.id, task.time, task.origin.kind());
+            let id = task.id;
+            let time = task.time;
+            let origin = task.origin.kind();
             write!(f, "\t{THEN}\t{id}\t{time}\t{origin}\t{}\t", task.invocation)?;
             write_after_state(task, f)?;
         }
@@ -74,7 +76,8 @@ fn write_after_state(task: &Task<'_>, f: &mut fmt::Formatter<'_>) -> fmt::Result
     } else {
         f.write_str("\t")?;
     }
-    let (caller, trace) = (task.lineage.caller, task.lineage.trace);
+    let caller = task.lineage.caller;
+    let trace = task.lineage.trace;
     write!(f, "\t{caller}\t{trace}\t{}", Optional(task.date))
 }
 

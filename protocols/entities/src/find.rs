@@ -97,9 +97,12 @@ impl<'a> Declaration<'a> {
 
 impl fmt::Display for Declaration<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (queries, io) = (self.queries.join(" "), u8::from(self.io));
+        let queries = self.queries.join(" ");
+        let io = u8::from(self.io);
         write!(f, "{}\t{queries}\t{io}", self.entity_type)?;
-        (self.indexes.iter()).try_for_each(|index| write!(f, "\t{index}"))
+        self.indexes
+            .iter()
+            .try_for_each(|index| write!(f, "\t{index}"))
     }
 }
 
@@ -177,7 +180,7 @@ impl<'a> Find<'a> {
 
     /// Returns each field that must have an index, once.
     pub fn fields(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let mut fields = BTreeSet::from_iter(self.conditions.iter().map(|each| each.field));
+        let mut fields: BTreeSet<_> = self.conditions.iter().map(|each| each.field).collect();
         fields.extend(Some(self.order).filter(|order| !order.is_empty()));
         fields.into_iter()
     }

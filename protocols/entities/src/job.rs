@@ -116,7 +116,11 @@ impl<'a> Tickets<'a> {
 
     /// Returns the field for some numbers.
     pub fn encode(numbers: impl IntoIterator<Item = u64>) -> String {
-        Vec::from_iter(numbers.into_iter().map(|number| number.to_string())).join(" ")
+        numbers
+            .into_iter()
+            .map(|number| number.to_string())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Returns the numbers.

@@ -133,7 +133,7 @@ impl Failure {
     /// Creates an [invalid](Code::Invalid) failure that quotes the beginning of a wrong value.
     #[must_use]
     pub fn unexpected(field: &str, value: &str, expected: &str) -> Self {
-        let value = String::from_iter(value.chars().take(40));
+        let value: String = value.chars().take(40).collect();
         let reason = format!("{field} {value:?}: expected {expected}");
         Self::new(Code::Invalid, reason)
     }

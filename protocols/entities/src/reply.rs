@@ -44,7 +44,7 @@ impl<'a> Reply<'a> {
 
 /// Returns the result of `types`.
 pub fn encode_types<'a>(types: impl IntoIterator<Item = &'a str>) -> String {
-    Vec::from_iter([OK].into_iter().chain(types)).join("\t")
+    [OK].into_iter().chain(types).collect::<Vec<_>>().join("\t")
 }
 
 /// Returns the names in the result of `types`.
@@ -55,7 +55,11 @@ pub fn parse_types(fields: &str) -> impl Iterator<Item = &str> {
 /// Returns the result of `keys`, from each key with its detail.
 pub fn encode_keys<'a>(page: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) -> Vec<u8> {
     let fields = page.into_iter().flat_map(|(key, detail)| [key, detail]);
-    Vec::from_iter([OK.as_bytes()].into_iter().chain(fields)).join(&b'\t')
+    [OK.as_bytes()]
+        .into_iter()
+        .chain(fields)
+        .collect::<Vec<_>>()
+        .join(&b'\t')
 }
 
 /// Returns each key with its detail in the result of `keys`. There are none after the last page.
@@ -95,7 +99,7 @@ impl<'a> Events<'a> {
             None => (position, None),
         };
         let last = Fields::new(number).number("last event")?;
-        let events = Vec::from_iter(fields.rest().split_terminator('\t'));
+        let events: Vec<_> = fields.rest().split_terminator('\t').collect();
         if last < events.len() as u64 {
             let expected = format!("at least {}", events.len());
             return Err(Failure::unexpected("last event", number, &expected));

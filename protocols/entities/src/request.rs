@@ -72,7 +72,9 @@ impl Verb {
     pub(crate) fn parse(word: &str) -> Result<Self, Failure> {
         let operations = OperationKind::ALL.iter().copied().map(Self::Entity);
         // Errors list the verbs in the order of the specification's table.
-        let verbs = (operations.clone().take(2))
+        let verbs = operations
+            .clone()
+            .take(2)
             .chain([Self::Types, Self::Keys])
             .chain(operations.skip(2))
             .chain([Self::Find, Self::Recent, Self::Ping, Self::Bye])

@@ -73,7 +73,7 @@ pub(crate) use {messages, words};
 
 /// Lists at least two words for an error, as in "all, busy or stuck".
 pub(crate) fn one_of(words: impl Iterator<Item = &'static str>) -> alloc::string::String {
-    let words = alloc::vec::Vec::from_iter(words);
+    let words: alloc::vec::Vec<_> = words.into_iter().collect();
     let (last, others) = words.split_last().expect("an enum has variants");
     alloc::format!("{} or {last}", others.join(", "))
 }

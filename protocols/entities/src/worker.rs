@@ -44,7 +44,7 @@ impl<'a> Hello<'a> {
                 "`hello {WORKER_VERSION}` and at least one entity type"
             ));
         };
-        let types = Vec::from_iter(types.split('\t'));
+        let types: Vec<_> = types.split('\t').collect();
         if !types.iter().copied().all(is_type_name) {
             return Err(format!(
                 "type names of 1 to {MAX_TYPE_NAME} ASCII letters, digits, `_` or `-`"
@@ -88,7 +88,8 @@ impl<'a> ToWorker<'a> {
         match fields.text() {
             PING => Some(Self::Ping),
             CANCEL => TaskId::parse(fields.text()).map(Self::Cancel),
-            _ => (Assignment::parse(message).map(Self::Task))
+            _ => Assignment::parse(message)
+                .map(Self::Task)
                 .or_else(|| Data::parse(message).map(Self::Data)),
         }
     }

@@ -56,7 +56,9 @@ impl Announcements {
         let is_next = (ballot, slot) == (self.ballot, self.buffered.end);
         if !is_next || !(1..MAX_BUFFERED).contains(&(slot - self.buffered.start)) {
             self.flush(cx);
-            (self.buffered.start, self.ballot, self.due) = (slot, ballot, cx.now() + MAX_DELAY);
+            self.buffered.start = slot;
+            self.ballot = ballot;
+            self.due = cx.now() + MAX_DELAY;
         }
         self.buffered.end = slot + 1;
     }

@@ -100,7 +100,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// election are discarded.
     #[cold]
     pub(crate) fn audit_followers(&mut self, cx: &mut Cx<'_>) {
-        (self.audit.verdicts, self.audit.pending) = (BTreeMap::new(), None);
+        self.audit.verdicts = BTreeMap::new();
+        self.audit.pending = None;
         self.audit.last_sent = u64::MAX;
         self.send_checksums(cx, None);
     }
@@ -148,7 +149,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             self.state.checksum = theirs.log;
         }
         if same {
-            (self.audit.agreed, self.audit.differs) = (slot, None);
+            self.audit.agreed = slot;
+            self.audit.differs = None;
         } else {
             self.audit.differs.get_or_insert(slot);
         }
@@ -172,7 +174,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if wrong.is_empty() {
             return;
         }
-        let (mut with, mut against, mut is_open) = (0, 0, false);
+        let mut with = 0;
+        let mut against = 0;
+        let mut is_open = false;
         let members = self.state.memberships.latest();
         for id in members.ids() {
             match verdicts.get(&id) {

@@ -86,7 +86,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     fn begin_backup(&mut self, cx: &Cx<'_>, client: Conn, alone: bool) -> String {
         let mut state = self.state.clone();
         let window = injected_bugs::inject_short_window(&self.rules, ALPHA);
-        let (mut undecided, mut skipped) = (0, 0);
+        let mut undecided = 0;
+        let mut skipped = 0;
         for (slot, value) in self.consensus.accepted().filter(|_| alone) {
             if slot == state.next {
                 state.apply(window, value, |_, _| undecided += 1);

@@ -88,7 +88,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if id as usize > last {
             return Err(format!("no server {id}: the grid has servers 0 to {last}"));
         }
-        let (known, disk) = (members.disk(id), group.disk_of(id));
+        let known = members.disk(id);
+        let disk = group.disk_of(id);
         match (request, known) {
             (MembershipRequest::Remove(_), None) => return Ok(None),
             (MembershipRequest::Remove(_), Some(_)) => members.remove(id),
@@ -164,7 +165,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Requests this server's vote back, once it has learned everything that its leader knows to be
     /// decided.
     pub(crate) fn rejoin(&mut self, cx: &Cx<'_>) {
-        let (frontier, group) = (self.frontier(), self.consensus.group());
+        let frontier = self.frontier();
+        let group = self.consensus.group();
         let leader = group.leader().map(|id| &group.peers()[id as usize]);
         if self.pending_change.is_none()
             && self.wants_vote()
@@ -181,7 +183,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let Some(pending) = &self.pending_change else {
             return;
         };
-        let (now, client, sent) = (cx.now(), pending.client, pending.sent);
+        let now = cx.now();
+        let client = pending.client;
+        let sent = pending.sent;
         let timeout = self.client_timeout(TIMEOUT);
         let late = now.since(pending.since) >= timeout;
         let after = self.state.memberships.since();
@@ -247,7 +251,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Reports the members if they have changed.
     pub(crate) fn report_members(&mut self, cx: &mut Cx<'_>) {
         let memberships = &self.state.memberships;
-        let (members, since) = (Arc::clone(memberships.latest()), memberships.since());
+        let members = Arc::clone(memberships.latest());
+        let since = memberships.since();
         if since == self.reported.members {
             return;
         }
@@ -267,7 +272,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             && !self.consensus.is_behind()
         {
             self.reported.no_vote = true;
-            let (server, member) = (self.id, members.disk(self.id).is_some());
+            let server = self.id;
+            let member = members.disk(self.id).is_some();
             cx.emit(PaxosEvent::NoVote { server, member });
         }
     }
@@ -282,10 +288,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             self.reported.votes_lost = None;
             return;
         }
-        let (members, group) = (
-            self.state.memberships.at(self.frontier()),
-            self.consensus.group(),
-        );
+        let members = self.state.memberships.at(self.frontier());
+        let group = self.consensus.group();
         let up: Vec<_> = members.ids().filter(|id| group.disk_of(*id) != 0).collect();
         if up.len() < group.quorum(members) {
             self.reported.votes_lost = None;

@@ -69,7 +69,10 @@ fn bytes_of(command: &str) -> Cow<'_, [u8]> {
         return command.as_bytes().into();
     };
     let pairs = encoded.as_bytes().as_chunks().0.iter();
-    Vec::from_iter(pairs.map(|[high, low]| high << 4 | low & 15)).into()
+    pairs
+        .map(|[high, low]| high << 4 | low & 15)
+        .collect::<Vec<_>>()
+        .into()
 }
 
 impl Command<'_> {
@@ -240,7 +243,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 )),
             };
         }
-        let (text, most) = (to_text(command).into_owned(), self.max_command_len);
+        let text = to_text(command).into_owned();
+        let most = self.max_command_len;
         match text.len() {
             length if length > most => Err((
                 ErrorCode::TooLong,
@@ -308,7 +312,8 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
     {
         return service();
     }
-    let (word, arguments) = (to_text(word), to_text(arguments));
+    let word = to_text(word);
+    let arguments = to_text(arguments);
     let mut words = arguments.split_ascii_whitespace();
     let step = match &*word {
         word if word.starts_with("crash") && word != "crash" && !S::CRASH_POINTS => {

@@ -62,7 +62,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if !self.may_set_first_id() || self.proposals.are_empty() || self.incarnation == 0 {
             return None;
         }
-        let (group, members) = (self.consensus.group(), self.state.memberships.latest());
+        let group = self.consensus.group();
+        let members = self.state.memberships.latest();
         // Assume that a server that never connected is up to date. Otherwise one absent server
         // would make the group reuse ids.
         let is_outdated =

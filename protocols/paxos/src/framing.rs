@@ -54,7 +54,8 @@ impl Framing {
         let mut head = String::with_capacity(24);
         head.push_str("delivered ");
         push_number_text(&mut head, entry.server.into());
-        let (head, command) = (head.as_bytes(), entry.command);
+        let head = head.as_bytes();
+        let command = entry.command;
         let (before, after) = self.delimiters((head.len() + command.len()) as u64);
         cx.publish(&[before.as_bytes(), head, command, after]);
     }

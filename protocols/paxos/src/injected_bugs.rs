@@ -109,14 +109,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         if let PaxosMessage::Pvalue(_, slot, at, value) = &mut message {
             if self.rules.breaks(Defect::LowestAdopted) {
-                (at.round, at.server) = (u64::MAX - at.round, u32::MAX - at.server);
+                at.round = u64::MAX - at.round;
+                at.server = u32::MAX - at.server;
             }
             let is_accepted = |slot| self.consensus.accepted().any(|(own, _)| own == slot);
             if self.rules.breaks(Defect::NothingAdopted)
                 || self.rules.breaks(Defect::HoleOverAccepted)
                     && (peer == self.id || !is_accepted(*slot))
             {
-                (*at, *value) = (Ballot::default(), Value::default());
+                *at = Ballot::default();
+                *value = Value::default();
             }
         }
         if let PaxosMessage::Chosen(slot, _) | PaxosMessage::Decide(_, slot) = message
@@ -154,7 +156,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Injects [`Defect::StalePromised`] and [`Defect::StaleAccepted`]: grants a request whose
     /// ballot is below the promised one. Returns whether it did.
     fn inject_stale_ballot(&mut self, cx: &mut Cx<'_>, peer: u32, message: &PaxosMessage) -> bool {
-        let (promised, mut answers) = (self.consensus.promised(), Vec::new());
+        let promised = self.consensus.promised();
+        let mut answers = Vec::new();
         if let PaxosMessage::P1a(ballot, from) = *message
             && ballot < promised
             && self.rules.breaks(Defect::StalePromised)
@@ -240,7 +243,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Injects [`Defect::AckEarly`]: acknowledges a client's command as soon as it arrives.
     pub(crate) fn inject_early_ack(&self, cx: &mut Cx<'_>, client: Conn, command: &[u8]) {
         if self.rules.breaks(Defect::AckEarly) {
-            let (index, server) = (self.state.index, self.id);
+            let index = self.state.index;
+            let server = self.id;
             let mut ahead = self.state.machine.clone();
             if let Reply::AllClients(line) = ahead.apply_bytes(Origin { index, server }, command) {
                 self.reply(cx, client, &line);

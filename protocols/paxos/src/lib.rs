@@ -347,7 +347,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     type Command<'a> = Command<'a>;
 
     fn new(config: &chatroom_core::Config<Options<R>>) -> Self {
-        let (servers, options) = (config.servers as usize, &config.protocol);
+        let servers = config.servers as usize;
+        let options = &config.protocol;
         let first = if options.members.is_empty() {
             Members::initial(0..config.servers)
         } else {
@@ -553,11 +554,11 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn warnings(&self) -> Vec<Warning> {
-        Vec::from_iter(
-            self.machine()
-                .usage()
-                .and_then(|usage| usage.warning(S::WORD)),
-        )
+        self.machine()
+            .usage()
+            .and_then(|usage| usage.warning(S::WORD))
+            .into_iter()
+            .collect()
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {

@@ -165,7 +165,8 @@ impl<'a> Fields<'a> {
     fn any_ballot(&mut self) -> Result<Ballot, CloseReason> {
         let field = self.next()?;
         let mut numbers = field.splitn(2, |byte| *byte == b'.');
-        let (round, server) = (numbers.next(), numbers.next());
+        let round = numbers.next();
+        let server = numbers.next();
         let numbers = round
             .and_then(whole_number)
             .zip(server.and_then(whole_number));
@@ -396,21 +397,26 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let (ballot, at) = (
-            Ballot {
-                round: u64::MAX,
-                server: 1023,
-            },
-            Ballot {
-                round: 7,
-                server: 0,
-            },
-        );
+        let ballot = Ballot {
+            round: u64::MAX,
+            server: 1023,
+        };
+        let at = Ballot {
+            round: 7,
+            server: 0,
+        };
         let entries = "14 1 5 2 1 two words = -1";
         let value = Value::parse(entries).expect("an entry");
-        let (slot, from, frontier) = (u64::MAX, 3, 4);
-        let (number, count, length, epoch) = (u64::MAX, u64::MAX, u64::MAX, 3);
-        let (hops, server, bytes) = (1, 1023, b" two  words\n\xff");
+        let slot = u64::MAX;
+        let from = 3;
+        let frontier = 4;
+        let number = u64::MAX;
+        let count = u64::MAX;
+        let length = u64::MAX;
+        let epoch = 3;
+        let hops = 1;
+        let server = 1023;
+        let bytes = b" two  words\n\xff";
         let status = Status {
             leading: Some(ballot),
             quorate: true,

@@ -77,7 +77,8 @@ impl OrderedChat {
     /// Parses an index of the senders and lengths of recent messages, or returns `None` if it does
     /// not describe the end of this log.
     fn parse_index(&self, mut index: &str) -> Option<VecDeque<(u32, usize)>> {
-        let (mut latest, mut counts) = (VecDeque::new(), self.counts.clone());
+        let mut latest = VecDeque::new();
+        let mut counts = self.counts.clone();
         let mut rest = self.text.as_str();
         while !index.is_empty() && latest.len() < MAX_REPLAY {
             let server = u32::try_from(number_text(&mut index)?).ok()?;
@@ -216,7 +217,9 @@ impl StateMachine for OrderedChat {
     /// snapshot have no index, and are reported as gaps.
     fn past(&self, query: &str) -> Option<Vec<String>> {
         let wanted = count_of(query)?.min(MAX_REPLAY);
-        let (mut lines, mut before, mut end) = (Vec::new(), self.counts.clone(), self.text.len());
+        let mut lines = Vec::new();
+        let mut before = self.counts.clone();
+        let mut end = self.text.len();
         for (server, length) in self.latest.iter().rev().take(wanted) {
             let begin = end - length;
             if self.text.len() - begin > MAX_REPLAY_BYTES {

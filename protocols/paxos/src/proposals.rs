@@ -81,14 +81,16 @@ impl Proposals {
                 self.streams.admit(&last);
                 return batch.extend(rest, &last);
             }
-            let (mut length, mut last) = (0, first);
+            let mut length = 0;
+            let mut last = first;
             next = entries.next();
             while let Some(entry) = next
                 && let through = rest.len() - entries.rest().len()
                 && batch.bytes().len() + through <= max_value_len
                 && self.streams.admit(&entry)
             {
-                (length, last) = (through, entry);
+                length = through;
+                last = entry;
                 next = entries.next();
             }
             batch.extend(&rest[..length], &last);

@@ -273,7 +273,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Consistency::Local | Consistency::ReadYourWrites => Some(0),
             Consistency::Linearizable => None,
         };
-        let (mut watch, mut wait, mut subscription) = (None, None, None);
+        let mut watch = None;
+        let mut wait = None;
+        let mut subscription = None;
         if let Query::Service(text) = &mut query
             && self.state.machine.change_log().is_some()
         {
@@ -282,7 +284,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 && let Some(Ok((first, new))) = Subscription::parse(text)
             {
                 *text = first.to_query();
-                (watch, wait, subscription) = (Some(first), Some(new.wait()), Some(new));
+                watch = Some(first);
+                wait = Some(new.wait());
+                subscription = Some(new);
             }
         }
         let blocked = self.reads.blocked.entry(client).or_default();
@@ -526,7 +530,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Answers a query of a client that sends frames.
     fn answer_frame(&mut self, cx: &mut Cx<'_>, client: Conn, query: &str) {
-        let (machine, shared) = (&self.state.machine, &mut self.reads.shared_page);
+        let machine = &self.state.machine;
+        let shared = &mut self.reads.shared_page;
         let frame = match machine.change_log().filter(|_| query.starts_with("watch ")) {
             Some(log) => {
                 let revision = log.revision();
@@ -713,7 +718,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Resends an overdue read index request, and fails the queries that have timed out.
     pub(crate) fn tick_reads(&mut self, cx: &mut Cx<'_>) {
         self.forget_closed(cx);
-        let (now, retry) = (cx.now(), self.times.patience(RETRY));
+        let now = cx.now();
+        let retry = self.times.patience(RETRY);
         if self.reads.requests.attempt.is_late(now, retry) && self.route_to_leader().is_some() {
             self.reads.requests.attempt.repeat(now);
             self.resend_read_request(cx);

@@ -180,8 +180,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Applies the value of the next slot, and sends the replies.
     fn apply(&mut self, cx: &mut Cx<'_>, value: &Value) {
         self.snapshots.since += value.bytes().len();
-        let (id, framing) = (self.id, self.framing);
-        let (requests, progress) = (&mut self.requests, &mut self.reads.progress);
+        let id = self.id;
+        let framing = self.framing;
+        let requests = &mut self.requests;
+        let progress = &mut self.reads.progress;
         injected_bugs::inject_double_apply(&self.rules, &mut self.state.streams, || {
             value.commands().next()
         });

@@ -85,7 +85,8 @@ impl Report {
         let one = |name, help, value: u64| ProtocolGauge::new(name, help, value);
         let behind = (0..).zip(&self.behind);
         let behind = behind.filter_map(|(peer, slots)| Some((Some(peer), (*slots)?)));
-        let (leads, votes) = (self.role == "leader", self.role != "learner");
+        let leads = self.role == "leader";
+        let votes = self.role != "learner";
         vec![
             one("leads", "Whether this server is the leader", leads.into()),
             ProtocolGauge::new(
@@ -144,12 +145,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the status of this server.
     #[must_use]
     pub fn report(&self) -> Report {
-        let (consensus, log) = (&self.consensus, self.consensus.log());
-        let (group, leads, decided) = (
-            consensus.group(),
-            consensus.leads().is_some(),
-            log.frontier(),
-        );
+        let consensus = &self.consensus;
+        let log = self.consensus.log();
+        let group = consensus.group();
+        let leads = consensus.leads().is_some();
+        let decided = log.frontier();
         let leader = if leads { Some(self.id) } else { group.leader() };
         let behind = |(id, peer): (u32, &Peer)| {
             let is_known = peer.up && (leads || leader == Some(id));
@@ -197,10 +197,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// lags by at most [`ALPHA`] slots (the limit on proposals in flight), and, if it is a member,
     /// has its current disk registered.
     pub(crate) fn unready_reason(&self) -> Option<String> {
-        let (id, next, group) = (self.id, self.frontier(), self.consensus.group());
+        let id = self.id;
+        let next = self.frontier();
+        let group = self.consensus.group();
         let members = group.memberships().at(next);
         if !self.consensus.knows_leader() {
-            let (voters, all) = (group.voters_up(members), members.ids().count());
+            let voters = group.voters_up(members);
+            let all = members.ids().count();
             return Some(if voters < group.quorum(members) {
                 format!("no quorum: {voters} of {all} members are up with a vote")
             } else {

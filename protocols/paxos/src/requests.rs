@@ -236,14 +236,17 @@ impl Requests {
         let mut entries = Batch::with_capacity(self.size.min(max_len));
         entries.push(&first);
         // The others are encoded already, so they are copied together.
-        let (from, mut to, mut last) = (next.end(), next.end(), first);
+        let from = next.end();
+        let mut to = next.end();
+        let mut last = first;
         for next in pending {
             let length = entries.bytes().len() + (to - from) as usize;
             let fits = length + Entry::<str>::OVERHEAD + next.length <= max_len;
             if !fits || next.number != last.number + 1 {
                 break;
             }
-            (to, last.number) = (next.end(), next.number);
+            to = next.end();
+            last.number = next.number;
         }
         entries.extend(self.commands.get(from..to), &last);
         self.last_sent = last.number;
@@ -352,7 +355,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.injected_bug_skips_retries() {
             return;
         }
-        (self.requests.last_resend, self.requests.last_sent) = (Attempt::first(cx.now()), 0);
+        self.requests.last_resend = Attempt::first(cx.now());
+        self.requests.last_sent = 0;
         self.reads.requests.attempt = Attempt::first(cx.now());
         self.resend_read_request(cx);
     }
@@ -421,7 +425,8 @@ mod tests {
         for text in &texts {
             requests.push(Conn::new(0, 0), text, Instant::ZERO);
         }
-        let (mut all, max_len) = (texts.iter().zip(1..).peekable(), 1_000);
+        let mut all = texts.iter().zip(1..).peekable();
+        let max_len = 1_000;
         while let batch = requests.next_entries(7, max_len)
             && !batch.bytes().is_empty()
         {
@@ -449,7 +454,8 @@ mod tests {
     #[test]
     fn equal_states_have_equal_hashes() {
         let hash = |removed_early| {
-            let (mut requests, client) = (Requests::default(), Conn::new(0, 0));
+            let mut requests = Requests::default();
+            let client = Conn::new(0, 0);
             requests.push(client, b"first", Instant::ZERO);
             if removed_early {
                 requests.remove(1);
@@ -487,7 +493,8 @@ mod tests {
 
     #[test]
     fn texts_of_pending_commands_are_kept_in_bounded_memory() {
-        let (mut requests, client) = (Requests::default(), Conn::new(0, 0));
+        let mut requests = Requests::default();
+        let client = Conn::new(0, 0);
         let text = |number: u64| number.to_string().repeat(200);
         for number in 1..=5_000 {
             requests.push(client, text(number).as_bytes(), Instant::ZERO);

@@ -503,7 +503,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.state = self.inject_lost_dedup_state(state);
         cx.discard_shared(self.state.machine.first_shared());
         cx.emit(PaxosEvent::Restored { slot });
-        (self.snapshots.since, self.snapshots.writing) = (0, None);
+        self.snapshots.since = 0;
+        self.snapshots.writing = None;
         if !cx.is_ephemeral() {
             self.keep_records(cx);
         }

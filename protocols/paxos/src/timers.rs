@@ -35,7 +35,8 @@ impl Timers {
             *self = Self::default();
             return;
         };
-        let (known, before) = (self.newest, self.queue.len());
+        let known = self.newest;
+        let before = self.queue.len();
         let new = machine
             .timers()
             .rev()
@@ -45,7 +46,10 @@ impl Timers {
         self.newest = known.max(Some(newest));
         let is_running = machine.timer_lookup();
         let mut unswept = self.queue.range(self.swept..).copied();
-        let checked = Vec::from_iter(unswept.by_ref().take(2 * (self.queue.len() - before)));
+        let checked: Vec<_> = unswept
+            .by_ref()
+            .take(2 * (self.queue.len() - before))
+            .collect();
         self.swept = unswept.next().unwrap_or_default();
         for cancelled in checked.iter().filter(|(_, timer)| !is_running(*timer)) {
             self.queue.remove(cancelled);
@@ -55,7 +59,8 @@ impl Timers {
     /// Returns the first timers that are due, and forgets the cancelled ones among them.
     fn due(&mut self, now: Instant, machine: &impl StateMachine) -> Vec<u64> {
         let is_running = machine.timer_lookup();
-        let (mut due, mut cancelled) = (Vec::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut cancelled = Vec::new();
         for &(at, timer) in self.queue.range(..=(now, u64::MAX)) {
             if !is_running(timer) {
                 cancelled.push((at, timer));

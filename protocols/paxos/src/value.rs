@@ -430,7 +430,8 @@ mod tests {
             entry(0, 2, "e"),
             entry(0, 3, "f"),
         ];
-        let (mut whole, mut copied) = (Batch::default(), Batch::with_capacity(9));
+        let mut whole = Batch::default();
+        let mut copied = Batch::with_capacity(9);
         entries.iter().for_each(|entry| whole.push(entry));
         let mut parsed = Entries::of(whole.bytes());
         copied.push(&parsed.next().expect("it is the first"));

@@ -70,7 +70,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Makes a watch due whose keys have changed. Its reply needs no read index.
     fn push_woken(&mut self, watch: Watch, mut read: Read) {
         read.query = Query::Service(watch.to_query());
-        (read.watch, read.waits_until) = (Some(watch), Instant::ZERO);
+        read.watch = Some(watch);
+        read.waits_until = Instant::ZERO;
         self.reads.push_due(read);
     }
 
@@ -101,7 +102,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// read, it then fails if there is no quorum.
     fn requeue_watch(&mut self, now: Instant, watch: Watch, mut read: Read) {
         read.query = Query::Service(watch.to_query());
-        (read.watch, read.since, read.slot) = (Some(watch), now, None);
+        read.watch = Some(watch);
+        read.since = now;
+        read.slot = None;
         self.reads.enqueue(read);
     }
 

@@ -19,7 +19,8 @@ impl Leader {
     fn new() -> Self {
         let mut config = Config::<Options>::new(0, 3);
         config.protocol.initial_quorum = InitialQuorum::Majority;
-        let (mut server, now) = (Node::new(config).expect("the defaults"), Instant::ZERO);
+        let mut server = Node::new(config).expect("the defaults");
+        let now = Instant::ZERO;
         Disk::default().recover(&mut server);
         server.handle_start(now);
         let [link, client] = [LINKS, MASTERS].map(|listener| {

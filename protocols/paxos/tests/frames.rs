@@ -43,7 +43,8 @@ fn replies_preserve_bytes_and_order() {
     let read = read(&all.map(|(command, _)| command));
     assert_eq!(read.len(), all.len());
     for ((command, reply), read) in all.iter().zip(&read) {
-        let (command, read) = (command.escape_ascii(), read.escape_ascii().to_string());
+        let command = command.escape_ascii();
+        let read = read.escape_ascii().to_string();
         let wanted = reply.escape_ascii().to_string();
         assert!(read.starts_with(&wanted), "{command}: {read}");
     }
@@ -87,7 +88,8 @@ fn invalid_frame_closes_the_connection() {
 fn stream() -> impl Strategy<Value = Vec<u8>> {
     let key = prop::collection::vec(any::<u8>(), 0..3);
     let command = (0..6, key.clone(), key).prop_map(|(kind, key, value)| {
-        let (key, value) = (frame(&key), frame(&value));
+        let key = frame(&key);
+        let value = frame(&value);
         let words: &[&[u8]] = match kind {
             0 => &[b"get ", &key],
             1 => &[b"scan ", &key],

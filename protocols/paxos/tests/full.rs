@@ -6,7 +6,8 @@ use chatroom_replica::state_machine::snapshot_of;
 
 /// Applies commands until one is refused, and returns the size of the snapshot.
 fn fill<S: StateMachine>(command: fn(u64, &str) -> String) -> usize {
-    let (mut machine, value) = (S::default(), "x".repeat(60_000));
+    let mut machine = S::default();
+    let value = "x".repeat(60_000);
     let refused = (0..2_000).any(|index| {
             let reply = machine.apply(Origin { index, server: 0 }, &command(index, &value));
             matches!(reply, Reply::Client(line) if line.starts_with("error the") && line.contains("is full: "))
@@ -43,6 +44,7 @@ fn store_of_tiny_pairs_keeps_its_room_and_has_a_snapshot_under_the_new_rules() {
 
     // A revision adds up to 9 bytes to each pair. Each session may keep an error of 256 bytes.
     let pairs = (snapshot_of(&store).len() + 9 * PAIRS) * after.quota.div_ceil(after.used);
-    let (history, sessions) = (4 << 20, 65_536 * (256 + 4 * 21) + (1 << 20));
+    let history = 4 << 20;
+    let sessions = 65_536 * (256 + 4 * 21) + (1 << 20);
     assert!(pairs + history + sessions < RECORD_MAX, "{pairs}");
 }

@@ -25,18 +25,17 @@ impl Server {
         config.protocol.rules = Broken(bug);
         config.protocol.members = members.to_vec();
         config.protocol.initial_quorum = InitialQuorum::Majority;
-        let (mut node, disk, now) = (
-            Node::new(config).expect("valid"),
-            Disk::of(records),
-            Instant::ZERO,
-        );
+        let mut node = Node::new(config).expect("valid");
+        let disk = Disk::of(records);
+        let now = Instant::ZERO;
         disk.recover(&mut node);
         node.handle_start(now);
         let mut accept = |listener| {
             let conn = node.handle_accepted(now, listener, Incoming::default());
             conn.expect("there is room")
         };
-        let (link, client) = (accept(LINKS), accept(MASTERS));
+        let link = accept(LINKS);
+        let client = accept(MASTERS);
         let mut server = Self {
             node,
             link,
@@ -49,7 +48,8 @@ impl Server {
 
     /// Sends lines from server 1 and stores all records. Returns the response to server 1.
     fn receive(&mut self, lines: &str) -> String {
-        let (now, link) = (Instant::ZERO, self.link);
+        let now = Instant::ZERO;
+        let link = self.link;
         let handled = self.node.handle_bytes(now, link, lines.as_bytes());
         handled.expect("it is open");
         let mut output = self.output(link);
@@ -64,7 +64,8 @@ impl Server {
 
     /// Sends a line from the client, and returns the reply.
     fn command(&mut self, line: &str) -> String {
-        let (now, client) = (Instant::ZERO, self.client);
+        let now = Instant::ZERO;
+        let client = self.client;
         let handled = self.node.handle_bytes(now, client, line.as_bytes());
         handled.expect("it is open");
         self.output(client)
@@ -100,7 +101,8 @@ fn loss_of_most_votes_is_reported_once() {
         let mut server = Server::new(None, &[], &records);
         let status = format!("paxos 1 status - 0 0 {WINDOW}\n");
         server.receive(&format!("paxos 1 disk {disk}\n{status}"));
-        let (mut now, mut reported) = (Instant::ZERO, Vec::new());
+        let mut now = Instant::ZERO;
+        let mut reported = Vec::new();
         for _ in 0..60 {
             now = now + Duration::from_millis(100);
             let handled = server
@@ -116,7 +118,11 @@ fn loss_of_most_votes_is_reported_once() {
                 }
             }
         }
-        assert_eq!(reported, Vec::from_iter(lost), "disk {disk}");
+        assert_eq!(
+            reported,
+            lost.into_iter().collect::<Vec<_>>(),
+            "disk {disk}"
+        );
     }
 }
 
@@ -148,7 +154,8 @@ fn a_server_is_ready_once_it_votes_and_has_caught_up() {
         let others = records[1..].iter().map(String::as_str);
         [disk].into_iter().chain(others).collect::<Vec<_>>()
     };
-    let (own, new) = (with_disk("i 5"), with_disk("i 6"));
+    let own = with_disk("i 5");
+    let new = with_disk("i 6");
     let lacks = |members: &[u32], records: &[&str], frontier: u64| {
         let mut server = Server::new(None, members, records);
         let alone = server.node.unready().unwrap_or_default();

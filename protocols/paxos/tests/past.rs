@@ -47,7 +47,8 @@ fn past_texts_survive_a_crash_between_any_two_syncs() {
         let mut disk = Disk::default();
         let mut server = start(1, &mut disk);
         let client = connect(&mut server, MASTERS);
-        let (mut expected, mut snapshots) = (String::new(), 0);
+        let mut expected = String::new();
+        let mut snapshots = 0;
         for number in 0..40 {
             send(&mut server, client, &format!("broadcast a,{number}\n"));
             settle(&mut server, &mut disk);
@@ -78,7 +79,9 @@ fn chunks_of_transfers_with_and_without_an_index_are_not_mixed() {
         (new, &indexed, 10..plain.len()),
         (new, &indexed, 0..indexed.len()),
     ] {
-        let (length, at, chunk) = (transfer.len(), range.start, &transfer[range]);
+        let length = transfer.len();
+        let at = range.start;
+        let chunk = &transfer[range];
         let line = format!("order {peer} piece 5 {length} {at} {chunk}\n");
         send(&mut server, link, &line);
     }

@@ -45,7 +45,8 @@ fn additions_of_a_newer_peer_are_skipped() {
 /// Returns what a server sends to the leader, server 1, for a client that puts these bytes, if its
 /// peers announce these versions.
 fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
-    let (now, mut disk) = (Instant::ZERO, Disk::default());
+    let now = Instant::ZERO;
+    let mut disk = Disk::default();
     let mut server = server(3, &disk);
     server.handle_start(now);
     disk.sync(&mut server, LOG);
@@ -80,7 +81,8 @@ fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
 #[test]
 fn earlier_releases_receive_text() {
     let value = [b'\n'; 20];
-    let (text, bytes) = ("%0a".repeat(20), [&b"put a \n20 "[..], &value].concat());
+    let text = "%0a".repeat(20);
+    let bytes = [&b"put a \n20 "[..], &value].concat();
     let ends = |sent: &[u8], with: &[u8]| {
         sent.strip_suffix(b"\n")
             .is_some_and(|request| request.ends_with(with))

@@ -191,7 +191,8 @@ fn server_halts_at_the_crash_point() {
 fn restarts(bug: Option<Defect>) -> (usize, usize) {
     let mut single = SingleServer::with_bug(bug, Framing::Lines, Disk::default());
     single.sync();
-    let (mut lost, mut longest) = (0, 0);
+    let mut lost = 0;
+    let mut longest = 0;
     for id in 0..200 {
         single.send(&format!("msg {id} w{id}\n"));
         for volume in [LOG, SNAPSHOT, LOG] {
@@ -246,7 +247,8 @@ fn many_waiting_queries_use_little_stack() {
         let mut config = chatroom_core::Config::new(0, 1);
         config.limits.masters = 300;
         let mut server = Node::<Paxos<KeyValue>>::new(config).expect("the defaults");
-        let (mut disk, now) = (Disk::default(), Instant::ZERO);
+        let mut disk = Disk::default();
+        let now = Instant::ZERO;
         disk.recover(&mut server);
         server.handle_start(now);
         let clients: Vec<Conn> = (0..300)
@@ -283,7 +285,8 @@ fn four_mebibytes_of_pending_commands_pause_clients() {
     server.handle_start(now);
     let client = server.handle_accepted(now, MASTERS, Incoming::default());
     let client = client.expect("there is room");
-    let (mut sent_commands, mut reads) = (0, true);
+    let mut sent_commands = 0;
+    let mut reads = true;
     while reads {
         sent_commands += 1;
         // The command counts as 1 KiB, with its overhead of 128 bytes.

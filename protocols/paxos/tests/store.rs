@@ -25,7 +25,8 @@ impl Server {
 
 impl<S: StateMachine> Server<S> {
     fn start(config: Config<Options>, disk: Disk) -> Self {
-        let (mut node, now) = (Node::new(config).expect("it is valid"), Instant::ZERO);
+        let mut node = Node::new(config).expect("it is valid");
+        let now = Instant::ZERO;
         disk.recover(&mut node);
         node.handle_start(now);
         Self { node, disk, now }
@@ -123,7 +124,8 @@ fn lease_lasts_its_time_from_the_last_renewal_and_from_a_restart() {
 #[test]
 fn watch_waits_a_second_for_a_change_of_its_keys() {
     let mut server = Server::single(Disk::default());
-    let (watcher, writer) = (server.client(), server.client());
+    let watcher = server.client();
+    let writer = server.client();
     assert_eq!(server.ask(watcher, "revision"), "revision 0");
     assert_eq!(server.ask(watcher, "watch 0 a\nget b"), "");
     assert_eq!(server.ask(writer, "put b 1"), "ok");
@@ -141,7 +143,9 @@ fn watch_waits_a_second_for_a_change_of_its_keys() {
 #[test]
 fn backup_has_the_state_of_its_beginning() {
     let mut server = Server::single(Disk::default());
-    let (reader, writer, old) = (server.client(), server.client(), "o".repeat(50_000));
+    let reader = server.client();
+    let writer = server.client();
+    let old = "o".repeat(50_000);
     for i in 0..9 {
         assert_eq!(server.ask(writer, &format!("put {i} {old}")), "ok");
     }
@@ -209,7 +213,8 @@ fn new_commands_wait_until_all_members_know_them() {
         (&[0, 1, 2], &[2, 2], None),
     ] {
         let mut config = Config::<Options>::new(0, 3);
-        (config.incarnation, config.protocol.members) = (9, members.to_vec());
+        config.incarnation = 9;
+        config.protocol.members = members.to_vec();
         let mut server = Server::new(config, Disk::default());
         for (peer, version) in (1..).zip(versions) {
             let link = server.accept(LINKS);
@@ -235,7 +240,8 @@ fn new_commands_wait_until_all_members_know_them() {
 /// Returns the only voter of a grid of two, whose peer announces this version.
 fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) {
     let mut config = Config::<Options>::new(0, 2);
-    (config.incarnation, config.protocol.members) = (incarnation, vec![0]);
+    config.incarnation = incarnation;
+    config.protocol.members = vec![0];
     let mut server = Server::new(config, disk);
     let link = server.accept(LINKS);
     let hello = format!("ping 1\nhello kv 1 2 5 messages={version}\nkv 1 status - 0 0 0\n");
@@ -292,7 +298,8 @@ fn full_chat_says_so_and_goes_on_after_a_trim() {
     let mut config = Config::<Options>::new(0, 1);
     config.protocol.snapshot = 1 << 30;
     let mut server = Server::<OrderedChat>::start(config, Disk::default());
-    let (client, slow) = (server.client(), server.client());
+    let client = server.client();
+    let slow = server.client();
     let line = format!("broadcast {}", "x".repeat(60_000));
     let refusal = (0..1_000)
         .map(|_| server.ask(client, &line))

@@ -219,7 +219,8 @@ fn a_subscription_fails_without_a_majority() {
 
 #[test]
 fn pipelined_commands_are_refused_together() {
-    let (mut store, mut chat) = (Server::<KeyValue>::new(), Server::<OrderedChat>::new());
+    let mut store = Server::<KeyValue>::new();
+    let mut chat = Server::<OrderedChat>::new();
     let client = store.accept();
     store.send(client, &"get a\nput a 1\nadd 1\n".repeat(100));
     store.pass(Duration::from_millis(1_000));
@@ -265,7 +266,8 @@ fn follower() -> (Server<KeyValue>, Conn, Conn) {
     let link = store
         .node
         .handle_accepted(store.now, LINKS, Incoming::default());
-    let (link, client) = (link.expect("there is room"), store.accept());
+    let link = link.expect("there is room");
+    let client = store.accept();
     Disk::default().sync(&mut store.node, LOG);
     store.send(link, &format!("ping 1\n{LEADS}"));
     store.text(link);

@@ -97,7 +97,8 @@ pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
             b"-" => text.to_mut().push_str("%2d"),
             _ => escape(word, false, text.to_mut()),
         }
-        (next, rest) = (split(behind), behind);
+        next = split(behind);
+        rest = behind;
         let plain = String::from_utf8_lossy(&rest[..next.unwrap_or(rest.len())]);
         text.to_mut().push_str(&plain);
     }
@@ -124,7 +125,8 @@ pub fn escaped_len(bytes: &[u8]) -> usize {
 }
 
 fn count_escaped(bytes: &[u8]) -> usize {
-    let (mut length, mut rest) = (0, bytes);
+    let mut length = 0;
+    let mut rest = bytes;
     while let [first, others @ ..] = rest {
         let width = match first {
             ..0x80 => {
@@ -196,7 +198,8 @@ fn replace_escapes(text: &[u8]) -> Option<Vec<u8>> {
         return Some(Vec::new());
     }
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.iter());
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.iter();
     while let Some(byte) = rest.next() {
         bytes.push(match byte {
             b'%' => (digit(rest.next()?)? << 4 | digit(rest.next()?)?) as u8,
@@ -227,7 +230,8 @@ mod tests {
     fn word_takes_at_most_a_quarter_more_room_than_as_text() {
         for first in [" ", "\u{e4}"] {
             for more in 0..120 {
-                let (word, mut out) = (String::from(first) + &"x".repeat(more), vec![]);
+                let word = String::from(first) + &"x".repeat(more);
+                let mut out = vec![];
                 push_word(word.as_bytes(), &mut out);
                 let text = escaped_len(word.as_bytes());
                 assert!(4 * (out.len() + 1) <= 5 * (text + 1), "{word:?}");
@@ -265,7 +269,8 @@ mod tests {
         fn words_are_read_as_they_were_written(
             words in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..5)
         ) {
-            let (mut all, mut text) = (vec![], String::new());
+            let mut all = vec![];
+            let mut text = String::new();
             for word in &words {
                 push_word(word, &mut all);
                 all.push(b' ');

@@ -68,7 +68,8 @@ fn digits(mut number: u64) -> ([u8; 21], usize) {
     // such as epochs.
     while number >= 10_000 {
         let part = (number % 10_000) as u16;
-        (number, first) = (number / 10_000, first - 4);
+        number /= 10_000;
+        first -= 4;
         let part = [part / 1_000, part / 100 % 10, part / 10 % 10, part % 10];
         digits[first..][..4].copy_from_slice(&part.map(|digit| b'0' + digit as u8));
     }

@@ -46,7 +46,8 @@ impl Requests {
     pub fn begin(&mut self, now: Instant) -> bool {
         let begins = self.answered == self.sent && self.wanted > self.sent;
         if begins {
-            (self.sent, self.attempt) = (self.wanted, Attempt::first(now));
+            self.sent = self.wanted;
+            self.attempt = Attempt::first(now);
         }
         begins
     }
@@ -120,7 +121,8 @@ impl Rounds {
         &mut self,
         consensus: &Consensus<impl Value, impl Quorums>,
     ) -> Option<(Ballot, u64)> {
-        let (ballot, slot) = (consensus.leads()?, consensus.frontier());
+        let ballot = consensus.leads()?;
+        let slot = consensus.frontier();
         let members = consensus.group().memberships().at(slot);
         if let Some(round) = self
             .open

@@ -277,7 +277,8 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         if from.is_empty() {
             push_number(out, self.sessions.count() as u64);
             for (id, session) in self.sessions.iter() {
-                let (number, last_used) = (session.number, session.last_used);
+                let number = session.number;
+                let last_used = session.last_used;
                 for field in [id, number, last_used, session.reply.0.len() as u64] {
                     push_number(out, field);
                 }
@@ -296,7 +297,8 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         let mut sessions = SessionTable::default();
         for _ in 0..number(rest)? {
             let id = number(rest)?;
-            let (last_number, last_used) = (number(rest)?, number(rest)?);
+            let last_number = number(rest)?;
+            let last_used = number(rest)?;
             let length = usize::try_from(number(rest)?).ok()?;
             let (reply, others) = rest.split_at_checked(length)?;
             *rest = others;

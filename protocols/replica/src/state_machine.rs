@@ -308,7 +308,7 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// Returns a test of whether a [timer](Self::timers) is running. The default lists all timers,
     /// ten times a second, so a service with very many should use its own index.
     fn timer_lookup(&self) -> impl Fn(u64) -> bool {
-        let running = Vec::from_iter(self.timers().map(|(timer, _)| timer));
+        let running: Vec<_> = self.timers().map(|(timer, _)| timer).collect();
         move |timer| running.binary_search(&timer).is_ok()
     }
 

@@ -287,7 +287,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_change_wakes_exactly_its_watchers(steps in vec((vec(0..3_u8, 0..5), vec(0..3_u8, 1..5)), 0..40)) {
-            let (mut watches, mut model, mut log) = (Watches::default(), Vec::new(), Vec::new());
+            let mut watches = Watches::default();
+            let mut model = Vec::new();
+            let mut log = Vec::new();
             for (id, (prefix, key)) in steps.into_iter().enumerate() {
                 let watch = Watch { after: log.revision(), prefix };
                 watches.insert(&log, id, watch.clone(), Instant::ZERO, id);
@@ -295,7 +297,7 @@ mod tests {
                 log.push(key);
                 let mut woken = watches.wake(&log);
                 woken.sort_by_key(|(_, id)| *id);
-                prop_assert_eq!(woken, Vec::from_iter(model.extract_if(.., |(watch, _)| !log.is_quiet(watch))));
+                prop_assert_eq!(woken, model.extract_if(.., |(watch, _)| !log.is_quiet(watch)).collect::<Vec<_>>());
                 model.iter_mut().for_each(|(watch, _)| watch.after += 1);
                 prop_assert_eq!(watches.by_deadline.len(), model.len());
             }

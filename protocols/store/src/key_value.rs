@@ -96,7 +96,8 @@ enum Change<'a> {
 impl<'a> Change<'a> {
     fn parse(command: &'a [u8]) -> Option<Self> {
         if let Some(mut rest) = command.strip_prefix(b"put ") {
-            let (key, value) = (next_word(&mut rest)?, last_word(rest)?);
+            let key = next_word(&mut rest)?;
+            let value = last_word(rest)?;
             return if key.is_empty() {
                 None
             } else {
@@ -246,7 +247,8 @@ impl StateMachine for KeyValue {
             Some(("changes", _)) => (5, usize::MAX, true),
             _ => return line.as_bytes().into(),
         };
-        let (mut frame, mut framed) = (Vec::with_capacity(line.len()), 0);
+        let mut frame = Vec::with_capacity(line.len());
+        let mut framed = 0;
         for (at, word) in line.splitn(most, ' ').enumerate() {
             if at > 0 {
                 frame.push(b' ');
@@ -499,8 +501,11 @@ mod tests {
             store.apply(ORIGIN, &format!("put k{i} {i}"));
         }
         store.apply(ORIGIN, "put k7 %00%ff and more than a few letters");
-        let (whole, before) = (snapshot_of(&store), store.clone());
-        let (mut from, mut parts, mut count) = (Vec::new(), Vec::new(), 1);
+        let whole = snapshot_of(&store);
+        let before = store.clone();
+        let mut from = Vec::new();
+        let mut parts = Vec::new();
+        let mut count = 1;
         while !before.write_snapshot(&mut from, parts.len() + 100, &mut parts) {
             store.apply(ORIGIN, &format!("put k{count} changed"));
             store.apply(ORIGIN, &format!("delete k{}", 2 * count));
@@ -561,23 +566,24 @@ mod tests {
         for i in 0..count {
             store.apply(ORIGIN, &format!("put k{i:07} v"));
         }
-        let (mut after, mut seen, mut pages) = (String::new(), 0, 0);
+        let mut after = String::new();
+        let mut seen = 0;
+        let mut pages = 0;
         STEPS.set(0);
         while seen < count {
             let before = STEPS.get();
             let page = store.read(&format!("scan k {after}")).head;
             let words: Vec<_> = page.split(' ').collect();
-            let (returned, of): (usize, usize) = (
-                words[1].parse().expect("a number"),
-                words[3].parse().expect("a number"),
-            );
+            let returned: usize = words[1].parse().expect("a number");
+            let of: usize = words[3].parse().expect("a number");
             assert_eq!(of, count - seen, "all keys that remain");
             let steps = STEPS.get() - before;
             assert!(
                 steps < returned + returned / 8 + 20,
                 "{steps} for {returned}"
             );
-            (seen, pages) = (seen + returned, pages + 1);
+            seen += returned;
+            pages += 1;
             after = words[words.len() - 2].into();
         }
         assert_eq!(after, format!("k{:07}", count - 1));

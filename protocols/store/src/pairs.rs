@@ -50,7 +50,8 @@ struct Separator {
 
 /// Returns the first 16 bytes of a key, padded with zeros, as a number that sorts as they do.
 fn head(key: &[u8]) -> u128 {
-    let (mut head, length) = ([0; 16], key.len().min(16));
+    let mut head = [0; 16];
+    let length = key.len().min(16);
     head[..length].copy_from_slice(&key[..length]);
     u128::from_be_bytes(head)
 }
@@ -303,7 +304,8 @@ impl Pairs {
     /// Returns the number of keys that are less than `key`.
     #[must_use]
     pub fn rank(&self, key: &[u8]) -> usize {
-        let (mut node, mut before) = (self.root.as_ref(), 0);
+        let mut node = self.root.as_ref();
+        let mut before = 0;
         loop {
             match node {
                 None => return 0,
@@ -397,7 +399,8 @@ mod tests {
     /// nothing. Clones stay as they were.
     #[test]
     fn behaves_like_a_btree_map() {
-        let (mut pairs, mut model) = (Pairs::default(), BTreeMap::<_, (Vec<u8>, u64)>::new());
+        let mut pairs = Pairs::default();
+        let mut model = BTreeMap::<_, (Vec<u8>, u64)>::new();
         let mut clones = Vec::new();
         let mut random = 1_u64;
         for round in 0..60_000_u64 {
@@ -429,7 +432,8 @@ mod tests {
                 clones.push((pairs.clone(), hash(&pairs)));
             }
             if round == 20_000 {
-                let (before, all) = (hash(&pairs), Vec::from_iter(model.iter().map(as_pair)));
+                let before = hash(&pairs);
+                let all: Vec<_> = model.iter().map(as_pair).collect();
                 pairs = Pairs::default();
                 assert!(all.chunks(75).all(|some| pairs.append(some)));
                 assert!(!pairs.append(&all[all.len() - 1..]));
@@ -444,7 +448,9 @@ mod tests {
 
     #[test]
     fn small_writes_leave_clones_intact_and_survive_their_end() {
-        let (mut pairs, mut model, mut clones) = (Pairs::default(), BTreeMap::new(), Vec::new());
+        let mut pairs = Pairs::default();
+        let mut model = BTreeMap::new();
+        let mut clones = Vec::new();
         for round in 0..40_000_u64 {
             let key = format!("{}", round * 7_919 % 9_001).into_bytes();
             if round % 5 == 0 {

@@ -57,7 +57,8 @@ pub(crate) fn hosts(path: &Path, agents: &Composition, servers: u32) -> Result<u
 }
 
 fn servers(path: &Path, agents: Composition, servers: u32) -> Result<AgentServers, Failure> {
-    let (hosts, path) = (hosts(path, &agents, servers)?, path.display());
+    let hosts = hosts(path, &agents, servers)?;
+    let path = path.display();
     Ok(AgentServers::new(agents, hosts, format!(" --grid {path}")))
 }
 

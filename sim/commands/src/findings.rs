@@ -41,20 +41,25 @@ impl Finding {
 
 /// Returns the lines of `sim broken` for these bugs, each given with its description.
 pub(crate) fn listing(bugs: &[(&str, &str)]) -> Vec<String> {
-    let rows = Vec::from_iter(bugs.iter().map(|&(bug, about)| {
-        let finding = Finding::of(bug).expect("a test checks that the table has every bug");
-        let advice = match finding.seed {
-            None if finding.properties.is_empty() => "[no simulation is known to expose it]".into(),
-            None => "[few seeds expose it]".into(),
-            Some(_) if finding.options.is_empty() => String::new(),
-            Some(_) => format!("[sweep with {}]", finding.options.join(" ")),
-        };
-        let properties = match &finding.properties[..] {
-            [] => "-".into(),
-            properties => properties.join(","),
-        };
-        (bug, properties, [about, &advice].join(" "))
-    }));
+    let rows: Vec<_> = bugs
+        .iter()
+        .map(|&(bug, about)| {
+            let finding = Finding::of(bug).expect("a test checks that the table has every bug");
+            let advice = match finding.seed {
+                None if finding.properties.is_empty() => {
+                    "[no simulation is known to expose it]".into()
+                }
+                None => "[few seeds expose it]".into(),
+                Some(_) if finding.options.is_empty() => String::new(),
+                Some(_) => format!("[sweep with {}]", finding.options.join(" ")),
+            };
+            let properties = match &finding.properties[..] {
+                [] => "-".into(),
+                properties => properties.join(","),
+            };
+            (bug, properties, [about, &advice].join(" "))
+        })
+        .collect();
     let first = rows.iter().map(|row| row.0.len()).max().unwrap_or(0);
     let second = rows.iter().map(|row| row.1.len()).max().unwrap_or(0);
     let lines = rows.iter().map(|(bug, properties, about)| {

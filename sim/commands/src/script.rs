@@ -63,7 +63,8 @@ const USAGE: [(&str, &str); 5] = [
 /// Returns what may have been meant by an invalid command, for an error.
 fn suggestion(line: &str) -> Option<String> {
     let mut words = line.split_ascii_whitespace();
-    let (id, verb) = (words.next()?, words.next()?);
+    let id = words.next()?;
+    let verb = words.next()?;
     let (_, arguments) = USAGE.iter().find(|(known, _)| *known == verb)?;
     Some(format!(": did you mean `{id} {verb}{arguments}`?"))
 }
@@ -171,7 +172,8 @@ impl Script {
             return self.draw();
         }
         let mut status = ExitCode::SUCCESS;
-        let (mut passed, mut failed) = (0_u64, 0_u64);
+        let mut passed = 0_u64;
+        let mut failed = 0_u64;
         for path in &self.files {
             let unread = |path: &Path, hint: &str, e| {
                 Failure::denied(format!("cannot read {}: {e}", path.display()), hint)

@@ -111,11 +111,10 @@ fn chat(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(ChatServers::new(server))))),
         model: Some(model),
-        bugs: Vec::from_iter(
-            chat::broken::Defect::ALL
-                .iter()
-                .map(|bug| (bug.name(), bug.about())),
-        ),
+        bugs: chat::broken::Defect::ALL
+            .iter()
+            .map(|bug| (bug.name(), bug.about()))
+            .collect(),
     }
 }
 
@@ -138,11 +137,10 @@ fn commit(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(commit::servers())))),
         model: is_explored.then(|| Box::new(commit::Explored::new(bug)) as _),
-        bugs: Vec::from_iter(
-            commit::Defect::ALL
-                .iter()
-                .map(|bug| (bug.name(), bug.about())),
-        ),
+        bugs: commit::Defect::ALL
+            .iter()
+            .map(|bug| (bug.name(), bug.about()))
+            .collect(),
     }
 }
 
@@ -155,11 +153,10 @@ fn chain(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(ChainServers(None))))),
         model: None,
-        bugs: Vec::from_iter(
-            chain::Defect::ALL
-                .iter()
-                .map(|bug| (bug.name(), bug.about())),
-        ),
+        bugs: chain::Defect::ALL
+            .iter()
+            .map(|bug| (bug.name(), bug.about()))
+            .collect(),
     }
 }
 
@@ -169,11 +166,10 @@ fn replicated<S: Service>(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simu
         #[cfg(unix)]
         driven: Some(Box::new(Driven::new(erased(Servers::<S>::new(None))))),
         model: None,
-        bugs: Vec::from_iter(
-            paxos::Defect::ALL
-                .iter()
-                .map(|bug| (bug.name(), bug.about())),
-        ),
+        bugs: paxos::Defect::ALL
+            .iter()
+            .map(|bug| (bug.name(), bug.about()))
+            .collect(),
     }
 }
 
@@ -217,7 +213,9 @@ fn entities(bug: Option<InjectedBug>) -> Simulation {
         #[cfg(unix)]
         driven: None,
         model: None,
-        bugs: Vec::from_iter(EntityServers::injected_bugs().map(|name| (name, ""))),
+        bugs: EntityServers::injected_bugs()
+            .map(|name| (name, ""))
+            .collect(),
     }
 }
 

@@ -155,7 +155,9 @@ impl Clients {
             .iter()
             .filter(|attempt| attempt.emitted > 0);
         let starters = emitting.filter_map(|attempt| history.starter(attempt));
-        let owners = Vec::from_iter(starters.map(|call| history.deliveries[call].task.entity()));
+        let owners: Vec<_> = starters
+            .map(|call| history.deliveries[call].task.entity())
+            .collect();
         for (address, entity) in &history.entities {
             let has_events = !entity.events.is_empty() || owners.contains(&address);
             if has_events && entity.received.is_empty() {
@@ -432,7 +434,8 @@ fn attempt(
         Purpose::Call { request } => {
             history.requests[*request].attempts += 1;
             let Request { made, key, .. } = &history.requests[*request];
-            let (call, lineage) = (made.call.encode(), made.lineage.encode());
+            let call = made.call.encode();
+            let lineage = made.lineage.encode();
             if let Some(key) = key {
                 return format!("{}\t{tag}\t{call}\t{key}\t0\t0{lineage}", made.verb());
             }

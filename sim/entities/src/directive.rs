@@ -250,7 +250,7 @@ impl Directive {
 
     /// Returns the directives of `plan`, in the order of their times.
     pub(crate) fn all(plan: &Plan) -> impl Iterator<Item = Self> {
-        let mut events = Vec::from_iter(&plan.events);
+        let mut events: Vec<_> = plan.events.iter().collect();
         events.sort_by_key(|event| event.at);
         events
             .into_iter()

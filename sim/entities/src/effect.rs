@@ -363,7 +363,7 @@ impl Answer {
     pub(crate) fn encode_effects(&self, id: &str) -> String {
         let effects = self.effects().iter().enumerate();
         let effects = effects.map(|(index, effect)| effect.encode(request_tag(id, index)));
-        Vec::from_iter(effects).join("\t")
+        effects.into_iter().collect::<Vec<_>>().join("\t")
     }
 
     pub(crate) fn deletes(&self) -> bool {

@@ -76,7 +76,9 @@ impl Rounds {
     }
 
     pub(crate) fn is_over_limit(&self, entity: &Address) -> bool {
-        (self.by_entity.get(entity)).is_some_and(|series| series.is_over_limit)
+        self.by_entity
+            .get(entity)
+            .is_some_and(|series| series.is_over_limit)
     }
 
     /// Returns whether so many rounds in so long a time are too many.
@@ -143,7 +145,9 @@ pub(crate) fn end_schedule(history: &History, delivery: &Delivery) -> Option<Ans
     let (Origin::Timer { tag }, Some(timer)) = (&delivery.task.origin, &delivery.timer) else {
         return None;
     };
-    let is_rapid = (timer.upcoming).is_some_and(|[next, after]| after - next <= SHORT_WAIT);
+    let is_rapid = timer
+        .upcoming
+        .is_some_and(|[next, after]| after - next <= SHORT_WAIT);
     if timer.fired.len() < history.rounds.limit || !(history.rounds.is_ending || is_rapid) {
         return None;
     }

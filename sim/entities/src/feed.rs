@@ -101,7 +101,8 @@ impl Subscriber {
             "ok" => return self.receive_events(history, rest),
             "expired" => {
                 history.counts.hit("told a subscriber of a gap");
-                (self.position, self.last) = (NOW.into(), None);
+                self.position = NOW.into();
+                self.last = None;
             }
             "unavailable" | "uncertain" | "not-found" => {}
             _ => return violated("protocol", format!("a subscriber got {code}: {rest}")),

@@ -73,10 +73,8 @@ pub(crate) fn sparse_faults(seed: u64) -> Plan {
     [phases.warm_up, phases.trouble, phases.heal] =
         [500 * MS, 3 * SECOND, 3 * SECOND].map(Instant::from_micros);
     for choice in some(choice, 3) {
-        let (host, at) = (
-            any_host(&plan, choice),
-            Instant::from_micros(moment(&plan, choice)),
-        );
+        let host = any_host(&plan, choice);
+        let at = Instant::from_micros(moment(&plan, choice));
         let others = (0..hosts).map(Host).filter(|other| *other != host);
         let links = others.map(|to| Direction {
             from: host,
@@ -154,7 +152,9 @@ pub(crate) fn add_workload(plan: &mut Plan, kinds: &[String], calls: Vec<Directi
     // Calls of one burst overlap, and queue up in mailboxes.
     let bursts = choice.on("bursts").between(1, 2 * calls.len() as u64 + 1);
     let burst = |index| choice.on("burst").at(choice.at(index).below(bursts));
-    let mut times = Vec::from_iter((0..calls.len() as u64).map(|index| moment(plan, burst(index))));
+    let mut times: Vec<_> = (0..calls.len() as u64)
+        .map(|index| moment(plan, burst(index)))
+        .collect();
     times.sort_unstable();
     for (index, (at, call)) in (0..).zip(times.into_iter().zip(calls)) {
         let host = any_host(plan, choice.at(index));
@@ -184,7 +184,8 @@ pub(crate) fn some(choice: Choice, most: u64) -> impl Iterator<Item = Choice> {
 }
 
 pub(crate) fn add(plan: &mut Plan, choice: Choice, directive: &Directive) {
-    let (at, host) = (moment(plan, choice), any_host(plan, choice));
+    let at = moment(plan, choice);
+    let host = any_host(plan, choice);
     directive.add_to(plan, at, host);
 }
 
@@ -193,9 +194,7 @@ pub(crate) fn any_host(plan: &Plan, choice: Choice) -> Host {
 }
 
 pub(crate) fn moment(plan: &Plan, choice: Choice) -> u64 {
-    let (first, last) = (
-        plan.phases.warm_up.as_micros() / 2,
-        plan.phases.heal.as_micros(),
-    );
+    let first = plan.phases.warm_up.as_micros() / 2;
+    let last = plan.phases.heal.as_micros();
     choice.on("at").between(first, last) / MS * MS
 }

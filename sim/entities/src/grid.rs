@@ -100,7 +100,8 @@ impl Grid {
         kinds: &[String],
     ) -> Result<Self, PlanError> {
         plan.check()?;
-        let (mut types, mut agents) = (base.types.clone(), base.agents.clone());
+        let mut types = base.types.clone();
+        let mut agents = base.agents.clone();
         types.retain(|known| known.name != entity_type.name);
         types.push(entity_type);
         for kind in kinds {
@@ -118,7 +119,8 @@ impl Grid {
         for agent in &mut agents {
             agent.voters = plan.hosts.min(3).into();
             agent.servers.clear();
-            (agent.durable, agent.by_chain) = (true, false);
+            agent.durable = true;
+            agent.by_chain = false;
             if !kinds.contains(&agent.name) {
                 continue;
             }

@@ -294,7 +294,10 @@ impl History {
         };
         let lagging = self.entities.iter().find(|(_, entity)| {
             let mut newest = entity.received.range(entity.events.len()..);
-            (entity.events.last()).is_some_and(|last| !newest.any(|(_, event)| event == last))
+            entity
+                .events
+                .last()
+                .is_some_and(|last| !newest.any(|(_, event)| event == last))
         });
         // An owner drops the events of a background task that it has cancelled.
         let mut background_tasks = self
@@ -302,16 +305,20 @@ impl History {
             .iter()
             .filter(|background_task| background_task.cancelled.is_none());
         let lacks_progress = |background_task: &&Begun| {
-            let mut events = (self.attempts_of(background_task))
+            let mut events = self
+                .attempts_of(background_task)
                 .flat_map(|attempt| &attempt.events[..attempt.emitted]);
             !events.all(|event| has(self.owner(background_task), event))
         };
-        (lagging.map(|(address, _)| address))
+        lagging
+            .map(|(address, _)| address)
             .or_else(|| Some(self.owner(background_tasks.find(lacks_progress)?)))
     }
 
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Request> {
-        (self.requests.iter()).filter(|request| request.reply.is_none())
+        self.requests
+            .iter()
+            .filter(|request| request.reply.is_none())
     }
 
     /// Returns whether a client or a callback may wait for a reply that an entity has deferred.
@@ -442,7 +449,8 @@ impl History {
                 ),
             );
         };
-        let (name, before) = (name.clone(), timer.clone());
+        let name = name.clone();
+        let before = timer.clone();
         if timer.schedule().is_some() {
             timer.fired.push(task.date.unwrap_or(0));
             timer.plan(latest);
@@ -504,7 +512,11 @@ impl History {
         if has_changed {
             return self.unexplained_state(index, state);
         }
-        if (self.ahead.iter()).any(|ahead| ahead.may_end(&delivery.task) && !ahead.is_committed) {
+        if self
+            .ahead
+            .iter()
+            .any(|ahead| ahead.may_end(&delivery.task) && !ahead.is_committed)
+        {
             delivery.is_superseded = true;
             return Ok(());
         }
@@ -553,7 +565,8 @@ impl History {
 }
 
 fn unstable<T>(first: &Task, second: &Task) -> Checked<T> {
-    let (first, second) = (&first.line, &second.line);
+    let first = &first.line;
+    let second = &second.line;
     let text = format!("two tasks with one id differ: {first:?} and {second:?}");
     violated("stable-task", text)
 }

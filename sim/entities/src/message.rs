@@ -97,10 +97,11 @@ impl Call {
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let arguments = match serde_json::from_str::<BTreeMap<String, &RawValue>>(&self.arguments) {
-            Ok(named) => {
-                Vec::from_iter(named.iter().map(|(name, value)| format!("{name}={value}")))
-                    .join(", ")
-            }
+            Ok(named) => named
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect::<Vec<_>>()
+                .join(", "),
             Err(_) => self.arguments.clone(),
         };
         if !self.target.entity.kind.starts_with(BACKGROUND_TASK_TYPE) {
@@ -277,7 +278,7 @@ impl Task {
     const FURTHER: usize = 11;
 
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let all = Vec::from_iter(line.split('\t'));
+        let all: Vec<_> = line.split('\t').collect();
         let Some((first, rest @ ["then" | "early", ..])) = all.split_at_checked(Self::DATE + 1)
         else {
             return Self::parse_one(line, Place::First);
@@ -312,7 +313,7 @@ impl Task {
         let untagged = untag(arguments).filter(|_| is_internal);
         let mut tag = untagged.map(|(tag, _)| tag);
         let arguments = untagged.map_or(arguments, |(_, arguments)| arguments);
-        let mut line = Vec::from_iter(line.split('\t'));
+        let mut line: Vec<_> = line.split('\t').collect();
         *line.get_mut(Self::ARGUMENTS)? = arguments;
         Some(Self {
             line: line.join("\t"),
@@ -360,7 +361,7 @@ impl Task {
     }
 
     fn line_with(&self, position: usize, value: &str) -> String {
-        let mut line = Vec::from_iter(self.line.split('\t'));
+        let mut line: Vec<_> = self.line.split('\t').collect();
         line.resize(line.len().max(position + 1), "");
         line[position] = value;
         line.join("\t")

@@ -124,7 +124,8 @@ impl<'a> Operator<'a> {
     }
 
     const fn begin(&mut self, operation: Operation) {
-        (self.operation, self.retry_at) = (Some(operation), 0);
+        self.operation = Some(operation);
+        self.retry_at = 0;
     }
 
     fn apply(&self, network: &mut Network, host: Host) {
@@ -136,7 +137,9 @@ impl<'a> Operator<'a> {
     fn has_begun_change(&self, network: &Network) -> bool {
         let outline = |agents: &[AgentSpec]| {
             let agents = agents.iter().filter(|agent| !agent.name.starts_with('.'));
-            BTreeMap::from_iter(agents.map(|agent| (agent.name.clone(), agent.attributes.clone())))
+            agents
+                .map(|agent| (agent.name.clone(), agent.attributes.clone()))
+                .collect::<BTreeMap<_, _>>()
         };
         let table = network.table.as_ref();
         table.is_some_and(|table| {

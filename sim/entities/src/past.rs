@@ -102,9 +102,11 @@ impl Past {
         let entity = subject(line);
         match fields(line) {
             [_, _, "new"] => drop(self.named_new.insert(entity)),
-            [_, _, fact] => {
-                (self.entities.entry(entity.clone()).or_default()).read(&entity, fact)?
-            }
+            [_, _, fact] => self
+                .entities
+                .entry(entity.clone())
+                .or_default()
+                .read(&entity, fact)?,
         }
         Some(())
     }
@@ -113,7 +115,8 @@ impl Past {
     /// the run has reached. The past comes after its other events.
     pub(crate) fn standalone(&self, plan: &Plan) -> Plan {
         let mut plan = plan.clone();
-        (plan.events).retain(|event| line(event).is_none_or(|line| !is_new(&line)));
+        plan.events
+            .retain(|event| line(event).is_none_or(|line| !is_new(&line)));
         plan.events
             .sort_by_cached_key(|event| line(event).is_some());
         for Address { kind, key } in &self.new {

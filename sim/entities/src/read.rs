@@ -72,9 +72,9 @@ impl Read {
                 limit,
             } => {
                 let items = maps.get(map).into_iter().flatten();
-                let mut items = Vec::from_iter(items.filter(|(key, _)| {
-                    is_within(key, from, str::gt) && is_within(key, to, str::lt)
-                }));
+                let mut items: Vec<_> = items
+                    .filter(|(key, _)| is_within(key, from, str::gt) && is_within(key, to, str::lt))
+                    .collect();
                 if *is_descending {
                     items.reverse();
                 }

@@ -50,7 +50,8 @@ impl Rollout {
         let mut attempt = 0;
         if self.overlap_until.is_some() {
             let count = self.queries.entry(call.clone()).or_default();
-            (attempt, *count) = (*count, *count + 1);
+            attempt = *count;
+            *count += 1;
         }
         self.begin_run(call, attempt);
     }

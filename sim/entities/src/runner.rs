@@ -204,7 +204,8 @@ impl Runner {
         let clock = history.clock();
         let attempt = &mut history.attempts[live.index];
         let ticket = &*attempt.offer.ticket;
-        let (is_running, is_cancelled) = (running == ticket, cancelled == ticket);
+        let is_running = running == ticket;
+        let is_cancelled = cancelled == ticket;
         match ask {
             Ask::End => {
                 attempt.reported_at = Some(clock);
@@ -243,7 +244,8 @@ impl Runner {
 
 impl Live {
     fn begin(&mut self, choice: Choice, history: &mut History, faults: &mut Faults) {
-        let (now, clock) = (history.now, history.clock());
+        let now = history.now;
+        let clock = history.clock();
         let attempt = &mut history.attempts[self.index];
         attempt.began_at = Some(clock);
         let choice = choice.at(attempt.offer.number);
@@ -264,7 +266,8 @@ impl Live {
     }
 
     fn advance(&mut self, history: &mut History, application: &mut dyn Application) -> Checked {
-        let (now, clock) = (history.now, history.clock());
+        let now = history.now;
+        let clock = history.clock();
         let attempt = &history.attempts[self.index];
         let (Some(began_at), None) = (attempt.began_at, attempt.stopped_at) else {
             return Ok(());
@@ -322,7 +325,8 @@ impl Live {
         } else {
             return Ok(());
         };
-        let (task, owner) = (attempt.task.call.brief(), &attempt.offer.owner);
+        let task = attempt.task.call.brief();
+        let owner = &attempt.offer.owner;
         let text = format!("the task {task} of {owner:?} can't run: {reason}{tries}");
         violated("stuck", text)
     }

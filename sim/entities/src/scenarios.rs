@@ -143,7 +143,7 @@ impl Scenario<'_> {
     fn task(&mut self) -> Task {
         let (supervisor, text) = self.receive("task");
         // The caller and the trace follow these.
-        let fields = Vec::from_iter(text.split('|').take(12));
+        let fields: Vec<_> = text.split('|').take(12).collect();
         let call = format!("{}|{}", fields[2], fields[6..].join("|"));
         Task {
             supervisor,
@@ -344,20 +344,22 @@ fn the_time_of_early_runs_goes_on_after_a_split() {
             run.send(run.supervisors[0], "declare|d|Account||0");
             run.wait(3 * SETTLE);
             let times = |run: &mut Scenario<'_>, client| {
-                Vec::from_iter((1..9).map(|key| {
-                    // The first call creates the key's bucket.
-                    let tasks = [1, 2].map(|number| {
-                        let id = format!("{client}{key}|{number}|1");
-                        run.request(0, &format!("call|t|Account|{key}|add|{{}}|{id}"));
-                        let (supervisor, task) = run.receive("task");
-                        let (number, _) = task.split_once('|').unwrap();
-                        run.send(supervisor, &format!("done|{number}|return|ok|0"));
-                        assert_eq!(run.receive("t").1, "ok|0");
-                        task
-                    });
-                    assert!(tasks[1].ends_with("|early"), "{tasks:?}");
-                    tasks[1].split('|').nth(4).unwrap().parse::<u64>().unwrap()
-                }))
+                (1..9)
+                    .map(|key| {
+                        // The first call creates the key's bucket.
+                        let tasks = [1, 2].map(|number| {
+                            let id = format!("{client}{key}|{number}|1");
+                            run.request(0, &format!("call|t|Account|{key}|add|{{}}|{id}"));
+                            let (supervisor, task) = run.receive("task");
+                            let (number, _) = task.split_once('|').unwrap();
+                            run.send(supervisor, &format!("done|{number}|return|ok|0"));
+                            assert_eq!(run.receive("t").1, "ok|0");
+                            task
+                        });
+                        assert!(tasks[1].ends_with("|early"), "{tasks:?}");
+                        tasks[1].split('|').nth(4).unwrap().parse::<u64>().unwrap()
+                    })
+                    .collect::<Vec<_>>()
             };
             let before = times(run, "c");
             run.reconfigure(|account| account.shards = Some(4));

@@ -30,7 +30,7 @@ pub(crate) struct Script<'a> {
 impl<'a> Script<'a> {
     pub(crate) fn new(plan: &'a Plan) -> Self {
         let events = plan.events.iter();
-        let mut future = Vec::from_iter(events.filter(|event| past::line(event).is_none()));
+        let mut future: Vec<_> = events.filter(|event| past::line(event).is_none()).collect();
         future.sort_by_key(|event| event.at);
         let heal = plan.phases.heal.as_micros();
         Self {

@@ -169,7 +169,7 @@ impl EntityServers {
 
 /// Checks that the cuts which never end leave a majority, since progress is checked while they last.
 fn check_majority(plan: &Plan) -> Result<(), PlanError> {
-    let mut events = Vec::from_iter(&plan.events);
+    let mut events: Vec<_> = plan.events.iter().collect();
     events.retain(|event| event.at >= plan.phases.heal);
     events.sort_by_key(|event| event.at);
     let mut cuts = Vec::new();

@@ -242,7 +242,8 @@ impl Simulation<'_> {
         }
         if let Some(horizon) = self.horizon.filter(|_| !self.has_reached_horizon) {
             self.has_reached_horizon = true;
-            (self.script).begin_pause(Span::Time(horizon), self.history.now);
+            self.script
+                .begin_pause(Span::Time(horizon), self.history.now);
             return false;
         }
         if self.pending().is_none() || self.waits_for_outsiders() {

@@ -137,7 +137,9 @@ impl<'a> Supervisors<'a> {
         application: &mut dyn Application,
     ) -> Checked {
         if client.number == BACKGROUND_TASKS {
-            return (self.runner).receive(message, history, application, &mut self.faults);
+            return self
+                .runner
+                .receive(message, history, application, &mut self.faults);
         }
         if client == SETUP_CLIENT {
             return Ok(());
@@ -190,7 +192,7 @@ impl<'a> Supervisors<'a> {
         application: &mut dyn Application,
     ) -> Checked {
         if let Origin::BackgroundTask(offer) = task.origin.clone() {
-            (self.runner).offer(
+            self.runner.offer(
                 client.host,
                 task,
                 offer,
@@ -341,7 +343,9 @@ impl<'a> Supervisors<'a> {
             // Nothing would tell which result the servers commit, so the first always wins.
             Some(first) if !races => {
                 run.is_discarded = true;
-                (history.deliveries[delivery].runs[first].answer).encode(&queued.task)
+                history.deliveries[delivery].runs[first]
+                    .answer
+                    .encode(&queued.task)
             }
             _ => self.run_batch(&queued.task, delivery, history, application)?,
         };
@@ -359,7 +363,8 @@ impl<'a> Supervisors<'a> {
         history: &'h mut History,
         application: &mut dyn Application,
     ) -> Checked<&'h mut Run> {
-        let (task, at) = (&queued.task, history.clock());
+        let task = &queued.task;
+        let at = history.clock();
         let attempt = history.deliveries[index].runs.len();
         history.rollout.begin_run(&task.call, attempt);
         history.record(Entry::Run {
@@ -413,7 +418,9 @@ impl<'a> Supervisors<'a> {
         history.calendar.is_needed |= effects.iter().any(
             |effect| matches!(effect, Effect::Timer { due, .. } if !matches!(due, Due::After(_))),
         );
-        (effects.iter()).try_for_each(|effect| self.check_effect(task, effect, application))
+        effects
+            .iter()
+            .try_for_each(|effect| self.check_effect(task, effect, application))
     }
 
     fn check_effect(

@@ -432,7 +432,10 @@ impl ApplicationTest {
 
     fn count(&mut self, Outcome { history, .. }: &Outcome) {
         self.summary.count(history, self.worker.coverage.take());
-        self.summary.has_rested = (self.summary.has_rested).max(Some(self.worker.run.has_rested));
+        self.summary.has_rested = self
+            .summary
+            .has_rested
+            .max(Some(self.worker.run.has_rested));
     }
 }
 

@@ -242,7 +242,7 @@ impl<N, const INJECTED_BUG: u8> Kernel<N, INJECTED_BUG> {
         {
             return false;
         }
-        for name in Vec::from_iter(open.map(|socket| socket.name)) {
+        for name in open.map(|socket| socket.name).collect::<Vec<_>>() {
             self.close(name, false);
         }
         true
@@ -295,7 +295,8 @@ impl<N, const INJECTED_BUG: u8> Kernel<N, INJECTED_BUG> {
     }
 
     pub(crate) fn arrived(&mut self, name: Conn, bytes: &[u8]) {
-        let (capacity, is_draining) = (self.capacity, self.is_draining);
+        let capacity = self.capacity;
+        let is_draining = self.is_draining;
         let Some(socket) = self.socket_mut(name) else {
             return;
         };
@@ -434,7 +435,8 @@ impl<N: chatroom_machine::Event, const INJECTED_BUG: u8> System for Kernel<N, IN
     }
 
     fn send(&mut self, descriptor: &Descriptor, chunks: &[IoSlice<'_>]) -> Attempt<usize> {
-        let (choice, capacity) = (self.draw(), self.capacity);
+        let choice = self.draw();
+        let capacity = self.capacity;
         let Some(socket) = self.socket_mut(descriptor.socket) else {
             return Attempt::Broken;
         };
@@ -460,7 +462,8 @@ impl<N: chatroom_machine::Event, const INJECTED_BUG: u8> System for Kernel<N, IN
     }
 
     fn receive(&mut self, descriptor: &Descriptor, buffer: &mut [u8]) -> Attempt<usize> {
-        let (choice, capacity) = (self.draw(), self.capacity);
+        let choice = self.draw();
+        let capacity = self.capacity;
         let Some(socket) = self.socket_mut(descriptor.socket) else {
             return Attempt::Broken;
         };

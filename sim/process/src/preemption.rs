@@ -39,7 +39,8 @@ struct Preempting {
 impl Preempting {
     /// Lets a second pass. Then one more client connects, and all clients send.
     fn pass_second(&self) {
-        let (mut kernel, mut sockets) = (self.kernel.borrow_mut(), self.sockets.borrow_mut());
+        let mut kernel = self.kernel.borrow_mut();
+        let mut sockets = self.sockets.borrow_mut();
         let now = kernel.now() + SECOND;
         kernel.set_now(now);
         let incoming = Incoming {
@@ -247,7 +248,8 @@ fn with_each_pause(check: impl Fn(u32, &Probe)) {
             let _ = driver.readable(Conn::new(0, 0));
             driver.expire();
         }
-        let (breaches, probe) = (driver.machine().breaches(), driver.machine().machine());
+        let breaches = driver.machine().breaches();
+        let probe = driver.machine().machine();
         assert!(breaches.is_empty(), "pause {pause_before}: {breaches:?}");
         assert!(probe.heard.len() >= 5 && second(probe.last_timeout) >= 6);
         check(pause_before, probe);

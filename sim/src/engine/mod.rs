@@ -245,7 +245,8 @@ impl<'a, O: 'a> Engine<'a, O> {
             exemptions,
             ..
         } = self.run;
-        let (hash, steps) = (reporter.hash(), reporter.steps);
+        let hash = reporter.hash();
+        let steps = reporter.steps;
         drop(reporter);
         let Some(observer) = Rc::into_inner(self.observer) else {
             unreachable!("the run that had the observer has ended");

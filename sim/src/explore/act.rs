@@ -95,7 +95,8 @@ impl<M: Model> State<M> {
         let up = self.live(wire.to).is_some();
         let incarnation = self.nodes[usize::from(wire.to)].incarnation();
         let pair = self.pair(wire.from, wire.to);
-        let (who, link) = (self.who(wire.from), self.number(wire));
+        let who = self.who(wire.from);
+        let link = self.number(wire);
         let entry = self.link(wire);
         entry.dialling = false;
         let Some(conn) = entry.ends[0].conn else {
@@ -144,7 +145,8 @@ impl<M: Model> State<M> {
 
     fn accept(&mut self, wire: Wire, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
         let host = wire.to;
-        let (who, link) = (self.who(host), self.number(wire));
+        let who = self.who(host);
+        let link = self.number(wire);
         let live = self.live_mut(host);
         match live
             .machine
@@ -188,7 +190,8 @@ impl<M: Model> State<M> {
         reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let host = wire.host(side);
-        let (who, number) = (self.who(host), self.number(wire));
+        let who = self.who(host);
+        let number = self.number(wire);
         let link = self.link(wire);
         let offset = link.pipes[side].read;
         link.pipes[side].read += bytes.len() as u64;
@@ -245,7 +248,8 @@ impl<M: Model> State<M> {
         reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let host = wire.host(side);
-        let (who, number) = (self.who(host), self.number(wire));
+        let who = self.who(host);
+        let number = self.number(wire);
         let other = wire.host(1 - side);
         let link = self.link(wire);
         link.pipes[side].tail = Tail::Over;
@@ -286,7 +290,8 @@ impl<M: Model> State<M> {
     }
 
     fn command(&mut self, host: u8, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
-        let (model, line) = (reporter.model, self.next_command(reporter.model, host));
+        let model = reporter.model;
+        let line = self.next_command(reporter.model, host);
         self.budget.messages -= 1;
         let node = self.node(host);
         let incarnation = node.incarnation();
@@ -415,13 +420,15 @@ impl<M: Model> State<M> {
                     let Some((wire, side)) = self.release(host, conn) else {
                         return unsupported(format!("server {host} closes its client"));
                     };
-                    let (who, link) = (self.who(host), self.number(wire));
+                    let who = self.who(host);
+                    let link = self.number(wire);
                     self.link(wire).close(side);
                     reporter.report(&Event::Closed { who, conn, link })?;
                 }
                 Action::Event(event) => {
                     reporter.model.emitted(self, host, &event);
-                    let (who, local) = (self.who(host), self.live_mut(host).now);
+                    let who = self.who(host);
+                    let local = self.live_mut(host).now;
                     reporter.report(&Event::Emitted {
                         who,
                         local,
@@ -514,7 +521,8 @@ impl<M: Model> State<M> {
             return Ok(());
         };
         let side = usize::from(side);
-        let (who, number) = (self.who(host), self.number(wire));
+        let who = self.who(host);
+        let number = self.number(wire);
         let link = self.link(wire);
         let offset = link.pipes[1 - side].sent;
         for line in bytes.split_inclusive(|b| *b == b'\n') {

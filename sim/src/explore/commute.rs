@@ -12,8 +12,10 @@ use std::collections::{BTreeSet, HashSet};
 /// If the order of two independent steps matters, or a property is violated.
 pub fn independent_steps_commute<M: Model>(model: &M, bounds: &Bounds) -> (u64, BTreeSet<String>) {
     let root = search::root(bounds, &mut EventReporter::new(model, None)).expect("it starts");
-    let (mut seen, mut waiting) = (HashSet::from([root.fingerprint()]), vec![root]);
-    let (mut pairs, mut kinds) = (0, BTreeSet::new());
+    let mut seen = HashSet::from([root.fingerprint()]);
+    let mut waiting = vec![root];
+    let mut pairs = 0;
+    let mut kinds = BTreeSet::new();
     while let Some(state) = waiting.pop() {
         let steps = state.enabled();
         let after = |state: &State<M>, step: Step| {
@@ -30,7 +32,8 @@ pub fn independent_steps_commute<M: Model>(model: &M, bounds: &Bounds) -> (u64, 
                 let second = after(&state, *other);
                 assert!(first.enabled().contains(other), "{one:?} stops {other:?}");
                 assert!(second.enabled().contains(one), "{other:?} stops {one:?}");
-                let (there, back) = (after(&first, *other), after(&second, *one));
+                let there = after(&first, *other);
+                let back = after(&second, *one);
                 let same = there.fingerprint() == back.fingerprint();
                 assert!(same, "{one:?} and {other:?} do not commute");
                 pairs += 1;

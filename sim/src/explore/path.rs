@@ -191,7 +191,8 @@ fn describe<M: Model>(model: &M, state: &State<M>, step: Step) -> String {
             )
         }
         Step::Deliver(wire, side) => {
-            let (to, from) = (wire.host(side.into()), wire.host(1 - usize::from(side)));
+            let to = wire.host(side.into());
+            let from = wire.host(1 - usize::from(side));
             let pipe = pipe(wire, side);
             let what = match pipe.and_then(|pipe| pipe.items.front()) {
                 Some(Item::Open) => "accepts the connection".to_owned(),

@@ -85,22 +85,26 @@ impl Line<'_> {
             "copy-disk" => Change::Disk(self.host()?, DiskFault::Copy),
             "restore-disk" => Change::Disk(self.host()?, DiskFault::Restore),
             "slow-disk" => {
-                let (host, by) = (self.host()?, self.number("a duration in microseconds")?);
+                let host = self.host()?;
+                let by = self.number("a duration in microseconds")?;
                 Change::Disk(host, DiskFault::Slow(Duration::from_micros(by)))
             }
             "hang-disk" => Change::Disk(self.host()?, DiskFault::Hang(self.one_of(FLAGS)?)),
             "full-disk" => Change::Disk(self.host()?, DiskFault::Full(self.one_of(FLAGS)?)),
             "fail-sync" => Change::Disk(self.host()?, DiskFault::FailSync),
             "flip-bit" => {
-                let (host, bit) = (self.host()?, self.number("the number of a bit")?);
+                let host = self.host()?;
+                let bit = self.number("the number of a bit")?;
                 Change::Disk(host, DiskFault::Flip(bit))
             }
             "cut-file" => {
-                let (host, byte) = (self.host()?, self.number("the number of a byte")?);
+                let host = self.host()?;
+                let byte = self.number("the number of a byte")?;
                 Change::Disk(host, DiskFault::CutFile(byte))
             }
             "lose-file" => {
-                let (host, byte) = (self.host()?, self.number("the number of a byte")?);
+                let host = self.host()?;
+                let byte = self.number("the number of a byte")?;
                 Change::Disk(host, DiskFault::LoseFile(byte))
             }
             _ => return Ok(None),
@@ -194,10 +198,8 @@ pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
         return;
     }
     let host = Host(u16::try_from(choice.on("host").below(plan.hosts.into())).unwrap_or(0));
-    let (begin, heal) = (
-        plan.phases.warm_up.as_micros(),
-        plan.phases.heal.as_micros(),
-    );
+    let begin = plan.phases.warm_up.as_micros();
+    let heal = plan.phases.heal.as_micros();
     let restored = choice.on("restored").between(begin, heal);
     let copied = choice.on("copied").between(begin / 2, restored);
     let again = restored + choice.on("again").between(1, 300_000);

@@ -182,7 +182,8 @@ impl Plan {
             None => return fault(1, format!("expected {HEAD:?}, found nothing")),
         }
         let mut head = Head::default();
-        let (mut events, mut lines_of_events) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut lines_of_events = Vec::new();
         for (number, line) in lines {
             let mut line = Line {
                 number,

@@ -200,7 +200,8 @@ impl<'a> Arrows<'a> {
                 continue;
             };
             let range = |record: &Record| record.range.unwrap_or((0, 0));
-            let (sent, read) = (range(&self.records[from]), range(record));
+            let sent = range(&self.records[from]);
+            let read = range(record);
             let bytes = match kind {
                 ArrowKind::Bytes => (sent.0.max(read.0), sent.1.min(read.1)),
                 ArrowKind::Lost | ArrowKind::InFlight | ArrowKind::Dial | ArrowKind::End => (0, 0),
@@ -324,8 +325,8 @@ impl<'a> Bands<'a> {
                 self.incarnations.insert(lane, band);
             }
             "killed" | "crashed" | "failed" | "done" | "record-end" => {
-                let (incarnation, pause) =
-                    (self.incarnations.remove(&lane), self.pauses.remove(&lane));
+                let incarnation = self.incarnations.remove(&lane);
+                let pause = self.pauses.remove(&lane);
                 self.close(incarnation, index);
                 self.close(pause, index);
             }
@@ -349,11 +350,13 @@ impl<'a> Bands<'a> {
         direction: Direction,
         label: Option<String>,
     ) {
-        let (from, to) = (Lane::Host(direction.from), Lane::Host(direction.to));
+        let from = Lane::Host(direction.from);
+        let to = Lane::Host(direction.to);
         let (Some(from), Some(to)) = (self.lane_index.get(&from), self.lane_index.get(&to)) else {
             return;
         };
-        let (from, to) = (*from, *to);
+        let from = *from;
+        let to = *to;
         let mut keys = vec![(name, from, to)];
         if direction.both {
             keys.push((name, to, from));

@@ -115,7 +115,8 @@ impl<'a> Picture<'a> {
     }
 
     fn draw(mut self) -> String {
-        let (width, height) = (self.width, self.bottom() + 24);
+        let width = self.width;
+        let height = self.bottom() + 24;
         self.put(format_args!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
              viewBox=\"0 0 {width} {height}\" role=\"img\" aria-labelledby=\"title desc\">"
@@ -226,7 +227,8 @@ impl<'a> Picture<'a> {
     }
 
     fn lanes(&mut self) {
-        let (top, bottom) = (self.top, self.bottom());
+        let top = self.top;
+        let bottom = self.bottom();
         for index in 0..self.diagram.lanes.len() {
             if !self.has_column(index) {
                 continue;
@@ -247,10 +249,8 @@ impl<'a> Picture<'a> {
     }
 
     fn band(&mut self, band: &Band) {
-        let (from, until) = (
-            self.y(band.from),
-            band.until.map_or(self.bottom(), |end| self.y(end)),
-        );
+        let from = self.y(band.from);
+        let until = band.until.map_or(self.bottom(), |end| self.y(end));
         let [one, two] = band.lanes.map(|lane| self.x(lane));
         let height = until.saturating_sub(from).max(2);
         let label = escaped(&band.label);
@@ -261,7 +261,8 @@ impl<'a> Picture<'a> {
                 } else {
                     "pause"
                 };
-                let (x, label_x) = (one - 6, one + 10);
+                let x = one - 6;
+                let label_x = one + 10;
                 self.put(format_args!(
                     "<rect class=\"{class}\" x=\"{x}\" y=\"{from}\" width=\"12\" \
                      height=\"{height}\" rx=\"3\"><title>{label}</title></rect>"
@@ -279,7 +280,8 @@ impl<'a> Picture<'a> {
                 } else {
                     "fault"
                 };
-                let (left, right) = (one.min(two), one.max(two));
+                let left = one.min(two);
+                let right = one.max(two);
                 for lane in [one, two].iter().take(if one == two { 1 } else { 2 }) {
                     let x = lane - 10;
                     self.put(format_args!(
@@ -287,7 +289,9 @@ impl<'a> Picture<'a> {
                          height=\"{height}\"><title>{label}</title></rect>"
                     ));
                 }
-                let (x, far, y) = (left + 10, right - 10, from + 11);
+                let x = left + 10;
+                let far = right - 10;
+                let y = from + 11;
                 if one != two {
                     self.put(format_args!(
                         "<path class=\"join {class}\" d=\"M{x} {from}H{far}M{x} {until}H{far}\"/>"
@@ -304,7 +308,8 @@ impl<'a> Picture<'a> {
     fn arrow(&mut self, arrow: &Arrow) {
         let sender = &self.records[arrow.from];
         let start = self.diagram.lane_index(sender.lane);
-        let (x1, y1) = (self.x(start), self.y(arrow.from));
+        let x1 = self.x(start);
+        let y1 = self.y(arrow.from);
         let toward = self.x(arrow.lane);
         let class = class(arrow.kind);
         match arrow.to {
@@ -326,12 +331,14 @@ impl<'a> Picture<'a> {
                 // a lane from its start.
                 let direction = (toward as i64 - x1 as i64) * 2 / 5;
                 let reach = direction.clamp(-(LANE as i64) / 2, LANE as i64 / 2);
-                let (x2, y2) = (x1 as i64 + reach, y1 + ROW / 2);
+                let x2 = x1 as i64 + reach;
+                let y2 = y1 + ROW / 2;
                 self.put(format_args!(
                     "<path class=\"arrow {class}\" d=\"M{x1} {y1}L{x2} {y2}\"/>"
                 ));
                 if arrow.kind == ArrowKind::Lost {
-                    let (left, top) = (x2 - 4, y2 - 4);
+                    let left = x2 - 4;
+                    let top = y2 - 4;
                     self.put(format_args!(
                         "<path class=\"arrow lost x\" d=\"M{left} {top}l8 8m0-8l-8 8\"/>"
                     ));
@@ -343,11 +350,13 @@ impl<'a> Picture<'a> {
     fn record(&mut self, index: usize) {
         let record = &self.records[index];
         let lane = self.diagram.lane_index(record.lane);
-        let (x, y) = (self.x(lane), self.y(index));
+        let x = self.x(lane);
+        let y = self.y(index);
         let text = y + 4;
         let marked = self.marked.contains(&index);
         if marked {
-            let (top, width) = (y - ROW / 2, self.width);
+            let top = y - ROW / 2;
+            let width = self.width;
             self.put(format_args!(
                 "<rect class=\"mark\" y=\"{top}\" width=\"{width}\" height=\"{ROW}\"/>\n\
                  <circle class=\"mark\" cx=\"{x}\" cy=\"{y}\" r=\"8\"/>"
@@ -374,7 +383,8 @@ impl<'a> Picture<'a> {
             _ => ("bytes", false),
         };
         if shape {
-            let (left, top) = (x - 6, y - 6);
+            let left = x - 6;
+            let top = y - 6;
             self.put(format_args!(
                 "<path class=\"{class}\" d=\"M{left} {top}l12 12m0-12l-12 12\"/>"
             ));
@@ -384,7 +394,8 @@ impl<'a> Picture<'a> {
             ));
         }
         let words = self.words_x();
-        let (kind, text_x) = (words + WHO, words + WHO + KIND);
+        let kind = words + WHO;
+        let text_x = words + WHO + KIND;
         let what = escaped(&cut(&record.text, SHOWN));
         let class = if marked { " marked" } else { "" };
         let incarnation = record

@@ -208,7 +208,8 @@ impl Checker {
             match fault {
                 DiskFault::Flip(_) | DiskFault::LoseFile(_) => ledger.damaged = true,
                 DiskFault::CutFile(_) => {
-                    (ledger.damaged, ledger.cut) = (true, true);
+                    ledger.damaged = true;
+                    ledger.cut = true;
                     ledger.unnoticed |= ledger.stale;
                 }
                 DiskFault::Full(full) => ledger.full = *full,
@@ -252,7 +253,8 @@ impl Observer<Counter> for Checker {
             } => {
                 for line in self.lines(*link, true, bytes) {
                     let mut words = line.split(' ').skip(1).map(|word| word.parse().unwrap());
-                    let (id, amount) = (words.next().unwrap(), words.next().unwrap());
+                    let id = words.next().unwrap();
+                    let amount = words.next().unwrap();
                     self.host(client.host).sent.insert(id, amount);
                 }
             }

@@ -57,10 +57,12 @@ fn large() -> String {
         let _ = writeln!(text, "at 0 start {host}\nat 100000 open {host}/0 1");
     }
     for second in 1..270_u64 {
-        let (at, host) = (second * 1_000_000, second % 9);
+        let at = second * 1_000_000;
+        let host = second % 9;
         let _ = writeln!(text, "at {at} say {host}/0 \"broadcast text {second}\\n\"");
         if second % 7 == 0 {
-            let (dead, back) = (at + 300_000, at + 900_000);
+            let dead = at + 300_000;
+            let back = at + 900_000;
             let _ = writeln!(text, "at {dead} kill {host} rst\nat {back} start {host}");
             let _ = writeln!(text, "at {} open {host}/0 1", back + 50_000);
         }

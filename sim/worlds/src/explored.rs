@@ -22,7 +22,8 @@ pub(crate) fn without_timeouts() -> Times {
 /// Creates a server for the explorer, with the timeouts of [`without_timeouts`], all events
 /// enabled, and no rollback detection.
 pub(crate) fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
-    (config.observe, config.times) = (true, without_timeouts());
+    config.observe = true;
+    config.times = without_timeouts();
     match Node::new(config) {
         Ok(server) => server.without_witness(),
         Err(error) => panic!("the times are out of bounds: {error}"),

@@ -72,7 +72,8 @@ impl<P: Chat> World for Together<P> {
         let mut config = Config::new(args.host.0.into(), args.hosts.into());
         // A service that starts again has one of the following incarnations.
         config.incarnation = u64::from(args.incarnation + 1) << 32;
-        (config.seed, config.observe) = (args.seed, true);
+        config.seed = args.seed;
+        config.observe = true;
         config.times = self.times.clone();
         // Small, so that the stored records are compacted often.
         config.limits.high_water = 4_000;
@@ -94,7 +95,8 @@ fn generate(seed: u64, profile: Profile) -> Plan {
     plan.notes.remove("durability");
     let mut events = Vec::new();
     for event in core::mem::take(&mut plan.events) {
-        let (at, change) = (event.at, event.change.clone());
+        let at = event.at;
+        let change = event.change.clone();
         events.push(event);
         if let Change::Open(client, MASTERS) = change {
             plan.push(at, Change::Say(client, STORE.to_vec()));

@@ -47,7 +47,11 @@ fn a_server_hands_its_leaders_over_before_it_ends() {
         assert!(leads.iter().all(|record| record.step < ends.step), "{host}");
         assert!(ends.at.as_micros() < 1_100_000, "{host}");
         // Two successors may win a group one after the other.
-        handed_over += BTreeSet::from_iter(leads.iter().map(|record| &record.text)).len();
+        handed_over += leads
+            .iter()
+            .map(|record| &record.text)
+            .collect::<BTreeSet<_>>()
+            .len();
     }
     // The till, two shards of the stock, and the table.
     assert_eq!(handed_over, 4);

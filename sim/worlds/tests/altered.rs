@@ -266,7 +266,9 @@ impl Altered {
 fn in_hellos(bytes: &[u8], change: impl Fn(&mut [u8])) -> Vec<u8> {
     const RESUME: &[u8] = b" resume";
     let mut bytes = bytes.to_vec();
-    let at: Vec<usize> = (bytes.windows(RESUME.len() + 1).enumerate())
+    let at: Vec<usize> = bytes
+        .windows(RESUME.len() + 1)
+        .enumerate()
         .filter(|(_, bytes)| bytes.starts_with(RESUME) && bytes.ends_with(b"="))
         .map(|(at, _)| at + RESUME.len())
         .collect();

@@ -176,7 +176,10 @@ fn alter_sent(those: &'static str, instead: &'static [u8]) -> Alteration {
         } = event
             && let Some(before) = bytes.strip_suffix(those.as_bytes())
         {
-            let (who, conn, link, offset) = (*who, *conn, *link, *offset);
+            let who = *who;
+            let conn = *conn;
+            let link = *link;
+            let offset = *offset;
             return forward(&Event::Sent {
                 who,
                 conn,
@@ -285,7 +288,8 @@ fn end_session(connections: &Connections, forward: Forward<'_>) -> CheckResult {
 
 /// Makes server 1 come up again on its first link with server 0.
 fn come_up_on_old_link(connections: &Connections, forward: Forward<'_>) -> CheckResult {
-    let (who, conn) = (first_incarnation(1), connections.sessions[&(1, 0)][0]);
+    let who = first_incarnation(1);
+    let conn = connections.sessions[&(1, 0)][0];
     forward(&Event::Dialling {
         who,
         conn,
@@ -617,7 +621,8 @@ fn master_is_closed_only_for_a_valid_reason() {
         (CloseReason::Ending, None),
     ] {
         let account = insert_events(move |connections, forward| {
-            let (who, conn) = (first_incarnation(0), connections.masters[&A]);
+            let who = first_incarnation(0);
+            let conn = connections.masters[&A];
             match loss {
                 Some(loss) => forward(&Event::Lost {
                     who,
@@ -700,10 +705,8 @@ fn first_start_does_not_count_as_return() {
         assert_eq!(judged.verdict.violation, None);
         judged.verdict.sometimes.get(cases::RETURN)
     };
-    let (start, kill) = (
-        Change::Start(Host(1)),
-        Change::Kill(Host(1), CrashMode::Fin),
-    );
+    let start = Change::Start(Host(1));
+    let kill = Change::Kill(Host(1), CrashMode::Fin);
     assert_eq!(returns(&[(1500, start.clone())]), 0);
     assert_eq!(
         returns(&[(1500, start.clone()), (1600, kill), (1700, start)]),
@@ -1103,7 +1106,8 @@ fn greeting_timeout_without_a_fault_is_reported() {
 fn damaged_bytes_excuse_a_wrong_identity() {
     let wrong_identity: fn() -> Alteration = || {
         insert_events(|connections, forward| {
-            let (session, master) = (connections.session(0, 1), connections.masters[&A]);
+            let session = connections.session(0, 1);
+            let master = connections.masters[&A];
             let up = |conn| NodeEvent::Up { peer: 1, conn };
             for event in [
                 down(1, session, CloseReason::Broken),
@@ -1196,7 +1200,8 @@ fn closing_a_client_with_unread_bytes_is_reported() {
     let close_with_unread = |said: &'static [u8]| -> Alteration {
         Box::new(move |connections, event, forward| {
             forward(event)?;
-            let (client, who) = (A, first_incarnation(0));
+            let client = A;
+            let who = first_incarnation(0);
             let Event::Change { change } = event else {
                 return Ok(());
             };
@@ -1211,7 +1216,8 @@ fn closing_a_client_with_unread_bytes_is_reported() {
                 });
             }
             if **change == Change::Heal {
-                let (conn, reason) = (connections.masters[&A], CloseReason::Crowded);
+                let conn = connections.masters[&A];
+                let reason = CloseReason::Crowded;
                 return emit(forward, who, ended(conn, reason));
             }
             Ok(())
@@ -1240,7 +1246,8 @@ fn closing_a_client_with_unread_bytes_is_reported() {
 fn refused_master_is_reported() {
     let refused = |listener| {
         insert_events(move |_, forward| {
-            let (who, link) = (first_incarnation(0), 99);
+            let who = first_incarnation(0);
+            let link = 99;
             forward(&Event::Refused {
                 who,
                 listener,
@@ -1342,7 +1349,8 @@ fn dropped_messages_are_reported_and_counted() {
             if let Event::Emitted { who, event, .. } = event
                 && let NodeEvent::Protocol(ChatEvent::Gap { peer, count }) = event
             {
-                let (peer, count) = (*peer, change(*count));
+                let peer = *peer;
+                let count = change(*count);
                 return emit(
                     forward,
                     *who,
@@ -1416,7 +1424,8 @@ fn replacing_a_live_link_is_reported() {
 fn closing_an_uncontested_link_is_reported() {
     let closed = |is_up: bool| {
         insert_events(move |connections, forward| {
-            let (conn, reason) = (connections.session(0, 1), CloseReason::Contested);
+            let conn = connections.session(0, 1);
+            let reason = CloseReason::Contested;
             if !is_up {
                 forward(&Event::Change {
                     change: &Change::Reset(BOTH),
@@ -1464,7 +1473,9 @@ fn command_executed_after_an_http_request_is_reported() {
     for (done, property, text) in [
         (
             (|forward| {
-                let (sender, conn, text) = (0, None, "posted".into());
+                let sender = 0;
+                let conn = None;
+                let text = "posted".into();
                 emit(
                     forward,
                     first_incarnation(0),
@@ -1476,7 +1487,8 @@ fn command_executed_after_an_http_request_is_reported() {
         ),
         (
             |forward| {
-                let (who, how) = (first_incarnation(0), Ending::Crashed);
+                let who = first_incarnation(0);
+                let how = Ending::Crashed;
                 forward(&Event::Ended { who, how })
             },
             REPLIES,

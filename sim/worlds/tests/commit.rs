@@ -137,7 +137,7 @@ fn an_old_disk_that_is_refused_exempts_only_its_server() {
         ("exempt: a server started with older files", 1),
         ("exempt: refused files that were replaced or shortened", 1),
     ];
-    assert_eq!(Vec::from_iter(exemptions), expected);
+    assert_eq!(exemptions.into_iter().collect::<Vec<_>>(), expected);
     assert!(
         verdict.sometimes.get("aborted") > 0,
         "the others are still checked"
@@ -274,7 +274,8 @@ fn disks_lost_in_turn_lose_no_song() {
 /// One server misses a song. Then both others end, and it is back together with one that has lost
 /// its disk.
 fn lost_beside_one_that_lags(seed: u64, lost: u16) -> Plan {
-    let (lags, knows) = (1, 2 - lost);
+    let lags = 1;
+    let knows = 2 - lost;
     // The servers meet before, while and after they store their first records.
     let disks = (0..3).map(|host| format!("at 0 slow-disk {host} {}\n", seed * (300 + 100 * host)));
     let disks: String = disks.collect();

@@ -162,7 +162,8 @@ impl World for Program {
     fn spawn(&self, args: &Spawn) -> Server {
         let mut config = Config::new(args.host.0.into(), args.hosts.into());
         config.incarnation = (u64::from(args.incarnation + 1) << 32) + u64::from(args.host.0);
-        (config.seed, config.protocol) = (args.seed, self.0.lock().unwrap().clone());
+        config.seed = args.seed;
+        config.protocol = self.0.lock().unwrap().clone();
         config.limits.high_water = 8_000;
         Server(Node::new(config).unwrap())
     }
@@ -732,7 +733,7 @@ fn a_burst_of_small_requests_overshoots_no_bound() {
                 grid.load(host, &[request; 100].join("\n"), 5);
                 grid.wait(1_000);
                 let replies = grid.engine.observer().load_replies.clone();
-                let replies = Vec::from_iter(replies.lines());
+                let replies: Vec<_> = replies.lines().collect();
                 assert_eq!(replies.len(), 100);
                 assert_eq!(replies[..room], vec!["ok"; room]);
                 for reply in &replies[room..] {

@@ -62,7 +62,8 @@ fn seeds_and_tools_match_the_committed_digests() {
         let judged = run_seed(server, seed, profile);
         let verdict = judged.verdict;
         let cases: Vec<_> = verdict.sometimes.iter().collect();
-        let (hash, events) = (judged.hash, verdict.events);
+        let hash = judged.hash;
+        let events = verdict.events;
         format!("{hash} {events} {} {cases:?}", verdict.simulated)
     });
     let mut lines = String::new();

@@ -274,7 +274,8 @@ impl SequentialSpec for Key {
 /// Draws a history of three clients, each with one operation at a time, and has both checkers check
 /// it.
 fn check_by_both(choice: Choice) -> [bool; 2] {
-    let (mut key, mut tester) = (Key::default(), LinearizabilityTester::new(Key::default()));
+    let mut key = Key::default();
+    let mut tester = LinearizabilityTester::new(Key::default());
     let mut calls: Vec<Call> = Vec::new();
     // The operation of each client, and its answer once it took effect.
     let mut open: [Option<(usize, Option<String>)>; 3] = [const { None }; 3];
@@ -294,7 +295,8 @@ fn check_by_both(choice: Choice) -> [bool; 2] {
                 .expect("it is idle");
             let at_once = choice.on("at-once").chance(500);
             open[client] = Some((calls.len(), at_once.then(|| key.invoke(&operation))));
-            let (called, returned) = (step, None);
+            let called = step;
+            let returned = None;
             calls.push(Call {
                 operation,
                 called,

@@ -45,7 +45,8 @@ impl World for Servers {
     fn spawn(&self, args: &Spawn) -> Node<Agents> {
         let mut config = Config::new(args.host.0.into(), args.hosts.into());
         config.incarnation = (u64::from(args.incarnation + 1) << 32) + u64::from(args.host.0);
-        (config.seed, config.protocol) = (args.seed, self.composition.clone());
+        config.seed = args.seed;
+        config.protocol = self.composition.clone();
         let node = Node::new(config).unwrap();
         if self.detect_rollbacks {
             node
@@ -86,7 +87,8 @@ impl Observer<Node<Agents>> for Seen {
             if let AgentsEvent::Table(table) = event
                 && table.version() > self.version
             {
-                (self.version, self.is_settled) = (table.version(), table.is_settled());
+                self.version = table.version();
+                self.is_settled = table.is_settled();
             } else if let AgentsEvent::Warning { text, .. } = event
                 && text.contains("has lost its state")
             {
@@ -172,14 +174,18 @@ impl Grid<'_> {
 
     fn write(&mut self) -> Vec<String> {
         self.ask(
-            &String::from_iter((0..KEYS).map(|key| format!("put k{key} v\n"))),
+            &(0..KEYS)
+                .map(|key| format!("put k{key} v\n"))
+                .collect::<String>(),
             KEYS,
         )
     }
 
     fn read(&mut self) -> Vec<String> {
         self.ask(
-            &String::from_iter((0..KEYS).map(|key| format!("get k{key}\n"))),
+            &(0..KEYS)
+                .map(|key| format!("get k{key}\n"))
+                .collect::<String>(),
             KEYS,
         )
     }

@@ -29,7 +29,9 @@ fn recovered<P: Protocol>(mut server: Node<P>, records: &[&str]) -> Node<P> {
 /// Returns whether a server keeps its link with a peer of this version that sends an unknown
 /// message.
 fn keeps_link<P: Protocol>(version: u32) -> bool {
-    let (mut server, now, word) = (started::<P>(3, &[]), Instant::ZERO, P::WORD);
+    let mut server = started::<P>(3, &[]);
+    let now = Instant::ZERO;
+    let word = P::WORD;
     let link = server.handle_accepted(now, LINKS, Incoming::default());
     let link = link.expect("there is room");
     let lines =
@@ -56,10 +58,8 @@ fn unknown_messages_are_skipped_only_if_the_peer_is_newer() {
 #[test]
 fn commit_refuses_a_record_that_it_does_not_know() {
     let record = ["later secret"];
-    let (one, other) = (
-        started::<Commit>(3, &record),
-        started::<PaxosCommit>(3, &record),
-    );
+    let one = started::<Commit>(3, &record);
+    let other = started::<PaxosCommit>(3, &record);
     for refusal in [one.refusal(), other.refusal()] {
         assert!(
             refusal.is_some_and(|reason| !reason.contains("secret")),
@@ -75,7 +75,8 @@ fn agents_report_whether_they_have_a_quorum() {
         config.incarnation = 9;
         let mut store = AgentSpec::new("store", "kv");
         store.voters = servers;
-        (config.protocol.types, config.protocol.agents) = (chatroom_agents::types(), vec![store]);
+        config.protocol.types = chatroom_agents::types();
+        config.protocol.agents = vec![store];
         let mut server = recovered(Node::<Agents>::new(config).expect("the defaults"), &[]);
         store_all(&mut server, Instant::ZERO);
         let mut gauges = server.protocol().gauges().into_iter();
@@ -100,7 +101,8 @@ fn store_all<P: Protocol>(server: &mut Node<P>, now: Instant) {
 
 /// Returns why a single server is not ready while a write waits for its disk, and afterwards.
 fn unready_while_its_disk_hangs<P: Protocol>(write: &str) -> [Option<String>; 2] {
-    let (mut server, mut now) = (started::<P>(1, &[]), Instant::ZERO);
+    let mut server = started::<P>(1, &[]);
+    let mut now = Instant::ZERO;
     let mut wait = |server: &mut Node<P>, stores: bool| {
         for _ in 0..20 {
             now = now + Duration::from_millis(100);

@@ -51,7 +51,8 @@ fn sweep(servers: &dyn AnySubject) {
 fn partial(hosts: u16, seed: u64, sees: impl Fn(u16, u16) -> bool) -> Plan {
     let at = |ms: u64| Instant::from_micros(ms * 1000);
     let mut plan = Plan::new(seed, hosts, at(7_500));
-    (plan.phases.warm_up, plan.phases.trouble) = (at(400), at(3_000));
+    plan.phases.warm_up = at(400);
+    plan.phases.trouble = at(3_000);
     plan.phases.heal = at(3_000);
     for host in (0..hosts).map(Host) {
         plan.push(at(10 * u64::from(host.0)), Change::Start(host));
@@ -65,7 +66,9 @@ fn partial(hosts: u16, seed: u64, sees: impl Fn(u16, u16) -> bool) -> Plan {
     for from in 0..hosts {
         for to in 0..from {
             if !sees(from, to) {
-                let (from, to, both) = (Host(from), Host(to), true);
+                let from = Host(from);
+                let to = Host(to);
+                let both = true;
                 plan.push(
                     at(500 + 90 * (seed % 7)),
                     Change::Cut(Direction { from, to, both }),
@@ -131,7 +134,9 @@ fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
     let second = Duration::from_millis(1_000);
     let mut plan = Plan::new(1, 2, Instant::from_micros(9_000_000));
     plan.phases.heal = Instant::ZERO + second;
-    let (heal, mut checker, mut step) = (plan.phases.heal, Judge::new(chat, &plan), 0);
+    let heal = plan.phases.heal;
+    let mut checker = Judge::new(chat, &plan);
+    let mut step = 0;
     let mut next = |at| {
         step += 1;
         Context::<Server>::without_machines(at, step)
@@ -166,9 +171,12 @@ fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
                     checker.client_received(&context, client, line.as_bytes())?;
                 }
                 Told::Decided(slot, value) => {
-                    let (slot, value) = (*slot, Value::parse(value).expect("a value"));
+                    let slot = *slot;
+                    let value = Value::parse(value).expect("a value");
                     let event = NodeEvent::Protocol(PaxosEvent::Decided { slot, value });
-                    let (who, local, event) = (who[0], heal, &event);
+                    let who = who[0];
+                    let local = heal;
+                    let event = &event;
                     checker.observe(&next(heal), &Event::Emitted { who, local, event })?;
                 }
             }
@@ -317,7 +325,8 @@ fn leader_reports_how_far_a_follower_is_behind() {
     );
     let mut observer = outcome.observer;
     let statuses = &observer.observer().0;
-    let of_leader: Vec<_> = (statuses.iter())
+    let of_leader: Vec<_> = statuses
+        .iter()
         .filter(|status| status.contains("role=leader"))
         .filter_map(|status| status.split_once("behind="))
         .map(|(_, behind)| behind)

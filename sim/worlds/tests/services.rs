@@ -294,7 +294,8 @@ proptest! {
             open(&mut plan, 1_000, host);
         }
         for (step, (host, what, to)) in (0..).zip(steps) {
-            let (host, ms) = (Host(host), 2_000 + 500 * step);
+            let host = Host(host);
+            let ms = 2_000 + 500 * step;
             let line = match what {
                 0 => {
                     plan.push(at(ms), Change::Kill(host, CrashMode::Rst));

@@ -358,7 +358,8 @@ fn recording_without_its_start_can_be_drawn() {
             let to = arrow.to.map(|to| &recorder.records[to]);
             assert!(to.is_none_or(|to| from.step < to.step && from.at <= to.at));
             if arrow.kind == ArrowKind::Bytes {
-                let (link, to) = (from.link, to.expect("bytes that were read"));
+                let link = from.link;
+                let to = to.expect("bytes that were read");
                 assert_eq!((from.kind, to.kind, link), ("sent", "received", to.link));
             }
         }
@@ -523,7 +524,8 @@ fn long_image_shows_the_events_before_the_violation() {
 #[test]
 fn same_run_gives_identical_output() {
     let plan = plan();
-    let (one, other) = (recorded(&plan), recorded(&plan));
+    let one = recorded(&plan);
+    let other = recorded(&plan);
     assert_eq!(html(&page(&plan, &one)), html(&page(&plan, &other)));
     assert_eq!(svg(&page(&plan, &one)), svg(&page(&plan, &other)));
 }
@@ -532,7 +534,8 @@ fn same_run_gives_identical_output() {
 fn output_has_no_external_references() {
     let plan = plan();
     let recorder = recorded(&plan);
-    let (html, svg) = (html(&page(&plan, &recorder)), svg(&page(&plan, &recorder)));
+    let html = html(&page(&plan, &recorder));
+    let svg = svg(&page(&plan, &recorder));
     for word in ["http:", "https:", "@import", "src=", "fetch(", "import("] {
         assert!(!html.contains(word), "{word}");
     }

@@ -70,8 +70,10 @@ fn with_failover<T>(
     mut begin: impl FnMut(&mut Frames) -> Result<T, Interruption>,
     mut transfer: impl FnMut(&mut Frames, &T) -> Result<(), Interruption>,
 ) -> Result<T, Interruption> {
-    let servers = Vec::from_iter(config.each_server());
-    let (mut since, mut transfers, mut tried) = (Instant::now(), 0, 0);
+    let servers: Vec<_> = config.each_server().collect();
+    let mut since = Instant::now();
+    let mut transfers = 0;
+    let mut tried = 0;
     // What a server has said explains more than that another one is down.
     let mut refusal = None;
     loop {
@@ -340,8 +342,12 @@ impl Restore {
     ) -> Result<ExitCode, Failure> {
         if let Some(name) = &self.agent {
             manifest = manifest.only(name).ok_or_else(|| {
-                let names =
-                    Vec::from_iter(manifest.agents.iter().take(20).map(|agent| &*agent.name));
+                let names: Vec<_> = manifest
+                    .agents
+                    .iter()
+                    .take(20)
+                    .map(|agent| &*agent.name)
+                    .collect();
                 let hint = format!("it has {}", escape_untrusted(&names.join(", ")));
                 Failure::denied(
                     format!("{} has no agent {name:?}", self.file.display()),
@@ -356,7 +362,8 @@ impl Restore {
             manifest.overwrite(nonce());
         }
         // Find damage before the agents are closed to their clients.
-        let (mut size, mut progress) = (0, Progress::new("checked", manifest.store_size()));
+        let mut size = 0;
+        let mut progress = Progress::new("checked", manifest.store_size());
         while let Some(part) = parts.next_block()? {
             size += part.len() as u64;
             progress.add(part.len());
@@ -384,7 +391,7 @@ impl Restore {
             },
         );
         restored.map_err(|why| restore_failure(why, &manifest))?;
-        manifest.notes.extend(Vec::from_iter(manifest.advice()));
+        manifest.notes.extend(manifest.advice().collect::<Vec<_>>());
         report(
             &format!("restored {}", count(manifest.agents.len() as u64, "agent")),
             &manifest.notes,

@@ -60,7 +60,8 @@ pub(super) fn invalid(path: &Path, why: &str) -> Failure {
 }
 
 pub(super) fn write(path: &Path, store: &KeyValue) -> Result<(), Failure> {
-    let (mut snapshot, mut cursor) = (Vec::new(), Vec::new());
+    let mut snapshot = Vec::new();
+    let mut cursor = Vec::new();
     // What servers of an earlier release have stored stays readable for that release.
     let version = if store.rules_version() == 0 {
         let mut text = String::new();

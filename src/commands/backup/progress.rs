@@ -29,7 +29,9 @@ impl Progress {
             return;
         }
         self.reported_at = Instant::now();
-        let (verb, done, expected) = (self.verb, self.done >> 20, self.expected >> 20);
+        let verb = self.verb;
+        let done = self.done >> 20;
+        let expected = self.expected >> 20;
         let line = if done <= expected {
             format!("{verb} {done} of about {expected} MiB\n")
         } else {

@@ -50,7 +50,7 @@ fn ask_each<T: Send>(
     ask: impl Fn(&str) -> Result<T, Error> + Sync,
     mut visit: impl FnMut(&str, T) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    let mut keys = Vec::from_iter(key.map(String::from));
+    let mut keys: Vec<_> = key.map(String::from).into_iter().collect();
     if key.is_none() {
         for_each_key(client, entity_type, Filter::Dead, |key, _| {
             keys.push(key.into());
@@ -59,7 +59,7 @@ fn ask_each<T: Send>(
     }
     keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| {
         thread::scope(|scope| {
-            let askers = Vec::from_iter(keys.iter().map(|key| scope.spawn(|| ask(key))));
+            let askers: Vec<_> = keys.iter().map(|key| scope.spawn(|| ask(key))).collect();
             keys.iter().zip(askers).try_for_each(|(key, asker)| {
                 visit(
                     key,

@@ -98,11 +98,11 @@ impl Layout {
             Some(used) => {
                 let previous = Manifest::read(&folder)?;
                 self.check_unchanged(&used, previous.as_ref(), |_| true)?;
-                let mut new = Vec::from_iter(self.replicas(own));
+                let mut new: Vec<_> = self.replicas(own).iter().collect();
                 new.retain(|replica| previous.as_ref().is_some_and(|known| !known.has(replica)));
                 (previous, new)
             }
-            None => (None, Vec::from_iter(self.replicas(own))),
+            None => (None, self.replicas(own).iter().collect::<Vec<_>>()),
         };
         if !new.is_empty() {
             self.check_other_folders(directory, &folder, own, &new)?;
@@ -182,7 +182,8 @@ impl Layout {
                 })?;
             } else if may_be_renamed && is_predecessor(manifest.as_ref(), other.address == own, new)
             {
-                let (folder, other) = (folder.display(), other.path.display());
+                let folder = folder.display();
+                let other = other.path.display();
                 return Err(Failure::refused(
                     format!(
                         "box {own} would start without data in {folder}, but {other} has data of its \

@@ -83,7 +83,8 @@ impl Export {
     pub(super) fn hide(&self, text: &str) -> String {
         let folder = self.folder.path().display();
         let commit = format!("{:.8}:", self.commit);
-        (text.replace(&format!("{folder}/"), &commit)).replace(&folder.to_string(), &commit)
+        text.replace(&format!("{folder}/"), &commit)
+            .replace(&folder.to_string(), &commit)
     }
 }
 
@@ -101,7 +102,8 @@ fn write_commit(
     for Entry { object, path, .. } in submodules {
         // One that is not checked out is missing from the new version too.
         if repository.join(&path).join(".git").exists() {
-            let (repository, folder) = (repository.join(&path), folder.join(&path));
+            let repository = repository.join(&path);
+            let folder = folder.join(&path);
             write_commit(&repository, &object, &folder, Path::new(""), observe)?;
         }
     }
@@ -134,20 +136,25 @@ impl Entry {
             size: fields.next()?.parse().unwrap_or(0),
             path: OsStr::from_bytes(&line[tab + 1..]).into(),
         };
-        let is_inside = (entry.path.components()).all(|part| matches!(part, Component::Normal(_)));
+        let is_inside = entry
+            .path
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)));
         is_inside.then_some(entry)
     }
 }
 
 fn is_module(path: &Path) -> bool {
-    (path.extension()).is_some_and(|extension| extension == "py" || extension == "so")
+    path.extension()
+        .is_some_and(|extension| extension == "py" || extension == "so")
 }
 
 /// Returns the files to write. Links come last, so that nothing is written through one.
 fn select(files: Vec<Entry>, application: &Path) -> Vec<Entry> {
-    let (mut chosen, mut data): (Vec<_>, Vec<_>) =
-        (files.into_iter()).partition(|file| is_module(&file.path) || file.mode == LINK);
-    let with_code = BTreeSet::from_iter(chosen.iter().map(|file| file.path.parent()));
+    let (mut chosen, mut data): (Vec<_>, Vec<_>) = files
+        .into_iter()
+        .partition(|file| is_module(&file.path) || file.mode == LINK);
+    let with_code: BTreeSet<_> = chosen.iter().map(|file| file.path.parent()).collect();
     data.sort_by_cached_key(|file| {
         let folders = file.path.iter().zip(application);
         let shared = folders.take_while(|(one, other)| one == other).count();
@@ -178,7 +185,7 @@ fn write_files(
     observe: Observer<'_>,
 ) -> io::Result<()> {
     let mut requests = scratch::file()?;
-    let objects = String::from_iter(files.iter().flat_map(|file| [&file.object, "\n"]));
+    let objects: String = files.iter().flat_map(|file| [&file.object, "\n"]).collect();
     requests.write_all(objects.as_bytes())?;
     requests.rewind()?;
     let mut command = git.command(["cat-file", "--batch", "--buffer"]);

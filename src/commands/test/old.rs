@@ -54,7 +54,9 @@ impl Old {
             answer.map_err(|error| unknown(&error.to_string()))
         };
         let root = ask("--show-toplevel")?;
-        let (commit, moved) = (given.to_str().and_then(|text| revision(git, text)))
+        let (commit, moved) = given
+            .to_str()
+            .and_then(|text| revision(git, text))
             .ok_or_else(|| unknown(&format!("no such revision in {}", root.display())))?;
         let file = match moved {
             Some(path) => from_root(Path::new(path), &root),

@@ -52,8 +52,9 @@ impl Search<'_> {
         let (mut test, capture) = self.load_first()?;
         let turns = Turns::new();
         let (own, helped) = thread::scope(|scope| {
-            let helpers =
-                Vec::from_iter((1..jobs).map(|_| scope.spawn(|| self.help(seeds, &turns))));
+            let helpers: Vec<_> = (1..jobs)
+                .map(|_| scope.spawn(|| self.help(seeds, &turns)))
+                .collect();
             let own = self.survey(&mut test, &capture).and_then(|()| {
                 self.report(seeds, 0);
                 self.work(&mut test, &capture, seeds, &turns)
@@ -63,7 +64,7 @@ impl Search<'_> {
                     .join()
                     .unwrap_or_else(|panic| panic::resume_unwind(panic))
             });
-            (own, Vec::from_iter(helped))
+            (own, helped.into_iter().collect::<Vec<_>>())
         });
         match own {
             Ok(None) => {}
@@ -74,7 +75,10 @@ impl Search<'_> {
             }
         }
         let mut summary = test.summary();
-        if (self.old).is_some_and(|old| old.is_same_as(&self.options.application)) {
+        if self
+            .old
+            .is_some_and(|old| old.is_same_as(&self.options.application))
+        {
             summary.note("--old names the same code, so no change was rehearsed: name the version that runs now".into());
         }
         if let Some(backup) = &self.backup {

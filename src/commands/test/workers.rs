@@ -95,7 +95,9 @@ impl Workers {
         program: &Program,
         capture: &Arc<Capture>,
     ) -> impl FnMut() -> io::Result<(Child, UnixStream)> + 'static {
-        let (workers, program, capture) = (self.clone(), program.clone(), capture.clone());
+        let workers = self.clone();
+        let program = program.clone();
+        let capture = capture.clone();
         let mut slot = None;
         move || {
             let mut latest = workers.latest.lock().expect("no panic");

@@ -112,7 +112,8 @@ impl Grid {
     /// Runs the store in the box at `port` and the terminal in another box, types `lines`, and
     /// returns the answer to the last one.
     fn ask(&self, port: u16, lines: &str) -> String {
-        let (_store, mut terminal) = (self.start(port), self.start(5000));
+        let _store = self.start(port);
+        let mut terminal = self.start(5000);
         let shown = Lines::new(terminal.stdout.take().unwrap());
         // A restarted store may repeat earlier answers, so a unique value marks the end.
         let mark = format!("mark{}", terminal.id());
@@ -128,7 +129,8 @@ impl Grid {
     #[track_caller]
     fn assert_refused(&self, port: u16, reason: &str) {
         let mut server = self.start(port);
-        let (status, errors) = (server.status(), server.errors());
+        let status = server.status();
+        let errors = server.errors();
         assert!(
             status == Some(5) && errors.contains(reason),
             "{status:?}, {reason}: {errors}"

@@ -85,7 +85,8 @@ fn check_log(grid: &RecordedGrid, count: usize, ordered: bool) {
         had = log.len();
         had >= count
     });
-    let mut numbers: Vec<usize> = (log.iter())
+    let mut numbers: Vec<usize> = log
+        .iter()
         .map(|text| text.strip_prefix('m').expect(text).parse().unwrap())
         .collect();
     if !ordered {
@@ -110,7 +111,8 @@ fn at_once(kind: Kind, traffic: Traffic, resets: Resets) {
         let start = Barrier::new(CLIENTS);
         thread::scope(|scope| {
             for number in 0..CLIENTS {
-                let (grid, start) = (&grid, &start);
+                let grid = &grid;
+                let start = &start;
                 scope.spawn(move || {
                     start.wait();
                     traffic.connect_and_send(grid, round * CLIENTS + number, resets);

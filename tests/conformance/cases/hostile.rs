@@ -141,7 +141,8 @@ fn flooded(kind: Kind, a_second: u32) {
     assert_eq!(steady.alive(), [0, 1, 2]);
     let stop = AtomicBool::new(false);
     let (slowest, served, made) = thread::scope(|scope| {
-        let (host, stop) = (grid.host, &stop);
+        let host = grid.host;
+        let stop = &stop;
         let flood = scope.spawn(move || {
             let begin = Instant::now();
             let mut silent = VecDeque::new();
@@ -161,7 +162,8 @@ fn flooded(kind: Kind, a_second: u32) {
             made
         });
         let begin = Instant::now();
-        let (mut slowest, mut served) = (Duration::ZERO, 0);
+        let mut slowest = Duration::ZERO;
+        let mut served = 0;
         while begin.elapsed() < TIME {
             let came = Instant::now();
             // On a busy machine a client may be silent for so long that the flood evicts it.

@@ -63,7 +63,8 @@ impl Reader {
     fn read_at_rate(&self, rate: f64, stop: &AtomicBool) {
         let begin = Instant::now();
         let mut had = 0.0;
-        let (mut piece, mut line) = (vec![0; 64 << 10], Vec::new());
+        let mut piece = vec![0; 64 << 10];
+        let mut line = Vec::new();
         while !stop.load(Relaxed) {
             let due = begin.elapsed().as_secs_f64() * rate - had;
             if due < 1000.0 {

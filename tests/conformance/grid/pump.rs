@@ -46,7 +46,9 @@ impl Pump {
     /// Stops, and returns the number of broadcasts at each server.
     pub(crate) fn stop(self) -> Vec<(usize, usize)> {
         self.stop.store(true, Ordering::Relaxed);
-        let counts: Vec<_> = (self.senders.into_iter())
+        let counts: Vec<_> = self
+            .senders
+            .into_iter()
             .map(|(id, sender)| (id, sender.join().expect("a sender")))
             .collect();
         assert!(counts.iter().all(|&(_, count)| count > 0));

@@ -77,7 +77,8 @@ impl Grid {
     fn start(&self, release: &str, options: &str) -> [(Server, Lines); 3] {
         let test = format!("{} --exact --nocapture", thread::current().name().unwrap());
         [0, 1, 2].map(|id| {
-            let (host, runtime) = (self.hosts[id], RUNTIMES[id % 2]);
+            let host = self.hosts[id];
+            let runtime = RUNTIMES[id % 2];
             let mut command = program(env::current_exe().unwrap(), &test);
             let arguments = format!(
                 "{release} {id} --grid grid.toml --protocol agents --state state \
@@ -109,7 +110,7 @@ impl Grid {
     fn expect_hang(&self, mut servers: [(Server, Lines); 3]) {
         let hangs = |id: &usize| !servers[*id].1.with(&HANG).is_empty();
         for id in wait_for(
-            || Vec::from_iter((0..3).filter(hangs)),
+            || (0..3).filter(hangs).collect::<Vec<_>>(),
             |hung| hung.len() >= 2,
         ) {
             for options in ["", "--live"] {

@@ -63,7 +63,8 @@ const RELAY: u16 = 9;
 fn stalling_relay(host: Ipv4Addr) -> mpsc::Receiver<()> {
     const LIMIT: u64 = 300_000;
     let listener = TcpListener::bind((host, 10_000 + RELAY)).unwrap();
-    let ((stalled, has_stalled), left) = (mpsc::channel(), Arc::new(AtomicU64::new(LIMIT)));
+    let (stalled, has_stalled) = mpsc::channel();
+    let left = Arc::new(AtomicU64::new(LIMIT));
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let (server, limit) = match TcpStream::connect((host, 10_000)) {
@@ -71,8 +72,10 @@ fn stalling_relay(host: Ipv4Addr) -> mpsc::Receiver<()> {
                 Err(_) => (TcpStream::connect((host, 10_001)).unwrap(), u64::MAX),
             };
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-                let (stalled, left) = (stalled.clone(), Arc::clone(&left));
+                let from = from.try_clone().unwrap();
+                let mut to = to.try_clone().unwrap();
+                let stalled = stalled.clone();
+                let left = Arc::clone(&left);
                 to.set_nodelay(true).unwrap();
                 thread::spawn(move || {
                     if io::copy(&mut (&from).take(limit), &mut to)
@@ -96,7 +99,8 @@ fn backup_has_one_moment_although_its_server_is_killed() {
         let mut group = Group::filled(runtime);
         let file = group.folder.join("backup");
         group.wait_for(1, "txn put a 0 put z 0", "ok");
-        let (mut writer, is_done) = (group[1].master(), AtomicBool::new(false));
+        let mut writer = group[1].master();
+        let is_done = AtomicBool::new(false);
         let stalled = stalling_relay(group.host);
         let output = thread::scope(|scope| {
             scope.spawn(|| {
@@ -174,7 +178,8 @@ fn survivor_gives_every_key_that_it_acknowledged() {
 
 #[test]
 fn a_backup_removes_the_drafts_of_killed_ones_and_nothing_else() {
-    let (group, folder) = (store("std"), folder());
+    let group = store("std");
+    let folder = folder();
     group.wait_for(0, &format!("put a {}", "x".repeat(9_000)), "ok");
     let backup = |before: &str| {
         let script = format!("{before}; exec \"$@\"");

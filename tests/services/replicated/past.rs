@@ -26,7 +26,8 @@ fn past_texts_survive_restarts_and_transfers_of_snapshots() {
     group[0].master().send("broadcast first");
     (0..3).for_each(|id| group.wait_for(id, "get", "messages first"));
     group.kill(2);
-    let (mut master, mut texts) = (group[0].master(), vec!["first".to_owned()]);
+    let mut master = group[0].master();
+    let mut texts = vec!["first".to_owned()];
     // A snapshot is due after 4 MiB.
     for number in 0..80 {
         let text = format!("{number},\u{e4}{}", "x".repeat(60_000));

@@ -24,7 +24,8 @@ fn assert_mode(path: &Path, expected: &str) {
 #[test]
 fn state_is_private_also_if_an_earlier_release_wrote_it() {
     for protocol in ["kv", "commit", "paxos", "chat --order total"] {
-        let (host, state) = (host(), folder());
+        let host = host();
+        let state = folder();
         let options = format!("--protocol {protocol} --state {}", state.display());
         let run = || {
             let mut server = start(host, &options);

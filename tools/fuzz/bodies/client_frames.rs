@@ -30,7 +30,8 @@ pub(crate) fn replies(stream: &[u8], length: usize) -> Option<Vec<Vec<u8>>> {
     server.handle_start(now);
     let client = server.handle_accepted(now, MASTERS, Incoming::default());
     let client = client.expect("room");
-    let (mut read, mut is_open) = (Vec::new(), true);
+    let mut read = Vec::new();
+    let mut is_open = true;
     for piece in stream.chunks(length) {
         is_open &= server.handle_bytes(now, client, piece).is_ok();
         is_open &= store(&mut server);

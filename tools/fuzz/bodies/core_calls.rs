@@ -213,7 +213,8 @@ impl Caller<'_> {
 
     fn check(&self) {
         const BLOCK: u64 = 64 << 10;
-        let (g, l) = (self.server.gauges(), &self.limits);
+        let g = self.server.gauges();
+        let l = &self.limits;
         let log = self.server.protocol();
         // Clients with a connection slot, without one, and idle ones that are being closed.
         let masters = l.unidentified + 2 * (l.masters + RESERVED_SLOTS);

@@ -9,7 +9,7 @@ pub(crate) fn replay(target: &str, body: fn(&[u8])) {
     let mut folders = package
         .ancestors()
         .map(|above| above.join("tools/fuzz/corpus"));
-    let root = (folders.find(|folder| folder.is_dir())).expect("the corpora");
+    let root = folders.find(|folder| folder.is_dir()).expect("the corpora");
     let mut count = 0;
     for entry in std::fs::read_dir(root.join(target)).expect("a corpus") {
         let path = entry.expect("an entry").path();

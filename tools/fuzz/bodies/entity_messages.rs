@@ -18,7 +18,7 @@ pub(crate) fn entity_messages(script: &[u8]) {
         grid.run(MOMENT);
         for reply in grid.take_replies(client) {
             let reply = String::from_utf8(reply).expect("text");
-            match *Vec::from_iter(reply.split('\t')) {
+            match *reply.split('\t').collect::<Vec<_>>() {
                 ["task", task, ..] => {
                     grid.send(client, format!("done\t{task}\treturn\tok\t7").as_bytes());
                 }

@@ -101,6 +101,7 @@ fn feed(kind: u8, stream: &[u8], cuts: &[usize]) -> Outcome {
             server.handle_sent(now, conn, count).expect("pending");
         }
     }
-    (outcome.log, outcome.alive) = (server.protocol().log(), server.alive());
+    outcome.log = server.protocol().log();
+    outcome.alive = server.alive();
     outcome
 }

@@ -56,7 +56,9 @@ impl Grid {
         let spec = |line: &str| line.replacen(' ', &format!(" voters={size} "), 1).parse();
         let composition = Composition {
             types: [types(), vec![entity_type()]].concat(),
-            agents: (AGENTS.iter().chain(agents))
+            agents: AGENTS
+                .iter()
+                .chain(agents)
                 .map(|line| spec(line).expect("an agent"))
                 .collect(),
             has_table: true,
@@ -133,7 +135,7 @@ impl Grid {
     }
 
     pub(crate) fn break_links(&mut self) {
-        for end in Vec::from_iter(self.links.keys().copied()) {
+        for end in self.links.keys().copied().collect::<Vec<_>>() {
             if end.0 + 1 == self.size {
                 self.disconnect(end);
             }
@@ -176,7 +178,7 @@ impl Grid {
                 has_worked |= self.deliver(to, &bytes);
             }
         }
-        for end in Vec::from_iter(self.clients.keys().copied()) {
+        for end in self.clients.keys().copied().collect::<Vec<_>>() {
             let output = self.take_output(end);
             let Some(client) = self.clients.get_mut(&end) else {
                 continue;

@@ -79,7 +79,7 @@ pub(crate) fn play(grid: &mut Grid, script: &[u8], first_of_entities: u8, edits:
 /// epoch and the ticket of a job.
 fn id_in(reply: &[u8]) -> Option<&[u8]> {
     if reply.starts_with(b"task\t") {
-        let fields = Vec::from_iter(reply.split(|byte| *byte == b'\t'));
+        let fields: Vec<_> = reply.split(|byte| *byte == b'\t').collect();
         let start = |field| {
             fields
                 .iter()
@@ -93,7 +93,9 @@ fn id_in(reply: &[u8]) -> Option<&[u8]> {
         };
     }
     let prefixes = ["session ", "lease ", "token ", "revision "];
-    (prefixes.iter()).find_map(|prefix| reply.strip_prefix(prefix.as_bytes()))
+    prefixes
+        .iter()
+        .find_map(|prefix| reply.strip_prefix(prefix.as_bytes()))
 }
 
 fn unescape(line: &[u8], id: &[u8]) -> Vec<u8> {

@@ -62,7 +62,8 @@ pub(crate) struct Soak<'a> {
 
 impl<'a> Soak<'a> {
     pub(crate) fn new(settings: &'a Settings) -> Self {
-        let (n, host) = (settings.servers, host());
+        let n = settings.servers;
+        let host = host();
         let slot = |_| Slot {
             incarnation: None,
             starts_at: Some(Instant::now()),
@@ -142,7 +143,9 @@ impl<'a> Soak<'a> {
             Runtimes::Smol => "smol",
             Runtimes::Mixed => ["std", "smol"][self.rng.usize(..2)],
         };
-        let (n, host, client_address) = (self.n(), self.host, self.client_address(id));
+        let n = self.n();
+        let host = self.host;
+        let client_address = self.client_address(id);
         let port = client_address.port();
         let words = format!("serve {id} {n} {port} --host {host} --runtime {runtime} --log error");
         let slot = &mut self.slots[id];
@@ -312,17 +315,20 @@ impl<'a> Soak<'a> {
         let target = self.rng.usize(1..(self.n() - 1).max(2));
         match self.rng.u32(..100) {
             0..55 => {
-                let (count, length) = (self.rng.u64(1..50), self.rng.usize(..200));
+                let count = self.rng.u64(1..50);
+                let length = self.rng.usize(..200);
                 self.request(any, Request::Broadcast { count, length });
                 self.actions.talks += 1;
             }
             55..61 => {
-                let (count, length) = (self.rng.u64(500..2000), self.rng.usize(..200));
+                let count = self.rng.u64(500..2000);
+                let length = self.rng.usize(..200);
                 self.request(any, Request::Broadcast { count, length });
                 self.actions.bursts += 1;
             }
             61..63 => {
-                let (count, length) = (20, 60_000);
+                let count = 20;
+                let length = 60_000;
                 self.request(any, Request::Broadcast { count, length });
                 self.actions.large += 1;
             }
@@ -334,7 +340,8 @@ impl<'a> Soak<'a> {
             }
             85..87 => {
                 // Killed while it broadcasts, so that a prefix arrives.
-                let (count, length) = (2000, 100);
+                let count = 2000;
+                let length = 100;
                 self.request(target, Request::Broadcast { count, length });
                 sleep(Duration::from_millis(self.rng.u64(..20)));
                 self.kill(target, Duration::from_millis(300))?;

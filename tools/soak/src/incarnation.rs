@@ -151,7 +151,8 @@ impl Shared {
         socket.set_nodelay(true)?;
         lock(&self.progress).pending_gets.push_back(0);
         socket.write_all(b"watch\nget\n")?;
-        let (watcher, reads) = (Arc::clone(self), socket.try_clone()?);
+        let watcher = Arc::clone(self);
+        let reads = socket.try_clone()?;
         thread::spawn(move || {
             let ended = watcher.watch(BufReader::with_capacity(CHUNK, reads), checker);
             if !watcher.exit_expected.load(Ordering::Acquire) {
@@ -223,9 +224,12 @@ impl Shared {
         let at = Instant::now();
         let line = String::from_utf8_lossy(line);
         let mut words = line.splitn(3, ' ');
-        let (kind, peer) = (words.next(), words.next());
+        let kind = words.next();
+        let peer = words.next();
         let n = lock(&self.progress).last.len();
-        let peer = (peer.and_then(|peer| peer.parse().ok())).filter(|&peer: &usize| peer < n);
+        let peer = peer
+            .and_then(|peer| peer.parse().ok())
+            .filter(|&peer: &usize| peer < n);
         match (kind, peer) {
             (Some("up"), Some(peer)) => {
                 checker.up(peer);

@@ -231,7 +231,8 @@ impl Ledger {
         this.issued.push(0);
         this.accepted = 0;
         this.is_running = true;
-        (this.healthy_since, this.last_fault) = (at, at);
+        this.healthy_since = at;
+        this.last_fault = at;
         this.up.fill(false);
         (this.issued.len() as u32 - 1, baselines)
     }
@@ -239,7 +240,8 @@ impl Ledger {
     pub(crate) fn record_resume(&mut self, server: usize, at: Instant) {
         let this = &mut self.servers[server];
         this.is_running = true;
-        (this.healthy_since, this.last_fault) = (at, at);
+        this.healthy_since = at;
+        this.last_fault = at;
         for entry in self
             .undetected
             .extract_if(.., |entry| entry.server == server)

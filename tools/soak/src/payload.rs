@@ -43,7 +43,10 @@ pub(crate) fn parse(text: &[u8]) -> Option<Identity> {
     let padding = &text[colon + 1..];
     let whole = fields.next().is_none()
         && padding.len() == length
-        && (padding.iter().enumerate()).all(|(at, &byte)| byte == padding_byte(identity, at));
+        && padding
+            .iter()
+            .enumerate()
+            .all(|(at, &byte)| byte == padding_byte(identity, at));
     whole.then_some(identity)
 }
 

@@ -49,7 +49,8 @@ impl Series {
             self.first_without_log = without_log;
             self.every = 1;
         }
-        (self.last, self.log) = (usage, log);
+        self.last = usage;
+        self.log = log;
         if self.seen.is_multiple_of(self.every) {
             self.without_log.push(without_log);
         }
@@ -112,7 +113,9 @@ fn times(f: &mut fmt::Formatter<'_>, what: &str, times: &Histogram) -> fmt::Resu
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (settings, ledger, actions) = (&self.settings, &self.ledger, &self.actions);
+        let settings = &self.settings;
+        let ledger = &self.ledger;
+        let actions = &self.actions;
         let runtime = match settings.runtimes {
             Runtimes::Std => "std",
             Runtimes::Smol => "smol",

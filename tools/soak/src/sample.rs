@@ -20,7 +20,10 @@ impl Usage {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The process name in parentheses may contain any character.
         let (_, fields) = stat.rsplit_once(") ")?;
-        let ticks: u64 = (fields.split(' ').skip(11).take(2))
+        let ticks: u64 = fields
+            .split(' ')
+            .skip(11)
+            .take(2)
             .filter_map(|field| field.parse::<u64>().ok())
             .sum();
         Some(Self {

@@ -67,7 +67,8 @@ impl Find {
             Comparison::Above => protocol::Comparison::Above,
             Comparison::AtLeast => protocol::Comparison::AtLeast,
         };
-        (self.conditions).push((field.into(), comparison, json.into()));
+        self.conditions
+            .push((field.into(), comparison, json.into()));
         self
     }
 

@@ -29,7 +29,9 @@ struct Lane {
 
 impl Lane {
     fn has_room(&self) -> bool {
-        (self.open.first()).is_none_or(|oldest| self.last + 1 - oldest < WINDOW)
+        self.open
+            .first()
+            .is_none_or(|oldest| self.last + 1 - oldest < WINDOW)
     }
 }
 

@@ -130,7 +130,11 @@ pub(super) fn parse_summary(reply: &str) -> Result<Summary, Error> {
         arguments: summary.oldest.map_or("", |call| call.arguments).into(),
         reason: summary.reason.into(),
         dead_letters: summary.dead_letters,
-        maps: Vec::from_iter(summary.maps.iter().map(|&(map, items)| (map.into(), items))),
+        maps: summary
+            .maps
+            .iter()
+            .map(|&(map, items)| (map.into(), items))
+            .collect(),
     })
 }
 

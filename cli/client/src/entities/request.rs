@@ -425,7 +425,8 @@ impl OwnedOperation {
         Ok(Self::Call {
             handler: name("handler", handler)?,
             arguments: arguments.into(),
-            idempotency_key: (idempotency_key.map(|key| name("idempotency key", key)))
+            idempotency_key: idempotency_key
+                .map(|key| name("idempotency key", key))
                 .transpose()?,
             waits,
         })

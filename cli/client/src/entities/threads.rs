@@ -172,7 +172,8 @@ impl Shared {
         stream.socket.deadline = None;
         stream.socket().set_read_timeout(None)?;
         lock(&self.state).peers[server].stream = Some(stream.clone());
-        let (shared, reader) = (Arc::clone(self), stream.clone());
+        let shared = Arc::clone(self);
+        let reader = stream.clone();
         spawn("entities-reader", move || {
             shared.read(server, reader, connection)
         })?;

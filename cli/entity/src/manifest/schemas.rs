@@ -12,7 +12,10 @@ pub(crate) fn add(mut manifest: Value, types: &[Calls]) -> Value {
     settings.definitions_path = "/components/schemas".into();
     // One generator gives different names to the different types that are both called `Item`.
     let mut generator = settings.into_generator();
-    let enums = Vec::from_iter(types.iter().map(|(_, schema)| schema(&mut generator)));
+    let enums: Vec<_> = types
+        .iter()
+        .map(|(_, schema)| schema(&mut generator))
+        .collect();
     manifest["schemas"] = generator.take_definitions(true).into();
     for ((name, _), calls) in types.iter().zip(enums) {
         let calls = calls.to_value();

@@ -108,7 +108,9 @@ impl Mocks {
     /// Stops a handler that calls a service although its type is declared to do no I/O.
     #[track_caller]
     pub(crate) fn forbid<S: Service>(&mut self, task: &Task<'_>) -> ! {
-        let (name, key, handler) = (task.entity_type, task.key, task.invocation.handler);
+        let name = task.entity_type;
+        let key = task.key;
+        let handler = task.invocation.handler;
         let place = Location::caller();
         let problem = self.undeclared_io.insert(format!(
             "{name}({key:?}).{handler} calls the service {}, but {name} is declared with \
@@ -122,7 +124,9 @@ impl Mocks {
 
     /// Returns the name of each service, with its calls and errors in this run.
     pub(crate) fn usages(&self) -> impl Iterator<Item = (&str, u64, u64)> {
-        (self.usages.iter()).map(|usage| (usage.service, usage.calls, usage.errors))
+        self.usages
+            .iter()
+            .map(|usage| (usage.service, usage.calls, usage.errors))
     }
 
     #[track_caller]

@@ -165,7 +165,9 @@ impl Sessions {
                 Some(index) => index,
                 None => return Ok(Some("unknown".into())),
             },
-            "resume" => (self.resume(fields)).ok_or_else(|| worker::unknown_message(line))?,
+            "resume" => self
+                .resume(fields)
+                .ok_or_else(|| worker::unknown_message(line))?,
             _ => return Ok(None),
         };
         let (name, running) = &mut self.begun[index];

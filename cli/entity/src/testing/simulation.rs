@@ -61,7 +61,12 @@ impl<Check> Invariant<Check> {
 
 pub(super) fn violated_by(name: &str, panic: &panics::Panic) -> String {
     // The message of `assert_eq!` has several indented lines.
-    let message = Vec::from_iter(panic.message.lines().map(str::trim)).join(", ");
+    let message = panic
+        .message
+        .lines()
+        .map(str::trim)
+        .collect::<Vec<_>>()
+        .join(", ");
     violated(&plain(name), &(plain(&message) + &plain(&panic.location)))
 }
 
@@ -321,11 +326,11 @@ impl Simulation {
             .iter()
             .map(|invariant| (&invariant.name, invariant.evaluations));
         let report = json!({
-            "invariants": Vec::from_iter(of_entities.chain(of_world)),
+            "invariants": of_entities.chain(of_world).collect::<Vec<_>>(),
             "warnings": warnings,
             "set_aside": set_aside,
             "handlers": handlers,
-            "mocks": Vec::from_iter(self.mocks.usages()),
+            "mocks": self.mocks.usages().collect::<Vec<_>>(),
         });
         Answer::Holds(Some(&report.to_string())).to_string()
     }

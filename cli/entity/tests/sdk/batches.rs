@@ -29,9 +29,13 @@ fn run(worker: &mut Worker, stored: &mut Stored, calls: &[String]) -> Vec<String
     let done = answer.strip_prefix("done|1|").expect(&answer);
     for call in CallEffects::parse_each(&done.replace('|', "\t")) {
         for effect in call.unwrap().effects {
-            stored.apply(&Vec::from_iter(
-                effect.to_string().split('\t').map(str::to_owned),
-            ));
+            stored.apply(
+                &effect
+                    .to_string()
+                    .split('\t')
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>(),
+            );
         }
     }
     done.split("|then|id|").map(str::to_owned).collect()
@@ -87,7 +91,7 @@ fn random_calls_have_the_same_effects_as_one_by_one() {
     let mut random = Random(DefaultHasher::new());
     let mut tasks = 0;
     for round in 0..20 {
-        let calls = Vec::from_iter((0..100).map(|_| random_call(&mut random)));
+        let calls: Vec<_> = (0..100).map(|_| random_call(&mut random)).collect();
         let mut batched = Stored::default();
         let mut found = Vec::new();
         while found.len() < calls.len() {

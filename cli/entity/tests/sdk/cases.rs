@@ -72,8 +72,12 @@ fn check(found: &[String], expected: &[String]) {
         Some(part) => field.contains(part),
         None => field == pattern,
     };
-    let brief =
-        |fields: &[String]| Vec::from_iter(fields.iter().map(|field| format!("{field:.200}")));
+    let brief = |fields: &[String]| {
+        fields
+            .iter()
+            .map(|field| format!("{field:.200}"))
+            .collect::<Vec<_>>()
+    };
     assert!(
         found.len() == expected.len() && found.iter().zip(expected).all(fits),
         "expected {:?}, got {:?}",
@@ -92,7 +96,7 @@ pub(crate) struct Stored {
 
 impl Stored {
     pub(crate) fn apply(&mut self, effect: &[String]) {
-        match Vec::from_iter(effect.iter().map(String::as_str))[..] {
+        match effect.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["state", state] => state.clone_into(&mut self.state),
             ["delete"] => {
                 self.state.clear();
@@ -120,7 +124,7 @@ impl Stored {
                     .notes
                     .iter()
                     .map(|(key, value)| (key.as_str(), value.as_str()));
-                let mut page = Vec::from_iter(items.filter(|(key, _)| (from, to).contains(key)));
+                let mut page: Vec<_> = items.filter(|(key, _)| (from, to).contains(key)).collect();
                 if direction == Direction::Descending {
                     page.reverse();
                 }
@@ -159,7 +163,7 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
             "answered" | "sent" => {}
             "=>" => {
                 let found = mem::take(&mut answers).join("|");
-                let found = Vec::from_iter(found.split('|').map(str::to_owned));
+                let found: Vec<_> = found.split('|').map(str::to_owned).collect();
                 let (first, further) = rest.split_at(rest.find(", then|").unwrap_or(rest.len()));
                 let expected = first
                     .split(", ")
@@ -173,7 +177,10 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
                     });
                 check(
                     &found,
-                    &fields(&(Vec::from_iter(expected).join("|") + &further.replace(", ", "|"))),
+                    &fields(
+                        &(expected.into_iter().collect::<Vec<_>>().join("|")
+                            + &further.replace(", ", "|")),
+                    ),
                 );
                 rest.split(", ")
                     .for_each(|effect| stored.apply(&fields(effect)));
@@ -182,7 +189,7 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
                 number += 1;
                 let inherited = format!("{lineage}|{}", FIRST_DATE + time);
                 let task = if word == "attempt" {
-                    let [id, attempt, steps] = Vec::from_iter(rest.split('|'))[..] else {
+                    let [id, attempt, steps] = rest.split('|').collect::<Vec<_>>()[..] else {
                         panic!("attempt {rest}");
                     };
                     let call = format!("task|work|{}", json!({ "steps": steps }));
@@ -234,7 +241,7 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
 /// Returns the fields of the line `task` that a line stands for.
 fn task_of(word: &str, rest: &str) -> Vec<String> {
     let arguments = |steps| json!({ "steps": steps });
-    let task = match (word, &Vec::from_iter(rest.split('|'))[..]) {
+    let task = match (word, &rest.split('|').collect::<Vec<_>>()[..]) {
         ("client" | "timer", [steps]) => format!("Puppet|{word}|run|{}", arguments(steps)),
         ("query", [steps]) => format!("Puppet|query|look|{}", arguments(steps)),
         ("callback" | "result", [code, result, steps]) => {
@@ -308,7 +315,7 @@ impl HarnessRun {
     }
 
     fn play_line(mut self, word: &'static str, rest: &str) -> Self {
-        match (word, &Vec::from_iter(rest.split('|'))[..]) {
+        match (word, &rest.split('|').collect::<Vec<_>>()[..]) {
             ("stored", _) => {
                 let state: Value = rest.parse().unwrap();
                 self.state = Some(state.clone());
@@ -575,7 +582,9 @@ fn each_effect_has_a_case_for_all_runners() {
         .flat_map(str::lines)
         .filter_map(|line| line.strip_prefix("=> "));
     let effects = answers.flat_map(|answer| answer.split(", "));
-    let verbs = Vec::from_iter(effects.filter_map(|effect| effect.split('|').next()));
+    let verbs: Vec<_> = effects
+        .filter_map(|effect| effect.split('|').next())
+        .collect();
     // A harness has no traces.
     for kind in EffectKind::ALL
         .iter()

@@ -157,9 +157,11 @@ impl Worker {
                 })
                 .at_rest("empty", |world| {
                     let tills = world.entities::<Till>();
-                    let totals = Vec::from_iter(tills.iter().map(|(key, till)| (key, till.total)));
+                    let totals: Vec<_> =
+                        tills.iter().map(|(key, till)| (key, till.total)).collect();
                     let calls = world.calls::<Till>().into_iter();
-                    let calls = Vec::from_iter(calls.map(|call| (call.call, call.result.is_ok())));
+                    let calls: Vec<_> =
+                        calls.map(|call| (call.call, call.result.is_ok())).collect();
                     let events = world.events::<Till>("ann").len();
                     assert!(tills.is_empty(), "{totals:?} {calls:?} {events}");
                 })

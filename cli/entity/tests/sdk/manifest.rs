@@ -90,7 +90,7 @@ fn types_are_described() {
     ];
     assert_eq!(json!(order.indexes), json!(indexes));
     assert_eq!(
-        Vec::from_iter(order.handlers.keys()),
+        order.handlers.keys().collect::<Vec<_>>(),
         ["add", "get", "replace"]
     );
     let get = &order.handlers["get"];

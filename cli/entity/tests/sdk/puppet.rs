@@ -280,7 +280,8 @@ fn error(verb: &str, rest: &str) -> Error {
 
 /// The last one has the rest of the text.
 fn words<const COUNT: usize>(text: &str) -> [&str; COUNT] {
-    Vec::from_iter(text.splitn(COUNT, ' '))
+    text.splitn(COUNT, ' ')
+        .collect::<Vec<_>>()
         .try_into()
         .expect(text)
 }

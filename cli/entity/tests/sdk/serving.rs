@@ -7,7 +7,7 @@ use std::net::Shutdown;
 /// Runs a table in which each task is followed by its answer.
 fn check(table: &str) {
     let mut worker = Worker::start("serve");
-    for pair in Vec::from_iter(table.lines().map(str::trim)).chunks(2) {
+    for pair in table.lines().map(str::trim).collect::<Vec<_>>().chunks(2) {
         assert_eq!(worker.task(pair[0]), pair[1]);
     }
     assert_eq!(worker.finish(), "");

@@ -12,15 +12,20 @@ fn generated_calls_are_valid_repeatable_and_cover_the_public_handlers() {
     assert_eq!(answer, worker.ask("workload|1|200"));
     let calls: Vec<Value> = serde_json::from_str(&answer["calls|".len()..]).unwrap();
     assert_eq!(calls.len(), 200);
-    let all =
-        |path| BTreeSet::from_iter(calls.iter().filter_map(|call| call.pointer(path)?.as_str()));
+    let all = |path| {
+        calls
+            .iter()
+            .filter_map(|call| call.pointer(path)?.as_str())
+            .collect::<BTreeSet<_>>()
+    };
     assert_eq!(
         all("/handler"),
         ["add", "do", "forward", "get", "sell"].into()
     );
     assert_eq!(all("/key"), all("/arguments/to"));
     for call in &calls {
-        let (handler, arguments) = (call["handler"].as_str().unwrap(), &call["arguments"]);
+        let handler = call["handler"].as_str().unwrap();
+        let arguments = &call["arguments"];
         let answer = worker.task(&format!(r#"client|{handler}|{arguments}|{{"total":100}}"#));
         assert!(
             answer.contains("|return|ok|") || answer.contains("|defer|"),

@@ -68,7 +68,8 @@ fn after(call: Call, stored: Value) -> Result<Value> {
 
 #[test]
 fn missing_fields_get_defaults_and_unknown_ones_stay() {
-    let (first, second) = (json!({"count": 1, "new": 1}), json!({"count": 2, "new": 2}));
+    let first = json!({"count": 1, "new": 1});
+    let second = json!({"count": 2, "new": 2});
     let stored =
         json!({"$version": 3, "new": 0, "list": [first, second], "map": {"a": first, "b": second}});
     let expected = json!({

@@ -174,7 +174,11 @@ impl Leases {
     fn repeat_unanswered(&mut self, now: Duration) {
         self.open.retain(|_, open| now < open.sent + LEASE);
         let is_late = |open: &Open| now >= open.sent + ANSWER_TIMEOUT;
-        if (self.open.values()).any(|open| is_late(open) && open.route == self.route) {
+        if self
+            .open
+            .values()
+            .any(|open| is_late(open) && open.route == self.route)
+        {
             self.route += 1;
         }
         for (id, lease) in &mut self.leases {
@@ -215,7 +219,11 @@ impl Leases {
 
     /// Sends an attempt's next events or its end, unless an earlier request is on its way.
     fn send_next(&mut self, io: &mut impl Io, now: Duration, id: AttemptId) {
-        let Some(lease) = (self.leases.get_mut(&id)).filter(|lease| lease.awaited.is_none()) else {
+        let Some(lease) = self
+            .leases
+            .get_mut(&id)
+            .filter(|lease| lease.awaited.is_none())
+        else {
             return;
         };
         let name = job::Lease {
@@ -317,7 +325,11 @@ impl Leases {
 
     /// Drops an attempt's events up to the number `total`.
     fn confirm(&mut self, id: AttemptId, total: u64) {
-        let Some(lease) = (self.leases.get_mut(&id)).filter(|lease| lease.confirmed < total) else {
+        let Some(lease) = self
+            .leases
+            .get_mut(&id)
+            .filter(|lease| lease.confirmed < total)
+        else {
             return;
         };
         while lease.confirmed < total
@@ -343,8 +355,8 @@ impl Leases {
         let Ok(held) = Held::parse(held) else {
             return Vec::new();
         };
-        let running = BTreeSet::from_iter(held.running.numbers());
-        let cancelled = BTreeSet::from_iter(held.cancelled.numbers());
+        let running: BTreeSet<_> = held.running.numbers().collect();
+        let cancelled: BTreeSet<_> = held.cancelled.numbers().collect();
         let mut verdicts = Vec::new();
         for &id in ids {
             let Some(lease) = self.leases.get(&id) else {

@@ -280,7 +280,8 @@ impl World {
                 .iter()
                 .filter(|background_task| !background_task.is_over)
             {
-                let (name, timeout) = (background_task.function, TIMEOUT_SECONDS * 1_000);
+                let name = background_task.function;
+                let timeout = TIMEOUT_SECONDS * 1_000;
                 let number = 1 + background_task
                     .ends
                     .iter()
@@ -309,7 +310,7 @@ impl World {
         for id in model.work() {
             background_tasks.handle_failure(model, id, "exited");
         }
-        for id in Vec::from_iter(model.processes.keys().copied()) {
+        for id in model.processes.keys().copied().collect::<Vec<_>>() {
             while !background_tasks.is_congested(id)
                 && let Some(line) = model.processes.get_mut(&id).unwrap().lines.pop_front()
             {
@@ -319,19 +320,20 @@ impl World {
         for (tag, result) in mem::take(&mut model.replies) {
             background_tasks.handle_reply(model, tag, &result);
         }
-        let leased = (model.background_tasks.iter())
+        let leased = model
+            .background_tasks
+            .iter()
             .filter(|background_task| background_task.lease > Some(model.now));
         assert!(model.running() <= leased.count(), "a run has no lease");
     }
 
     /// Returns how the attempts of each background task have ended.
     fn ends(&self) -> Vec<String> {
-        Vec::from_iter(
-            self.model
-                .background_tasks
-                .iter()
-                .map(|background_task| background_task.ends.join(" ")),
-        )
+        self.model
+            .background_tasks
+            .iter()
+            .map(|background_task| background_task.ends.join(" "))
+            .collect()
     }
 }
 

@@ -15,16 +15,22 @@ const HEADER: &str = "\
 /// Returns the file of a grid whose servers have these `listen` and `clients` addresses.
 pub(super) fn new_document(servers: &[[SocketAddr; 2]]) -> DocumentMut {
     let server = |(id, [listen, clients]): (i64, &[SocketAddr; 2])| {
-        Table::from_iter([
+        [
             ("id", Value::from(id)),
             ("listen", listen.to_string().into()),
             ("clients", clients.to_string().into()),
-        ])
+        ]
+        .into_iter()
+        .collect::<Table>()
     };
     let mut document = DocumentMut::new();
     document.decor_mut().set_prefix(HEADER);
     document["name"] = value("local");
-    document["server"] = ArrayOfTables::from_iter((0..).zip(servers).map(server)).into();
+    document["server"] = (0..)
+        .zip(servers)
+        .map(server)
+        .collect::<ArrayOfTables>()
+        .into();
     document
 }
 
@@ -34,12 +40,14 @@ pub(super) fn add_types(document: &mut DocumentMut, types: &[String], servers: u
     let mut new = types.to_vec();
     new.retain(|name| agents.is_none_or(|agents| agents.get(name).is_none()));
     for name in &new {
-        let mut agent = Table::from_iter([
+        let mut agent: Table = [
             ("type", Value::from("entity")),
             ("voters", (servers.min(MAX_VOTERS) as i64).into()),
             // An agent without `shards` could never be split.
             ("shards", 1.into()),
-        ]);
+        ]
+        .into_iter()
+        .collect();
         if document.get("agent").is_some_and(Item::is_inline_table) {
             document["agent"][name] = value(agent.into_inline_table());
             continue;

@@ -134,7 +134,12 @@ impl Mains {
         let worker = workers.get_mut(&successor).expect("it has started");
         worker.role = Role::Main;
         self.source = worker.source;
-        let names = Vec::from_iter(manifest.types.keys().map(String::as_str)).join(", ");
+        let names = manifest
+            .types
+            .keys()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(", ");
         if self.source == Source::Disk {
             self.has_saved_code = io.save_code(successor);
             self.is_disk_broken = false;
@@ -172,8 +177,10 @@ impl Mains {
         fn outline(manifest: &Manifest) -> impl Iterator<Item = (&String, bool)> {
             manifest.types.iter().map(|(name, each)| (name, each.io))
         }
-        let is_same =
-            (self.manifest.as_ref()).is_some_and(|own| outline(own).eq(outline(manifest)));
+        let is_same = self
+            .manifest
+            .as_ref()
+            .is_some_and(|own| outline(own).eq(outline(manifest)));
         if is_same {
             copy.role = Role::Main;
             self.outage = None;
@@ -248,7 +255,7 @@ impl Mains {
 
 /// Kills the workers of a role that has no tasks.
 fn kill_all(io: &mut impl Io, workers: &mut Workers, role: Role) {
-    for id in Vec::from_iter(with_role(workers, role)) {
+    for id in with_role(workers, role).collect::<Vec<_>>() {
         workers.remove(&id);
         io.kill(id);
     }

@@ -160,7 +160,8 @@ mod tests {
     fn the_queue_is_about_one_horizon_long_whatever_a_task_costs() {
         for micros in [10, 1_000, 50_000] {
             let cost = Duration::from_micros(micros);
-            let (mut pace, mut last) = (Pace::default(), 0);
+            let mut pace = Pace::default();
+            let mut last = 0;
             for begun in 1..10_000 {
                 let now = cost * begun;
                 pace.advance(now);
@@ -175,7 +176,8 @@ mod tests {
 
     #[test]
     fn tasks_that_begin_at_once_double_and_leave_nothing_behind() {
-        let (mut pace, mut last) = (Pace::default(), 0);
+        let mut pace = Pace::default();
+        let mut last = 0;
         for expected in [2, 4, 8, 16] {
             assert_eq!(fill(&mut pace, &mut last), expected);
             pace.note_begun(last, Duration::ZERO);

@@ -80,11 +80,10 @@ impl Workers for Model {
         if let ToWorker::Data(data) = message {
             return self.reads.push(data.to_string());
         }
-        let (process, message) = (
-            self.processes.get_mut(&worker).unwrap(),
-            message.to_string(),
-        );
-        let (mut time, mut line) = (self.now.max(process.blocked_until), "pong".to_owned());
+        let process = self.processes.get_mut(&worker).unwrap();
+        let message = message.to_string();
+        let mut time = self.now.max(process.blocked_until);
+        let mut line = "pong".to_owned();
         if let ["task", number, .., handler] = message.split('\t').collect::<Vec<_>>()[..] {
             let (action, seconds) = handler.split_once(' ').unwrap();
             let mut end = time + Duration::from_secs(seconds.parse().unwrap());
@@ -221,7 +220,8 @@ impl World {
             self.pool.tick(&mut self.model);
             self.model.now += STEP;
             self.pool.advance(STEP);
-            let (now, mut lines) = (self.model.now, Vec::new());
+            let now = self.model.now;
+            let mut lines = Vec::new();
             for (id, process) in &mut self.model.processes {
                 let is_due = |(time, _): &(Duration, _)| process.blocked_until.max(*time) <= now;
                 let due = process.script.partition_point(is_due);
@@ -709,8 +709,14 @@ fn only_a_reload_or_another_manifest_is_a_deploy() {
 #[test]
 fn a_task_goes_to_the_main_worker_that_has_the_fewest_and_room() {
     let mut world = World::with_three_mains();
-    let loads =
-        |world: &World| Vec::from_iter(world.model.processes.values().map(|each| each.load));
+    let loads = |world: &World| {
+        world
+            .model
+            .processes
+            .values()
+            .map(|each| each.load)
+            .collect::<Vec<_>>()
+    };
     world.pool.concurrency = 4;
     world.call(2, "wait 9");
     for _ in 0..3 {
@@ -735,7 +741,8 @@ fn a_reload_gives_all_main_workers_one_version_whenever_the_files_change_again()
             world.model.version = 1;
             world.pool.reload(&mut world.model);
             world.run_for(delay);
-            (world.model.version, world.model.is_broken) = (2, is_broken);
+            world.model.version = 2;
+            world.model.is_broken = is_broken;
             if reloads {
                 world.pool.reload(&mut world.model);
             }
@@ -767,7 +774,7 @@ fn a_faulty_call_costs_one_main_worker_which_is_replaced_by_the_code_of_the_othe
         world.run(110);
         world.assert_others_done(faulty);
         world.assert_stuck(faulty);
-        let mains = Vec::from_iter(world.pool.with_role(Role::Main));
+        let mains: Vec<_> = world.pool.with_role(Role::Main).collect();
         assert!(matches!(mains[..], [2, 3, _]), "{faulty}: {mains:?}");
         assert_eq!(world.model.processes[&mains[2]].version, 0);
         assert!(!world.model.versions.contains(&1), "{faulty}");
@@ -785,7 +792,7 @@ fn faulty_calls_in_all_main_workers_leave_them_with_one_version() {
         world.assert_others_done(faulty);
         world.assert_stuck(faulty);
         let mains = world.pool.with_role(Role::Main);
-        let versions = Vec::from_iter(mains.map(|id| world.model.processes[&id].version));
+        let versions: Vec<_> = mains.map(|id| world.model.processes[&id].version).collect();
         assert_eq!(versions, [0; 3], "{faulty}");
     }
 }
@@ -817,7 +824,8 @@ fn a_copy_that_fails_or_has_other_types_gets_no_task_and_is_tried_again() {
 #[test]
 fn code_that_cannot_be_saved_has_one_main_worker() {
     let mut world = World::with_three_mains();
-    (world.model.saves_code, world.model.version) = (false, 1);
+    world.model.saves_code = false;
+    world.model.version = 1;
     world.pool.reload(&mut world.model);
     world.run(1);
     assert_eq!(world.versions(), [1]);

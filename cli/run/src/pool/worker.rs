@@ -219,7 +219,9 @@ impl Worker {
     }
 
     fn is_silent(&self, now: Duration, timeout: Duration) -> bool {
-        (self.ping.as_ref()).is_some_and(|ping| now >= ping.since + timeout)
+        self.ping
+            .as_ref()
+            .is_some_and(|ping| now >= ping.since + timeout)
     }
 
     /// Abandons the oldest task if it has exceeded its deadline by its own fault, and returns it.

@@ -99,7 +99,8 @@ fn agents_have_the_order_of_the_file() {
 #[test]
 fn changes_of_agents_are_noticed() {
     let parse = |text: &str| GridFile::parse("grid.toml", text).unwrap();
-    let (none, shop) = (example(3), example(3) + &SHOP.replace(", \"east\"", ""));
+    let none = example(3);
+    let shop = example(3) + &SHOP.replace(", \"east\"", "");
     let zoned = |text: &str| text.replace("id = 1", "id = 1\nzone = \"east\"");
     assert!(parse(&shop).has_agents_of(&parse(&shop.replace("log = \"info\"\n", ""))));
     assert!(!parse(&shop).has_agents_of(&parse(&shop.replace("shards = 4", "shards = 8"))));

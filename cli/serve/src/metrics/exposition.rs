@@ -31,11 +31,13 @@ impl Format {
     pub(super) fn from_accept<'a>(accepts: impl Iterator<Item = &'a str>) -> Self {
         // The specificity of the best matching range, and its quality: `text/plain` takes
         // precedence over `text/*`, which takes precedence over `*/*`.
-        let (mut plain, mut open) = ((0, 0), (0, 0));
+        let mut plain = (0, 0);
+        let mut open = (0, 0);
         for range in accepts.flat_map(|value| value.split(',')) {
             let mut parts = range.split(';').map(str::trim);
             let kind = parts.next().unwrap_or_default().to_ascii_lowercase();
-            let (mut quality, mut version) = (Some(1000), None);
+            let mut quality = Some(1000);
+            let mut version = None;
             for (name, value) in parts.filter_map(|part| part.split_once('=')) {
                 let value = value.trim().trim_matches('"');
                 match name.trim().to_ascii_lowercase().as_str() {

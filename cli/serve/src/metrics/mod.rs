@@ -104,7 +104,8 @@ impl Numbers {
         if let Some(hang) = self.hang() {
             return (false, hang);
         }
-        let (up, all) = (self.latest.sessions.len() + 1, self.latest.servers as usize);
+        let up = self.latest.sessions.len() + 1;
+        let all = self.latest.servers as usize;
         match &self.latest.unready {
             Some(reason) => (false, reason.clone()),
             None => {
@@ -226,7 +227,8 @@ impl Metrics {
         self.numbers().ready = ready;
         let bound = TcpListener::bind(at).and_then(|listener| {
             let at = listener.local_addr()?;
-            let (for_liveness, for_readiness) = (Arc::clone(self), Arc::clone(self));
+            let for_liveness = Arc::clone(self);
+            let for_readiness = Arc::clone(self);
             let endpoints = Endpoints {
                 registry: self.registry(others),
                 liveness: Box::new(move || for_liveness.liveness()),

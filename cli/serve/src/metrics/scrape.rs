@@ -177,7 +177,8 @@ fn response(head: &[u8], endpoints: &Endpoints) -> Vec<u8> {
     let head = String::from_utf8_lossy(head);
     let mut lines = head.lines();
     let mut words = lines.next().unwrap_or_default().split(' ');
-    let (method, target) = (words.next(), words.next().unwrap_or_default());
+    let method = words.next();
+    let target = words.next().unwrap_or_default();
     let response = match method {
         Some("GET" | "HEAD") => respond(path(target), lines, endpoints),
         Some("OPTIONS") => error("200 OK\r\nAllow: GET, HEAD, OPTIONS"),

@@ -33,9 +33,12 @@ impl Grid {
             .table()
             .ok_or("no server has shown its table of agents")?;
         let (goal, what) = reconfiguration.applied_to(table)?;
-        let (id, orders, version) = (self.any_server()?, goal.to_orders(), table.version());
+        let id = self.any_server()?;
+        let orders = goal.to_orders();
+        let version = table.version();
         let number = agents.proposal.as_ref().map_or(1, |last| last.number + 1);
-        let (grid, lines) = (Rc::clone(self), format!("{orders}@grid plan\n"));
+        let grid = Rc::clone(self);
+        let lines = format!("{orders}@grid plan\n");
         agents.proposal = Some(Proposal {
             number,
             what,

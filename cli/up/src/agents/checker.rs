@@ -65,7 +65,8 @@ impl Checker {
             };
             if !texts.contains(text) {
                 let texts: Vec<_> = texts.iter().map(|reply| show(reply)).collect();
-                let (got, texts) = (show(text), texts.join(" or "));
+                let got = show(text);
+                let texts = texts.join(" or ");
                 let text = format!(
                     "a client of server {server} got the answer {got}{asked}: expected {texts}"
                 );
@@ -98,7 +99,8 @@ mod tests {
         for (index, text) in [(0, "sales 0"), (1, "sales 7")] {
             // The next request of a client of server 0.
             let sender: Address = format!("0100010{}", index + 1).parse().unwrap();
-            let (client, message) = (Conn::new(0, 0), b"sales".to_vec());
+            let client = Conn::new(0, 0);
+            let message = b"sales".to_vec();
             let observed = Observed {
                 epoch: 1,
                 version: 0,

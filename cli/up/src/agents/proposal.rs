@@ -64,8 +64,10 @@ impl Reconfiguration {
                 let found = table
                     .placements()
                     .find(|placement| placement.name == *group);
-                let mut voters =
-                    BTreeSet::from_iter(found.into_iter().flat_map(|placement| placement.voters));
+                let mut voters: BTreeSet<_> = found
+                    .into_iter()
+                    .flat_map(|placement| placement.voters)
+                    .collect();
                 if !voters.remove(from) {
                     return Err(format!("server {from} has no replica of {group}"));
                 }

@@ -168,7 +168,8 @@ impl Requests {
     /// Handles the events that are old enough, whose timestamps may be off by `error`. Returns the
     /// ids of the requests that were answered.
     pub(super) fn advance(&mut self, now: i64, error: i64) -> Vec<u64> {
-        (self.before, self.now) = (self.now, now - HOLD - error);
+        self.before = self.now;
+        self.now = now - HOLD - error;
         self.arrived.sort_by_key(|(at, ..)| *at);
         let due = self.arrived.partition_point(|(at, ..)| *at <= self.now);
         for entry in self.arrived.drain(..due) {
@@ -339,7 +340,8 @@ impl Requests {
                 Turn::TIMER => "timer",
                 _ => cause.from.as_deref().unwrap_or("client"),
             };
-            let (sent, handled) = (cause.at - request.at, at - request.at);
+            let sent = cause.at - request.at;
+            let handled = at - request.at;
             let hop = json!([from, &**agent, shard, server, message, sent, handled]);
             request.hops.push(hop);
             self.changed.insert(request.id);
@@ -385,7 +387,7 @@ impl Requests {
         let open = open.iter().filter_map(|id| self.get(*id));
         let waiting = open.filter(|request| WAITING.contains(&(self.now - request.at)));
         let oldest = waiting.clone().take(LISTED_WAITING).map(Request::describe);
-        json!([waiting.count(), Value::from_iter(oldest)])
+        json!([waiting.count(), oldest.into_iter().collect::<Value>()])
     }
 }
 

@@ -89,7 +89,8 @@ impl Grid {
 /// Searches for a seed with which the plan fails in the simulator. Simulated timings and leaders
 /// differ from the real ones, so further requests are appended to give the bug more chances.
 fn failing(mut plan: Plan, injected_bug: Flaw) -> Option<Plan> {
-    let (shop, end) = (shop(plan.hosts), Instant::now() + SEARCH);
+    let shop = shop(plan.hosts);
+    let end = Instant::now() + SEARCH;
     for number in 0..MORE_TRAFFIC {
         let client = customer_of(number as usize % usize::from(plan.hosts));
         let after = chatroom_machine::Duration::from_micros(number * TRAFFIC.as_micros() as u64);
@@ -104,7 +105,8 @@ fn failing(mut plan: Plan, injected_bug: Flaw) -> Option<Plan> {
         plan.seed += 1;
         let latency = Choice::seed(plan.seed).between(20, 2_000);
         let latency = chatroom_machine::Duration::from_micros(latency);
-        (plan.net.latency, plan.net.jitter) = (latency, latency);
+        plan.net.latency = latency;
+        plan.net.jitter = latency;
     }
     Some(plan)
 }

@@ -89,7 +89,8 @@ where
 {
     let make = |id, servers, incarnation| {
         let mut config = Config::new(id, servers);
-        (config.incarnation, config.observe) = (incarnation, true);
+        config.incarnation = incarnation;
+        config.observe = true;
         config.protocol = options(shop(servers as u16));
         Node::<P>::new(config)
     };

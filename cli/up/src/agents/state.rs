@@ -118,8 +118,8 @@ impl AgentsState {
             })
         });
         json!({
-            "version": table.version(), "zones": wanted.zones, "agents": Value::from_iter(agents),
-            "traced": Vec::from_iter(self.tables.keys()),
+            "version": table.version(), "zones": wanted.zones, "agents": agents.into_iter().collect::<Value>(),
+            "traced": self.tables.keys().collect::<Vec<_>>(),
             "omitted": table.placements().count().saturating_sub(MAX_SHOWN),
         })
     }

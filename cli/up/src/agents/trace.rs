@@ -109,7 +109,9 @@ async fn read_trace(
         }
     };
     let reading = async {
-        let (mut lines, mut line, mut last) = (BufReader::new(reads), Vec::new(), 0);
+        let mut lines = BufReader::new(reads);
+        let mut line = Vec::new();
+        let mut last = 0;
         while next_line(&mut lines, &mut line).await? {
             // A busy grid must not keep the web UI from its other work.
             if lines.buffer().len() < line.len() {
@@ -122,7 +124,8 @@ async fn read_trace(
             let Some(Traced { at, event, .. }) = Traced::parse(&line) else {
                 continue;
             };
-            let (agents, at) = (&mut *grid.agents.borrow_mut(), at.as_micros() as i64);
+            let agents = &mut *grid.agents.borrow_mut();
+            let at = at.as_micros() as i64;
             if (event.is_none() || !agents.clocks.contains_key(&id))
                 && let Some(asked) = asked.take()
             {

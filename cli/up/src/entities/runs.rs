@@ -23,7 +23,7 @@ pub(super) fn recent(clients: &Clients, parameters: &Parameters) -> Answer {
     {
         return Err(error.clone().into());
     }
-    let mut runs = Vec::from_iter(answers.into_iter().flatten().flatten());
+    let mut runs: Vec<_> = answers.into_iter().flatten().flatten().collect();
     runs.sort_by_key(|run| Reverse(run.date));
     runs.truncate(if trace.is_empty() { LATEST } else { CHAIN });
     Ok(runs.iter().map(describe).collect())

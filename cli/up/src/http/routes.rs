@@ -170,7 +170,8 @@ async fn relay_client(
         }
     };
     let reading = async {
-        let (mut events, mut line) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut line = Vec::new();
         loop {
             line.clear();
             let silent = async {

@@ -355,7 +355,7 @@ impl Entities {
     /// to them.
     fn withdraw_offers(&mut self, function: &str) {
         let own = self.offers(0).filter(|(_, of)| *of == function);
-        for ticket in Vec::from_iter(own.map(|(ticket, _)| ticket)) {
+        for ticket in own.map(|(ticket, _)| ticket).collect::<Vec<_>>() {
             let number = self
                 .slot(function, ticket)
                 .expect("an offer has a slot")
@@ -429,7 +429,9 @@ impl Entities {
 
     /// Returns the reply to the request `hold`.
     pub(super) fn hold(&mut self, turn: &Turn<'_>, function: &str, hold: Hold<'_>) -> String {
-        let new_limit = (hold.policy.map(|policy| policy.concurrency))
+        let new_limit = hold
+            .policy
+            .map(|policy| policy.concurrency)
             .filter(|new| self.limit(function).is_some_and(|old| old != *new));
         // The offers that are out were made under the old limit. Those that fit are taken before
         // the others are withdrawn, or a stream of older code's starts would let none be taken.
@@ -490,12 +492,15 @@ impl Entities {
             return Ok(encode_held(&[]));
         };
         let Some(repeated) = slot.events.checked_sub(progress.earlier) else {
-            let (earlier, known) = (progress.earlier, slot.events);
+            let earlier = progress.earlier;
+            let known = slot.events;
             let reason = format!("{earlier} earlier events: expected the {known} that have come");
             return Err(Failure::new(Code::Unavailable, reason));
         };
         let events = progress.events.split_terminator('\t');
-        let events = Vec::from_iter(events.skip(usize::try_from(repeated).unwrap_or(usize::MAX)));
+        let events: Vec<_> = events
+            .skip(usize::try_from(repeated).unwrap_or(usize::MAX))
+            .collect();
         slot.events += events.len() as u64;
         if !events.is_empty() && !slot.is_cancelled {
             let task = self
@@ -560,7 +565,7 @@ impl Entities {
                 (Some(Code::Failed), reason)
             }
         };
-        let reason = String::from_iter(reason.chars().take(MAX_KEPT_REASON));
+        let reason: String = reason.chars().take(MAX_KEPT_REASON).collect();
         let encoded = self.copy_background_task(function, number);
         let mut task = BackgroundTask::decode(&encoded);
         let attempt = format!("attempt {} of {}", task.failures + 1, task.policy.attempts);

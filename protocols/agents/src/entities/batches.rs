@@ -40,7 +40,9 @@ impl Entities {
             .head(key)
             .is_some_and(|head| head.is_stuck() || head.has_overtaken());
         let calls = self.records.numbered(Kind::Call, key, 0..=u64::MAX);
-        (calls.skip(1).map(|(_, call)| Call::decode(call)))
+        calls
+            .skip(1)
+            .map(|(_, call)| Call::decode(call))
             .take_while(move |call| !is_stuck && may_follow(call))
             .map(move |call| call.task(entity_type, key))
     }

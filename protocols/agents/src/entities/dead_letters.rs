@@ -135,7 +135,7 @@ impl Entities {
         {
             return;
         }
-        let error = String::from_iter(error.encode().chars().take(MAX_KEPT_REASON));
+        let error: String = error.encode().chars().take(MAX_KEPT_REASON).collect();
         let (origin, Invocation { handler, .. }) = work.describe();
         let mut warning = format!(
             "the key {key:?} has a dead letter, {handler} ({origin}), {}. `chatroom entity dead-letters` lists it",

@@ -204,7 +204,9 @@ impl Entities {
         mut has_room: impl FnMut(usize) -> bool,
     ) -> History<'_> {
         let base = event_base(epoch);
-        let (trimmed, last) = (self.stream(key)).map_or((0, 0), |kept| (kept.trimmed, kept.last));
+        let (trimmed, last) = self
+            .stream(key)
+            .map_or((0, 0), |kept| (kept.trimmed, kept.last));
         let deleted = self
             .last_deleted_event(key)
             .filter(|_| self.injected_bug != Some(Bug::HistorySurvives));
@@ -214,7 +216,8 @@ impl Entities {
         History {
             newest: self.last_event(epoch, key),
             first: base + first,
-            events: (events.map(|(_, event)| text(event)))
+            events: events
+                .map(|(_, event)| text(event))
                 .take_while(|event| has_room(event.len()))
                 .collect(),
         }

@@ -62,7 +62,10 @@ fn items(
 
 /// Reads the rest of a string.
 fn string(rest: &mut &str) -> Option<u64> {
-    let bytes = Vec::from_iter(take_string(rest)?.into_iter().flat_map(u16::to_be_bytes));
+    let bytes: Vec<_> = take_string(rest)?
+        .into_iter()
+        .flat_map(u16::to_be_bytes)
+        .collect();
     Some(mix('"'.into(), hash(&bytes)))
 }
 

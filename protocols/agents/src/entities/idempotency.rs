@@ -95,7 +95,11 @@ impl Entities {
 
     /// Applies a changed retention to the results that are already kept.
     pub(super) fn follow_retention(&mut self, turn: &Turn<'_>) {
-        for generation in Vec::from_iter(self.generations().filter(|generation| *generation > 0)) {
+        for generation in self
+            .generations()
+            .filter(|generation| *generation > 0)
+            .collect::<Vec<_>>()
+        {
             let record = record_in(generation, &[]);
             let latest = Vec::from(self.records.get(&record).expect("it has a deadline"));
             let attempt = (&*latest).number().expect("the time was encoded here");
@@ -111,7 +115,7 @@ impl Entities {
             .take_while(|record| record.key.starts_with(prefix))
             .take(MAX_EXPIRED)
             .map(|record| Vec::from(record.key));
-        let expired = Vec::from_iter(expired);
+        let expired: Vec<_> = expired.into_iter().collect();
         for record in &expired {
             self.remove_result(record);
         }

@@ -300,7 +300,7 @@ fn entries(indexes: &[Definition], key: &str, state: &str) -> Vec<Entry> {
     if state.is_empty() {
         return Vec::new();
     }
-    let members = Vec::from_iter(json::members(state));
+    let members: Vec<_> = json::members(state).collect();
     let entry = |index: &Definition| {
         let member = members.iter().find(|(name, _)| *name == index.field);
         index.entry(key, &index.sort_key_of(member.map(|(_, value)| *value)))

@@ -108,7 +108,7 @@ impl Number {
         let unsigned = decimal.strip_prefix('-');
         let decimal = unsigned.unwrap_or(decimal);
         let (whole, fraction) = decimal.split_once('.').unwrap_or((decimal, ""));
-        let digits = String::from_iter([whole, fraction]);
+        let digits: String = [whole, fraction].into_iter().collect();
         if whole.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }

@@ -118,7 +118,11 @@ impl Entities {
     }
 
     pub(super) fn clear_maps(&mut self, turn: &Turn<'_>, key: &str) {
-        for name in Vec::from_iter(self.maps(key).map(|(name, _)| name.as_bytes().to_vec())) {
+        for name in self
+            .maps(key)
+            .map(|(name, _)| name.as_bytes().to_vec())
+            .collect::<Vec<_>>()
+        {
             self.clear_map(turn, key, text(&name));
         }
     }
@@ -142,7 +146,9 @@ impl Entities {
     /// Returns each map of an entity with the number of its items.
     pub(super) fn map_sizes(&self, key: &str) -> Vec<(&str, u64)> {
         let count = |map| self.item_ranks(map, Unbounded, Unbounded).len() as u64;
-        Vec::from_iter(self.maps(key).map(|(name, map)| (name, count(map))))
+        self.maps(key)
+            .map(|(name, map)| (name, count(map)))
+            .collect()
     }
 
     /// Returns the first items of a range, as long as `has_room` takes their sizes.
@@ -160,7 +166,9 @@ impl Entities {
         };
         Items {
             count: ranks.len() as u64,
-            page: (self.records.ranked(ranks, direction))
+            page: self
+                .records
+                .ranked(ranks, direction)
                 .take_while(|pair| has_room(pair.key.len() + pair.value.len()))
                 .map(|pair| (text(&pair.key[prefix..]), text(pair.value)))
                 .collect(),
@@ -210,7 +218,8 @@ impl Entities {
         let in_cleared = cleared
             .iter()
             .filter_map(|name| Some(self.map(key, name)?.bytes));
-        let replaced = (sizes.keys())
+        let replaced = sizes
+            .keys()
             .filter(|(name, _)| !cleared.contains(name))
             .filter_map(|(name, item)| Some(self.size_in(self.map(key, name)?, item)));
         (sizes.values().sum(), in_cleared.chain(replaced).sum())

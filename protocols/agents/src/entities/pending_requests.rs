@@ -453,7 +453,7 @@ impl Entities {
     }
 
     fn publish_progress(&mut self, turn: &mut Turn<'_>, key: &str, request: u64, events: &str) {
-        self.publish(turn, key, &Vec::from_iter(events.split('\t')));
+        self.publish(turn, key, &events.split('\t').collect::<Vec<_>>());
         let last_orphan = self.records.read(&Kind::Orphans.key(key), Read::number);
         if Some(request) <= last_orphan && self.state(key).is_empty() {
             self.close_stream(turn, key);

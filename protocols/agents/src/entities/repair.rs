@@ -45,11 +45,12 @@ impl Entities {
                     .deadline(&Kind::BackgroundTask.numbered(key, *background_task))
                     .is_some()
             };
-            for background_task in Vec::from_iter(
-                self.stuck_background_tasks(key)
-                    .filter(is_paused)
-                    .take(MAX_BATCH),
-            ) {
+            for background_task in self
+                .stuck_background_tasks(key)
+                .filter(is_paused)
+                .take(MAX_BATCH)
+                .collect::<Vec<_>>()
+            {
                 self.resume_background_task(turn, key, background_task);
             }
             return Ok(());
@@ -126,7 +127,7 @@ impl Entities {
             Bulk::Purge => Kind::Call,
         };
         let records = self.records.numbered(kind, key, range.first..=last);
-        let mut numbers = Vec::from_iter(records.map(|(number, _)| number).take(MAX_BATCH));
+        let mut numbers: Vec<_> = records.map(|(number, _)| number).take(MAX_BATCH).collect();
         if kind == Kind::Call {
             let background_tasks =
                 self.waiting_background_tasks(Kind::BackgroundTask, key, range.first..=last);

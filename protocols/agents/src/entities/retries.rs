@@ -287,7 +287,9 @@ impl Entities {
     /// parked for days must not join the mailbox again.
     pub(super) fn expire_client(&mut self, turn: &Turn<'_>, client: &str) {
         let prefix = Kind::Result.key(client);
-        let is_waiting = (self.records.starting_at(&prefix))
+        let is_waiting = self
+            .records
+            .starting_at(&prefix)
             .take_while(|record| record.key.starts_with(&prefix))
             .filter_map(|mut record| Kept::read(&mut record.value))
             .any(|kept| kept.result.is_none());

@@ -97,7 +97,9 @@ impl SavedBucket {
         let states = records.with_prefix([Kind::State as u8].into());
         let states = states.map(|record| (owner_of(record.key), text(record.value)));
         states.chain(
-            BTreeSet::from_iter(stateless)
+            stateless
+                .into_iter()
+                .collect::<BTreeSet<_>>()
                 .into_iter()
                 .map(|key| (key, "")),
         )

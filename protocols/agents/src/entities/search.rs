@@ -41,15 +41,18 @@ pub(crate) fn search(
     deployed: u64,
     usage: Usage,
 ) -> (Findings, usize) {
-    let buckets = Vec::from_iter(buckets.iter().map(|entities| Bucket {
-        entities,
-        indexes: entities.definitions().collect(),
-    }));
+    let buckets: Vec<_> = buckets
+        .iter()
+        .map(|entities| Bucket {
+            entities,
+            indexes: entities.definitions().collect(),
+        })
+        .collect();
     let all = buckets.iter().flat_map(|bucket| &bucket.indexes);
-    let indexes = BTreeSet::from_iter(
-        all.clone()
-            .map(|index| (&*index.field, index.fingerprint())),
-    );
+    let indexes: BTreeSet<_> = all
+        .clone()
+        .map(|index| (&*index.field, index.fingerprint()))
+        .collect();
     let mut descriptions = BTreeSet::new();
     if find.fields().next().is_none() {
         descriptions.extend(all.filter_map(|index| index.description.clone()));
@@ -175,7 +178,10 @@ impl<'a> Filter<'a> {
             equals.retain(|key| range.contains(key));
             equals.iter().map(|key| key.clone()..above(key)).collect()
         } else {
-            Vec::from_iter(Some(range).filter(|range| !range.is_empty()))
+            Some(range)
+                .filter(|range| !range.is_empty())
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         Ok(Self {
             index,
@@ -191,11 +197,15 @@ impl<'a> Filter<'a> {
 
     /// Returns the intervals in terms of entries, whose sort keys are shortened.
     fn bounds(&self) -> Vec<Range<Vec<u8>>> {
-        let mut bounds = Vec::from_iter(self.intervals.iter().map(|range| {
-            let mut end = shortened(&range.end).to_vec();
-            end.extend((range.end.len() > MAX_SORT_KEY).then_some(ABOVE));
-            shortened(&range.start).to_vec()..end
-        }));
+        let mut bounds: Vec<_> = self
+            .intervals
+            .iter()
+            .map(|range| {
+                let mut end = shortened(&range.end).to_vec();
+                end.extend((range.end.len() > MAX_SORT_KEY).then_some(ABOVE));
+                shortened(&range.start).to_vec()..end
+            })
+            .collect();
         bounds.dedup();
         bounds
     }
@@ -413,12 +423,16 @@ impl Search<'_> {
             "" => (&[][..], candidate.key),
             _ => (candidate.sort_key, candidate.key),
         };
-        let mut spans = Vec::from_iter(driver.spans.iter().map(|span| self.candidates(span)));
+        let mut spans: Vec<_> = driver
+            .spans
+            .iter()
+            .map(|span| self.candidates(span))
+            .collect();
         let mut advance = |span: usize| {
             let next = spans[span].next()?;
             Some(((position(&next), span), next))
         };
-        let mut heads = BTreeMap::from_iter((0..driver.spans.len()).filter_map(&mut advance));
+        let mut heads: BTreeMap<_, _> = (0..driver.spans.len()).filter_map(&mut advance).collect();
         let mut page = Page::default();
         while let Some((((sort_key, key), span), candidate)) = match self.find.direction {
             Direction::Ascending => heads.pop_first(),

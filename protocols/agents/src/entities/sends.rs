@@ -146,7 +146,7 @@ impl Entities {
         let result = Outcome::Error(Code::Failed, &reason);
         let awaited = self.records.numbered(Kind::Awaited, route, 0..=last);
         let awaited = awaited.map(|(number, value)| (number, String::from(text(value))));
-        let awaited = Vec::from_iter(awaited.take(MAX_ABANDONED));
+        let awaited: Vec<_> = awaited.take(MAX_ABANDONED).collect();
         if awaited.len() == MAX_ABANDONED {
             let again = Wakeup::Abandon { route, last, cause };
             turn.wake(Duration::ZERO, again.to_string());

@@ -85,7 +85,9 @@ fn the_buckets_of_a_shard_share_the_timers_that_fire_at_a_time() {
         let host = &mut Alone::<Entities>::default();
         host.other_buckets = others;
         ask(host, "call|ann|set|{}|c|1|1");
-        let timers = String::from_iter((0..100).map(|name| format!("|at|{name}|5|ring|{{}}")));
+        let timers: String = (0..100)
+            .map(|name| format!("|at|{name}|5|ring|{{}}"))
+            .collect();
         report(host, "done", &format!("return|ok|0{timers}"));
         ask(host, "date|9");
         assert_eq!(host.agent.count_calls(), fired);
@@ -178,9 +180,11 @@ fn a_snapshot_in_small_parts_keeps_states_and_timers() {
         ask(host, &format!("call|{key}|h|{{}}|c|{key}|1"));
         report(host, "done", "defer|state|{}|timer|t|5|ring|{}");
     }
-    let (mut cursor, mut snapshot) = (Vec::new(), Vec::new());
+    let mut cursor = Vec::new();
+    let mut snapshot = Vec::new();
     while !host.agent.snapshot_part(&mut cursor, 50, &mut snapshot) {}
-    let (before, mut at) = (core::mem::take(&mut host.agent), 0);
+    let before = core::mem::take(&mut host.agent);
+    let mut at = 0;
     while at < snapshot.len() {
         at = host.agent.restore_part(&snapshot, at, 50).unwrap();
     }

@@ -37,7 +37,9 @@ pub(super) fn send_task(
     format: Format,
 ) {
     let calls = || once(&batch.first).chain(&batch.further);
-    let traces = Vec::from_iter(calls().map(|call| trace_of(call.id, call.lineage.trace)));
+    let traces: Vec<_> = calls()
+        .map(|call| trace_of(call.id, call.lineage.trace))
+        .collect();
     let mut task = batch;
     if format >= Format::V3 {
         for (call, trace) in once(&mut task.first).chain(&mut task.further).zip(&traces) {

@@ -282,7 +282,7 @@ impl Calls {
             open.sweeps = open.sweeps.map(|sweeps| sweeps + 1);
             Some((*number, open.expiry_reply(server, executors)?))
         });
-        for (number, reply) in Vec::from_iter(expired) {
+        for (number, reply) in expired.into_iter().collect::<Vec<_>>() {
             server.abandon(number);
             self.finish(cx, connections, number, reply);
         }

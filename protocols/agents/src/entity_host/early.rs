@@ -212,7 +212,8 @@ impl EarlyRuns {
             effects,
         };
         let key = &checker.run.key;
-        let (task, verdict) = (early.task(checker.shard), Verdict::of_effects(&parsed));
+        let task = early.task(checker.shard);
+        let verdict = Verdict::of_effects(&parsed);
         let ended = Ended::new(&task, checker.run.began, cx.now(), verdict);
         Some(Entry {
             command: Command::Early { key, run }.to_string(),

@@ -128,7 +128,7 @@ impl Finding {
         }
         let indexed = self.findings.indexes.iter().map(|(field, _)| field);
         let known = indexed.chain(self.declared.iter().flatten());
-        let known = BTreeSet::from_iter(known.map(String::as_str));
+        let known: BTreeSet<_> = known.map(String::as_str).collect();
         // A type whose code has never run has no states, so no key is right for any field.
         let is_new = known.is_empty() && self.declared.is_none() && self.findings.page.is_ok();
         if known.contains(field) || is_new {
@@ -137,7 +137,10 @@ impl Finding {
         let expected = if known.is_empty() {
             "an indexed field, and the type has none".into()
         } else {
-            format!("an indexed field: {}", Vec::from_iter(known).join(", "))
+            format!(
+                "an indexed field: {}",
+                known.into_iter().collect::<Vec<_>>().join(", ")
+            )
         };
         Err(Failure::unexpected("field", field, &expected))
     }

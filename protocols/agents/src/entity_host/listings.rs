@@ -188,7 +188,7 @@ impl Listings {
             listing.sweeps += 1;
             (listing.sweeps >= MAX_SWEEPS).then_some(*batch)
         });
-        for batch in Vec::from_iter(expired) {
+        for batch in expired.into_iter().collect::<Vec<_>>() {
             self.finish(cx, connections, batch);
         }
     }

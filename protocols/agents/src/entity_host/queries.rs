@@ -221,7 +221,7 @@ impl Queries {
             let handler = open.call.parse().1.invocation.handler;
             let candidates = declarations.with_query(&open.entity_type, handler);
             let able = candidates.filter(|id| supervisors.takes_queries(*id, &open.entity_type));
-            let able = Vec::from_iter(able);
+            let able: Vec<_> = able.into_iter().collect();
             match supervisors.assign_query(cx, &able) {
                 Some((client, id)) => self.run(cx, server, (client, id), open, &observation),
                 None if able.is_empty() => connections.fail(cx, &open.call.waiter, &lost()),
@@ -403,7 +403,7 @@ fn result_of(report: Report<'_>) -> Result<String, Failure> {
     if let [Effect::Return(result)] = *effects {
         return Ok(result.encode());
     }
-    let names = Vec::from_iter(effects.iter().map(|effect| effect.kind().name()));
+    let names: Vec<_> = effects.iter().map(|effect| effect.kind().name()).collect();
     let expected = "only return, since the handler is a query";
     Err(Failure::unexpected("effects", &names.join(", "), expected))
 }

@@ -65,10 +65,16 @@ impl Checker<'_> {
         let Shard {
             agent, entities, ..
         } = self.shard;
-        let (began, now) = (self.run.began, cx.now());
-        let first = (entities.task(&agent.name, key)).filter(|_| entities.is_valid(ticket.number));
+        let began = self.run.began;
+        let now = cx.now();
+        let first = entities
+            .task(&agent.name, key)
+            .filter(|_| entities.is_valid(ticket.number));
         let first_run = |verdict: Verdict<'_>| {
-            Vec::from_iter(first.map(|task| Ended::new(&task, began, now, verdict)))
+            first
+                .map(|task| Ended::new(&task, began, now, verdict))
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         let encode = |report: Report<'_>| {
             Command::Report {
@@ -159,7 +165,9 @@ impl Checker<'_> {
                     .min(self.shard.entities.state(&self.run.key).len());
             }
         }
-        (self.shard.has_room_for(self.coming + earlier + growth)).then_some(growth)
+        self.shard
+            .has_room_for(self.coming + earlier + growth)
+            .then_some(growth)
     }
 
     /// The worker has seen no error, so only the server's log can tell.

@@ -154,7 +154,9 @@ impl Supervisors {
         entity_type: &str,
     ) -> Option<(Conn, TaskId)> {
         let clients = self.active_for(entity_type).map(|(client, _)| client);
-        let clients = Vec::from_iter(clients.filter(|client| !cx.is_backpressured(*client)));
+        let clients: Vec<_> = clients
+            .filter(|client| !cx.is_backpressured(*client))
+            .collect();
         let index = self.next_offer.checked_rem(clients.len() as u64)?;
         self.next_offer = self.next_offer.wrapping_add(1);
         self.last_task.0 += 1;

@@ -130,7 +130,9 @@ impl Pipeline {
     fn set(&mut self, at: usize, tick: u64, size: usize, state: State) {
         let slot = &mut self.slots[at];
         self.bytes = self.bytes - slot.size + size;
-        (slot.size, slot.since, slot.state) = (size, tick, state);
+        slot.size = size;
+        slot.since = tick;
+        slot.state = state;
         self.expected_size = size.max(self.expected_size - self.expected_size.div_ceil(16));
     }
 

@@ -151,7 +151,8 @@ impl Gateway {
         let client = self.clients.get_mut(&conn)?;
         let read = client.reads.queue.pop_front()?;
         client.reads.size -= read.size;
-        (client.reads.failing_since, client.pipeline.style) = (None, read.style);
+        client.reads.failing_since = None;
+        client.pipeline.style = read.style;
         if client.reads.queue.is_empty() {
             client.reads.queue.shrink_to(4);
         }

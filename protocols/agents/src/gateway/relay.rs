@@ -42,7 +42,8 @@ impl Gateway {
     /// Starts or extends relaying for an agent. Called repeatedly while its local replica is
     /// diverged.
     pub(crate) fn relay(&mut self, now: Instant, agent: u64) {
-        let (after_request, until) = (self.last, now + PROBATION);
+        let after_request = self.last;
+        let until = now + PROBATION;
         self.relays
             .0
             .entry(agent)

@@ -53,7 +53,8 @@ pub fn check<A: Agent>(messages: u64) {
         shards: Some(BTreeMap::new()),
         has_accepted: false,
     };
-    let (mut message, mut reply) = (String::new(), String::new());
+    let mut message = String::new();
+    let mut reply = String::new();
     for number in 0..messages {
         message = fill(A::MESSAGES[choose(examples) as usize], &mut choose, &reply);
         if choose(10) == 0 {
@@ -98,7 +99,8 @@ impl<A: Agent> Checker<A> {
     fn ask(&mut self, number: u64, message: &str) -> Vec<String> {
         let step = format!("message {number}, {message:?},");
         let effects = |copy: &Alone<A>| (checksum(&copy.agent), copy.timers.len());
-        let (before, sent) = (effects(&self.original), self.original.sent.len());
+        let before = effects(&self.original);
+        let sent = self.original.sent.len();
         let index = self.original.index;
         let answers = self.original.ask(message);
         let has_changed = effects(&self.original) != before;
@@ -112,7 +114,8 @@ impl<A: Agent> Checker<A> {
         match (A::key(message.as_bytes()), &mut self.shards) {
             (Key::One(key), Some(shards)) => {
                 let shard = shards.entry(key.to_vec()).or_default();
-                (shard.index, shard.now) = (index, self.original.now);
+                shard.index = index;
+                shard.now = self.original.now;
                 assert_eq!(
                     answers,
                     shard.ask(message),
@@ -149,7 +152,8 @@ impl<A: Agent> Checker<A> {
         run: impl FnOnce(&mut Alone<A>) -> Vec<String>,
     ) {
         const CAUSE: &str = "its snapshot is incomplete, or it is not deterministic";
-        let (original, restored) = (&self.original, &mut self.restored);
+        let original = &self.original;
+        let restored = &mut self.restored;
         let compared = restored.sent.len();
         assert_eq!(
             answers,
@@ -175,7 +179,8 @@ impl<A: Agent> Checker<A> {
         let agent = &mut self.restored.agent;
         let mut snapshot = Vec::new();
         agent.snapshot(&mut snapshot);
-        let (mut parts, mut from) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut from = Vec::new();
         while !agent.snapshot_part(&mut from, PART, &mut parts) {}
         assert_eq!(
             parts, snapshot,
@@ -183,7 +188,8 @@ impl<A: Agent> Checker<A> {
         );
         let shown = snapshot.escape_ascii();
         *agent = A::restore(&snapshot).unwrap_or_else(|| panic!("it can't restore \"{shown}\""));
-        let (mut from_parts, mut offset) = (A::default(), None);
+        let mut from_parts = A::default();
+        let mut offset = None;
         while offset != Some(snapshot.len()) {
             let next = from_parts.restore_part(&snapshot, offset.unwrap_or(0), PART);
             assert!(next > offset, "it can't restore \"{shown}\" in parts");

@@ -164,7 +164,11 @@ fn all_timers_of_a_turn_fire_in_order_and_their_replies_go_nowhere() {
     assert_eq!(burst.sent, []);
     assert_eq!(burst.wait(Duration::from_micros(1)), [""; 0]);
     assert_eq!(
-        Vec::from_iter(burst.sent.iter().map(|(_, message)| message[0])),
+        burst
+            .sent
+            .iter()
+            .map(|(_, message)| message[0])
+            .collect::<Vec<_>>(),
         b"cab"
     );
 }

@@ -113,7 +113,8 @@ impl Reference {
     /// can't take it.
     #[must_use]
     pub fn dependencies(&self, server: u32, agent: &str, message: &[u8]) -> Vec<Dependency> {
-        let (known, directory) = (self.directory_of(server), &self.directory);
+        let known = self.directory_of(server);
+        let directory = &self.directory;
         if let Some(agent) = known.find(agent)
             && known.sharded_scan(agent, message).is_some()
         {
@@ -128,7 +129,8 @@ impl Reference {
         let Some(mut groups) = address.and_then(|address| self.groups_of(address)) else {
             return Vec::new();
         };
-        let (mut next, mut reached) = (0, BTreeSet::new());
+        let mut next = 0;
+        let mut reached = BTreeSet::new();
         while let Some(&group) = groups.get(next) {
             for target in directory.agent_of(group).settings.routes.values().flatten() {
                 if reached.insert(target.agent) {
@@ -177,7 +179,8 @@ impl Reference {
             let next = receivers.filter_map(|receiver| receiver.next.get(&(from, history.epoch)));
             let next = next.max().copied().unwrap_or_default();
             if let Some(message) = sent.get(next.max(sent.forgotten)) {
-                let (sender, receiver) = (self.name(from), self.name(*to));
+                let sender = self.name(from);
+                let receiver = self.name(*to);
                 let text = format!(
                     "{receiver} has not received {} of {sender}",
                     echo(&message.body)
@@ -284,7 +287,8 @@ impl Reference {
     }
 
     fn is_changing(&self, index: usize) -> bool {
-        let (directory, group) = (&self.directory, self.directory.group(index));
+        let directory = &self.directory;
+        let group = self.directory.group(index);
         directory.register.is_some() && directory.table.version == 0
             || directory.register_group() == Some(index) && !directory.table.is_settled()
             || group.is_changing
@@ -293,8 +297,10 @@ impl Reference {
     }
 
     fn dependency(&self, index: usize) -> Dependency {
-        let (group, agent) = (self.directory.group(index), self.directory.agent_of(index));
-        let (known, is_changing) = (&self.groups[&group.id], self.is_changing(index));
+        let group = self.directory.group(index);
+        let agent = self.directory.agent_of(index);
+        let known = &self.groups[&group.id];
+        let is_changing = self.is_changing(index);
         let has_begun = known.has_begun || self.directory.register_group() == Some(index);
         // A replica that has forgotten its promises may not have its vote back.
         let is_whole = has_begun && !is_changing && known.forgot.is_empty();

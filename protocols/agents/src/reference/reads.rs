@@ -58,7 +58,8 @@ impl Gateway {
         let (epoch, count) = told.unwrap_or(seen);
         let is_new = !is_read || epoch != seen.0 || count <= seen.1;
         check(is_new, Reference::READS, [request.step, step], || {
-            let (message, index) = (echo(&request.message), seen.1);
+            let message = echo(&request.message);
+            let index = seen.1;
             format!(
                 "{message} shows {name} after {index} messages, to a client that has seen {count}"
             )

@@ -36,10 +36,8 @@ impl Replica {
             ..Effects::default()
         };
         self.size += value.len() as u64;
-        let (kind, had_begun) = (
-            Arc::clone(&self.state.settings.kind),
-            self.state.has_begun(),
-        );
+        let kind = Arc::clone(&self.state.settings.kind);
+        let had_begun = self.state.has_begun();
         let is_unaudited = self.state.format == Format::V0;
         let log = self.state.audit.log;
         let applied = self.state.apply(env.scope, slot, value, &mut effects);
@@ -102,10 +100,8 @@ impl Replica {
                 self.adopt(env, bucket, outputs);
             }
             for (source, moved, arrived) in effects.arrived {
-                let (to, content) = (
-                    Endpoint::Group(source),
-                    Content::ChunkAck { moved, arrived },
-                );
+                let to = Endpoint::Group(source);
+                let content = Content::ChunkAck { moved, arrived };
                 outputs.envelopes.push(Envelope { to, content });
             }
         }

@@ -53,7 +53,8 @@ impl Replica {
     /// were applied to the copy. Values that this replica has only accepted are included, because a
     /// leader that is now lost may have acknowledged them to clients.
     pub(crate) fn salvage(&self, env: ReplicaEnv<'_>) -> Result<(State, u64), Stop> {
-        let (mut state, mut next) = (self.state.clone(), self.next);
+        let mut state = self.state.clone();
+        let mut next = self.next;
         if let Log::Decided(consensus) = &self.log {
             for (slot, value) in consensus.accepted() {
                 if slot != next {

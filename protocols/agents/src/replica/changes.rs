@@ -101,7 +101,8 @@ impl Replica {
 
     /// Returns whether this replica has completed the current stage of the table's reconfiguration.
     pub(crate) fn is_done(&self, env: ReplicaEnv<'_>) -> bool {
-        let (scope, state) = (env.scope, &self.state);
+        let scope = env.scope;
+        let state = &self.state;
         let is_carried_out = || {
             state.assignment.version == scope.group.version
                 && env.chain.map_or_else(
@@ -156,7 +157,8 @@ impl Replica {
                 bytes: &[],
             })
             .write(&mut entry);
-            let (to, content) = (Endpoint::Group(group.id), Content::Entry(entry));
+            let to = Endpoint::Group(group.id);
+            let content = Content::Entry(entry);
             outputs.envelopes.push(Envelope { to, content });
         }
     }
@@ -190,8 +192,10 @@ impl Replica {
         let (Log::Decided(consensus), assignment) = (&mut self.log, &self.state.assignment) else {
             return;
         };
-        let (group, own) = (consensus.group(), env.own_id());
-        let (after, latest) = (group.memberships().since(), group.memberships().latest());
+        let group = consensus.group();
+        let own = env.own_id();
+        let after = group.memberships().since();
+        let latest = group.memberships().latest();
         // New voters catch up in two rounds: first to the assignment, then to what was committed
         // meanwhile.
         let mark = self
@@ -199,7 +203,8 @@ impl Replica {
             .mark
             .filter(|(version, _)| *version == assignment.version);
         let frontier = mark.map_or(self.state.assigned_at + 1, |(_, frontier)| frontier);
-        let (mut members, mut ready) = (Members::default(), 0);
+        let mut members = Members::default();
+        let mut ready = 0;
         for &replica_id in &assignment.voters {
             let Some(peer) = group.peers().get(replica_id as usize) else {
                 return;
@@ -247,7 +252,8 @@ impl Replica {
         {
             return;
         }
-        let (moves, reconfiguration) = (&self.state.moves, &mut self.reconfiguration);
+        let moves = &self.state.moves;
+        let reconfiguration = &mut self.reconfiguration;
         if reconfiguration.sending.is_empty() {
             reconfiguration.sent = Attempt::first(env.now);
             if moves.leaving.is_empty() {
@@ -291,7 +297,8 @@ impl Replica {
                 bytes: &rest[..rest.len().min(CHUNK_SIZE)],
             })
             .write(&mut entry);
-            let (to, content) = (Endpoint::Group(leaving.to), Content::Entry(entry));
+            let to = Endpoint::Group(leaving.to);
+            let content = Content::Entry(entry);
             outputs.envelopes.push(Envelope { to, content });
         }
     }

@@ -140,7 +140,8 @@ impl Replica {
             .source
             .take_if(|source| peers[*source as usize].status.frontier <= first);
         let peer = downloads.source.or(substitute).unwrap_or(to);
-        (downloads.asked, downloads.unanswered) = (Some(peer), (peer != to).then_some(to));
+        downloads.asked = Some(peer);
+        downloads.unanswered = (peer != to).then_some(to);
         send(
             env,
             peer,
@@ -234,7 +235,8 @@ impl Replica {
         if self.downloads.is_arriving() || cursor.slot < self.first_useful_snapshot() {
             return false;
         }
-        let (is_large, mut permit) = (length > env.answer_size() as u64, None);
+        let is_large = length > env.answer_size() as u64;
+        let mut permit = None;
         // A replica that has stopped applying its log needs no permit: its repair has requests and
         // a backoff of its own.
         if is_large && env.streams() && self.stopped().is_none() {
@@ -253,7 +255,8 @@ impl Replica {
             self.open_checkpoint(env, cursor.slot, outputs);
         }
         let downloads = &mut self.downloads;
-        (downloads.is_in_journal, downloads.is_queued) = (self.is_stored, false);
+        downloads.is_in_journal = self.is_stored;
+        downloads.is_queued = false;
         downloads.current = Some(Download {
             from,
             cursor,
@@ -328,7 +331,8 @@ impl Replica {
         self.restore_download(env, outputs);
         match &mut self.downloads.current {
             Some(download) if download.is_paused && !download.has_backlog => {
-                (download.is_paused, download.unsynced) = (false, 0);
+                download.is_paused = false;
+                download.unsynced = 0;
                 download.fetch(env, outputs);
             }
             Some(_) => {}
@@ -347,8 +351,8 @@ impl Replica {
             return self.abandon_download(env, outputs);
         };
         download.has_backlog = has_backlog;
-        (download.request, download.expires) =
-            (Attempt::first(env.now), env.now + TRANSFER_TIMEOUT);
+        download.request = Attempt::first(env.now);
+        download.expires = env.now + TRANSFER_TIMEOUT;
         if download.restoring.is_complete && !has_backlog {
             self.install(env, outputs);
         }
@@ -366,7 +370,8 @@ impl Replica {
         else {
             return self.abandon_download(env, outputs);
         };
-        let (slot, size) = (download.cursor.slot, download.cursor.offset as usize);
+        let slot = download.cursor.slot;
+        let size = download.cursor.offset as usize;
         let Some((header, state)) = download
             .restoring
             .finish()

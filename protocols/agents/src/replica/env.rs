@@ -47,7 +47,8 @@ pub(crate) struct ReplicaEnv<'a> {
 
 impl ReplicaEnv<'_> {
     pub(super) fn warn(&self, text: impl Into<String>, outputs: &mut Outputs) {
-        let (agent, text) = (Arc::clone(&self.scope.agent.name), text.into());
+        let agent = Arc::clone(&self.scope.agent.name);
+        let text = text.into();
         outputs.events.push(AgentsEvent::Warning { agent, text });
     }
 

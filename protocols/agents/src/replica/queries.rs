@@ -282,7 +282,8 @@ impl Replica {
     }
 
     fn answer_queries(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        let (next, mut written) = (self.next, 0);
+        let next = self.next;
+        let mut written = 0;
         let is_ready = |first: &Queued| matches!(first.awaits, Awaits::Slot(slot) if slot <= next);
         // Equal watches are adjacent, and share one page.
         let mut shared: Option<(Query, QueryResult)> = None;
@@ -325,16 +326,19 @@ impl Replica {
                     ..
                 } = &mut self.queries;
                 let mut size = 0;
-                let replies = Vec::from_iter(messages.iter().map_while(|(bucket, message)| {
-                    if size > RESULT_BUDGET.min(env.window) {
-                        return None;
-                    }
-                    let reply =
-                        self.state
-                            .query(env.scope, *bucket, message, *leader_time, trials)?;
-                    size += reply.text.len();
-                    Some(reply)
-                }));
+                let replies: Vec<_> = messages
+                    .iter()
+                    .map_while(|(bucket, message)| {
+                        if size > RESULT_BUDGET.min(env.window) {
+                            return None;
+                        }
+                        let reply =
+                            self.state
+                                .query(env.scope, *bucket, message, *leader_time, trials)?;
+                        size += reply.text.len();
+                        Some(reply)
+                    })
+                    .collect();
                 if replies.is_empty() {
                     QueryResult::Declined
                 } else {

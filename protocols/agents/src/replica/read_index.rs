@@ -50,7 +50,8 @@ impl Replica {
             ..
         } = &mut self.read_index;
         if requests.begin(env.now) || *asked != leader {
-            (requests.attempt, *asked) = (Attempt::first(env.now), leader);
+            requests.attempt = Attempt::first(env.now);
+            *asked = leader;
         } else if requests.attempt.is_late(env.now, RESEND_TIMEOUT) {
             requests.attempt.repeat(env.now);
         } else {
@@ -111,7 +112,8 @@ impl Replica {
         if matches!(message, IndexMessage::Request { .. }) && from != env.own_id() {
             self.log_time_for_queries(env);
         }
-        let (index, time) = (&mut self.read_index, self.proposals.clock.time(env.now));
+        let index = &mut self.read_index;
+        let time = self.proposals.clock.time(env.now);
         match (message, &self.log) {
             (IndexMessage::Request { epoch, number }, Log::Direct) => {
                 self.send_index_message(

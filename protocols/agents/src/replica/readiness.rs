@@ -114,7 +114,8 @@ impl Replica {
             return None;
         };
         // A replica that is joining or leaving the voters does not affect readiness.
-        let (group, memberships) = (scope.group, consensus.group().memberships());
+        let group = scope.group;
+        let memberships = consensus.group().memberships();
         let replica_id = group.replica_id(server).unwrap_or_default();
         let is_voter = |members: &Members| members.disk(replica_id).is_some();
         let is_voter = is_voter(memberships.latest()) && is_voter(memberships.at(self.next));

@@ -36,8 +36,10 @@ impl Replica {
         mut probe: Probe,
         outputs: &mut Outputs,
     ) {
-        let (state, scope) = (&self.state, env.scope);
-        let (is_own, is_migrating) = (probe.from == scope.group.id, state.rehash.is_migrating());
+        let state = &self.state;
+        let scope = env.scope;
+        let is_own = probe.from == scope.group.id;
+        let is_migrating = state.rehash.is_migrating();
         let Some(&next) = probe.unchecked.first() else {
             let entry = encode(probe);
             if is_own && is_migrating && self.proposals.has_room(&entry) {

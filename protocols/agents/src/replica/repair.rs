@@ -134,7 +134,8 @@ impl Replica {
         if self.repair.take().is_none() {
             return;
         }
-        (self.state.audit.ignores_state, self.stops.was_repaired) = (true, true);
+        self.state.audit.ignores_state = true;
+        self.stops.was_repaired = true;
         let leader = self.leader();
         match &mut self.stops.backoff {
             Some((before, repairs)) if leader == Some(*before) => repairs.repeat(env.now),
@@ -267,7 +268,8 @@ impl Replica {
         if env.format >= Format::V1 && peers > 0 && !is_unrepairable {
             return None;
         }
-        let (name, reason) = (&env.scope.agent.name, &repair.reason);
+        let name = &env.scope.agent.name;
+        let reason = &repair.reason;
         let last_resort = match reason {
             Stop::OutputsDiffer { .. } | Stop::StateDiffers { .. } => {
                 format!("; --accept-replay {name} lets the new results replace what was answered")

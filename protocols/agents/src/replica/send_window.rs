@@ -68,7 +68,9 @@ impl SendWindow {
         self.bytes -= self.sizes.drain(..done).sum::<usize>();
         self.last = self.last.max(at);
         if at.epoch != self.acknowledged.epoch || at > self.acknowledged {
-            (self.acknowledged, self.attempt, self.is_repeating) = (at, Attempt::first(now), false);
+            self.acknowledged = at;
+            self.attempt = Attempt::first(now);
+            self.is_repeating = false;
         }
     }
 
@@ -86,7 +88,8 @@ impl SendWindow {
 
     fn rewind(&mut self) {
         self.sizes.clear();
-        (self.last, self.bytes) = (Position::default(), 0);
+        self.last = Position::default();
+        self.bytes = 0;
     }
 }
 

@@ -156,8 +156,10 @@ impl Replica {
         chunks: &mut [Vec<u8>],
         outputs: &mut Outputs,
     ) -> Result<bool, Stop> {
-        let (scope, mut restoring) = (env.scope, Restoring::default());
-        let (count, size) = (chunks.len(), chunks.iter().map(Vec::len).sum());
+        let scope = env.scope;
+        let mut restoring = Restoring::default();
+        let count = chunks.len();
+        let size = chunks.iter().map(Vec::len).sum();
         for (number, chunk) in (1..).zip(chunks) {
             restoring.push(chunk, number == count);
             let begun = scope.require("default", || restoring.begin(env))?;
@@ -202,14 +204,16 @@ impl Replica {
     ) {
         let old = core::mem::replace(&mut self.state, state);
         old.discard(&mut self.garbage);
-        (self.size, self.snapshots.last_size) = (size as u64, size);
+        self.size = size as u64;
+        self.snapshots.last_size = size;
         self.proposals.clock.set(env.now, self.state.now);
         self.skip_to(env, header.next, header.memberships);
     }
 
     /// Continues the log at the slot of a snapshot.
     fn skip_to(&mut self, env: ReplicaEnv<'_>, next: u64, memberships: Memberships) {
-        (self.next, self.checkpointed) = (next, next);
+        self.next = next;
+        self.checkpointed = next;
         // The members of a chain may have changed since the snapshot began to be read.
         let memberships = match env.chain {
             Some(_) => Memberships::new(env.initial_voters()),
@@ -268,7 +272,8 @@ impl Replica {
         while budget > 0
             && let Some(checkpoint) = &mut self.snapshots.checkpoint
         {
-            let (size, garbage) = (budget.min(CHUNK_SIZE), &mut self.garbage);
+            let size = budget.min(CHUNK_SIZE);
+            let garbage = &mut self.garbage;
             budget -= size;
             let Some((chunk, is_last)) = env
                 .scope
@@ -283,8 +288,10 @@ impl Replica {
             outputs.records.push((env.group, ToStore::Chunk(chunk)));
             if is_last {
                 let length = checkpoint.offset;
-                (self.size, self.checkpointed) = (length as u64, checkpoint.slot);
-                (self.snapshots.checkpoint, self.snapshots.last_size) = (None, length);
+                self.size = length as u64;
+                self.checkpointed = checkpoint.slot;
+                self.snapshots.checkpoint = None;
+                self.snapshots.last_size = length;
                 self.resume_comparisons(env.now, length);
                 outputs.records.push((env.group, ToStore::End(length)));
             }

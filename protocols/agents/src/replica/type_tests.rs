@@ -320,7 +320,7 @@ fn keys_migrate_through_restarts_and_resharding() {
     for seed in 0..16 {
         let mut grid = Grid::new(&relayed_store(3), Format::V0);
         grid.random = seed;
-        let mut writes = Vec::from_iter((0..12).map(|key| format!("put k%2F{key} {key}")));
+        let mut writes: Vec<_> = (0..12).map(|key| format!("put k%2F{key} {key}")).collect();
         writes.extend(
             [
                 "put n%2F 0",
@@ -336,7 +336,8 @@ fn keys_migrate_through_restarts_and_resharding() {
         }
         grid.settle();
         let shards = [2, 4][grid.choose(2)];
-        let (reshard_at, upgrade_at) = (grid.choose(16), 4 + grid.choose(4));
+        let reshard_at = grid.choose(16);
+        let upgrade_at = 4 + grid.choose(4);
         for count in 0..24 {
             if count == upgrade_at {
                 let group = grid.choose(grid.formats.len());

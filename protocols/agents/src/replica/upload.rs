@@ -135,7 +135,8 @@ impl Replica {
                 expires,
                 ..
             }) => {
-                (*needed_from, *expires) = (first, now + TRANSFER_TIMEOUT);
+                *needed_from = first;
+                *expires = now + TRANSFER_TIMEOUT;
             }
             Some(_) if has_slot && !needs_repair => self.uploads.cancel(peer, &mut self.garbage),
             Some(_) | None => {}
@@ -147,7 +148,7 @@ impl Replica {
         if self.stopped().is_some() {
             return self.uploads.cancel_all(&mut self.garbage);
         }
-        for peer in Vec::from_iter(self.uploads.0.keys().copied()) {
+        for peer in self.uploads.0.keys().copied().collect::<Vec<_>>() {
             match self.uploads.0[&peer] {
                 Upload::Queued => {
                     let started = self
@@ -230,10 +231,8 @@ impl Replica {
             let mut fetch = Vec::new();
             fetch.number(env.generation);
             ToReplica::FetchSnapshot { slot: 0, offset: 0 }.write(&mut fetch);
-            let (id, host) = (
-                env.scope.group.id,
-                env.scope.group.replicas.get(peer as usize),
-            );
+            let id = env.scope.group.id;
+            let host = env.scope.group.replicas.get(peer as usize);
             outputs
                 .retries
                 .extend(host.map(|host| (id, host.server, fetch)));
@@ -255,13 +254,16 @@ impl Replica {
             Some(_) | None if wanted.offset == 0 => return,
             Some(_) | None => return self.uploads.queue(peer, &mut self.garbage),
         };
-        let (snapshot, expires) = (&mut active.snapshot, env.now + TRANSFER_TIMEOUT);
-        let (slot, mut start) = (snapshot.slot, snapshot.offset);
+        let snapshot = &mut active.snapshot;
+        let expires = env.now + TRANSFER_TIMEOUT;
+        let slot = snapshot.slot;
+        let mut start = snapshot.offset;
         active.expires = expires;
         let (bytes, length) = if let Source::Whole(writer) = &snapshot.source {
             let whole = writer.whole().unwrap_or_default();
             let range = wanted.answer(slot, whole.len());
-            (start, snapshot.offset) = (range.start, range.end);
+            start = range.start;
+            snapshot.offset = range.end;
             (whole[range].to_vec(), whole.len())
         } else if start == 0 || (wanted.slot, wanted.offset) == (slot, start as u64) {
             let is_offer = start == 0 && active.permit.is_some();

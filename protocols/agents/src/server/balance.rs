@@ -84,7 +84,8 @@ impl Balancer {
 
     /// Makes one round of offers.
     pub(super) fn make_offers(&mut self, cx: &mut Cx<'_>, groups: &Groups, peers: &mut Peers) {
-        let (now, own) = (cx.now(), groups.setup.id as usize);
+        let now = cx.now();
+        let own = groups.setup.id as usize;
         let before = leader_counts(groups, peers);
         let links = count_links(peers);
         let mut counts = before.clone();
@@ -94,7 +95,8 @@ impl Balancer {
             if !can_offer(groups, index) {
                 continue;
             }
-            let (group, offered) = (groups.directory.group(index), before[own] - counts[own]);
+            let group = groups.directory.group(index);
+            let offered = before[own] - counts[own];
             let voters = group.voters.iter().map(|id| *id as usize);
             let lighter = voters.filter(|peer| {
                 counts[*peer] + 2 <= counts[own] && cx.version_of(*peer as u32) >= Format::V2 as u32
@@ -114,7 +116,8 @@ impl Balancer {
                     && now.since(peers[id].since) >= groups.setup.times.patience(PROBATION)
             };
             if let Some(peer) = lighter.filter(is_due).min_by_key(|peer| counts[*peer]) {
-                let (group, links) = (group.id, links as u32);
+                let group = group.id;
+                let links = links as u32;
                 peers.push(cx, peer as u32, &Item::Offer { group, links });
                 counts[own] -= 1;
                 counts[peer] += 1;
@@ -159,7 +162,8 @@ fn can_offer(groups: &Groups, index: usize) -> bool {
     groups.directory.register_group() != Some(index)
         && group.chain.is_none()
         && !(group.is_changing || group.is_spare)
-        && (groups.replicas[index].as_ref())
+        && groups.replicas[index]
+            .as_ref()
             .is_some_and(|replica| replica.leads() && !replica.has_stopped_peer(group))
 }
 

@@ -134,7 +134,8 @@ impl Clients<'_> {
         messages: Vec<Vec<u8>>,
     ) -> Option<u64> {
         let agent = self.groups.directory.agents[self.groups.directory.register?].id;
-        let (address, mut request) = (BucketAddress { agent, bucket: 0 }, None);
+        let address = BucketAddress { agent, bucket: 0 };
+        let mut request = None;
         for (number, message) in (1..).zip(&messages) {
             let client = client.filter(|_| number == messages.len());
             request = Some(self.submit(cx, (client, message), address));

@@ -133,7 +133,10 @@ impl Denials {
             }
         }
         let now = cx.now();
-        while (self.waiting.front()).is_some_and(|first| first.deadline <= now)
+        while self
+            .waiting
+            .front()
+            .is_some_and(|first| first.deadline <= now)
             && let Some(denial) = self.waiting.pop_front()
         {
             let reason = format!(
@@ -185,7 +188,7 @@ impl Denials {
         let count = waiting.partition_point(|denial| denial.batch < batch);
         for Denial {
             requester, reason, ..
-        } in Vec::from_iter(waiting.drain(..count))
+        } in waiting.drain(..count).collect::<Vec<_>>()
         {
             match requester {
                 Requester::Choice(request) | Requester::Message(request) => {

@@ -35,7 +35,8 @@ impl Agents {
 
     fn handle_frame(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
         while !from.is_empty() && self.refusal.reason().is_none() {
-            let (session, table) = (&mut self.peers[peer], &self.groups.directory.table);
+            let session = &mut self.peers[peer];
+            let table = &self.groups.directory.table;
             // For a group with a local replica, consensus knows the leader better than
             // announcements do.
             let elsewhere = |id| {

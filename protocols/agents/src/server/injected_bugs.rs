@@ -272,7 +272,8 @@ impl Flawed {
 
     /// Returns a peer's frame as the injected bug corrupts it, or `None` if it is invalid.
     fn inject_frame_bug(&mut self, mut from: &[u8]) -> Option<Vec<u8>> {
-        let (mut out, from) = (Vec::new(), &mut from);
+        let mut out = Vec::new();
+        let from = &mut from;
         while !from.is_empty() {
             match Item::read(from)? {
                 Item::Replica(id, mut message) if self.has(Flaw::GenerationsMixed) => {

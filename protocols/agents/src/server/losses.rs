@@ -235,7 +235,8 @@ impl Losses {
     }
 
     pub(super) fn describe_loss(&self, groups: &Groups, peers: &Peers, group: usize) -> String {
-        let (directory, table_entry) = (&groups.directory, groups.directory.table_entry(group));
+        let directory = &groups.directory;
+        let table_entry = groups.directory.table_entry(group);
         let agent = &table_entry.spec.name;
         let remedy = if self.is_table_lost(groups, peers) {
             "without the table, agents can't change, and servers with new disks can't join: copy the data to a new grid with `chatroom backup --alone` and `chatroom restore`".into()
@@ -272,7 +273,7 @@ impl Losses {
     pub(super) fn log_losses(&mut self, cx: &mut Cx<'_>, groups: &Groups, peers: &Peers) {
         let directory = Arc::clone(&groups.directory);
         self.logged.retain(|id| directory.find_group(*id).is_some());
-        for group in Vec::from_iter(self.lost_groups(groups, peers)) {
+        for group in self.lost_groups(groups, peers).collect::<Vec<_>>() {
             if self.logged.insert(directory.group(group).id)
                 && let Some(text) = self.loss_of(groups, peers, group)
             {

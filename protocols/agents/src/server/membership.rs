@@ -82,7 +82,10 @@ impl Membership {
 
     /// Returns the status field ` removed=[ID,…]`, or nothing if no server was removed.
     pub(super) fn describe_removed(&self, table: &Table) -> String {
-        let ids = Vec::from_iter(self.removed_servers(table).map(|id| id.to_string()));
+        let ids: Vec<_> = self
+            .removed_servers(table)
+            .map(|id| id.to_string())
+            .collect();
         if ids.is_empty() {
             String::new()
         } else {
@@ -104,7 +107,9 @@ impl Membership {
     /// Returns whether the metadata agent should have other voters, and all of them are running.
     fn can_improve_table_voters(&self, groups: &Groups, peers: &Peers) -> bool {
         groups.format >= Format::V2
-            && (self.better_table_voters.as_ref())
+            && self
+                .better_table_voters
+                .as_ref()
                 .is_some_and(|voters| voters.iter().all(|id| groups.disk_of(peers, *id).is_some()))
             && !groups.setup.is_ephemeral
             && !peers.hellos().any(|(_, hello)| hello.is_ephemeral)

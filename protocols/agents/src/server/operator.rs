@@ -129,7 +129,8 @@ impl Composition {
     /// Applies a `@grid want` item that is about servers. Returns `None` if it is invalid.
     fn set_servers(&mut self, item: &str) -> Option<()> {
         let mut words = item.splitn(3, ' ');
-        let (what, number) = (words.next()?, words.next()?.parse::<u32>().ok()?);
+        let what = words.next()?;
+        let number = words.next()?.parse::<u32>().ok()?;
         match (what, words.next()) {
             ("servers", None) if (1..=MAX_SERVERS).contains(&number) => {
                 self.zones.resize(number as usize, String::new());
@@ -178,7 +179,8 @@ impl Planner<'_> {
             } else if let Some(name) = line.strip_prefix("delete-type ") {
                 entity_types.retain(|kept| *kept != name);
             } else if goal.set_servers(line).is_none() {
-                let (line, last) = (crate::agent::echo(line.as_bytes()), goal.zones.len() - 1);
+                let line = crate::agent::echo(line.as_bytes());
+                let last = goal.zones.len() - 1;
                 return Err(format!(
                     "{line}: expected agent SETTINGS, reset AGENT, servers COUNT up to {MAX_SERVERS}, or \
                      remove SERVER or zone SERVER NAME for a server up to {last}"
@@ -219,7 +221,8 @@ impl Planner<'_> {
         }
         for group in lost() {
             let table_entry = directory.table_entry(group);
-            let (spec, is_moving) = (&table_entry.spec, !table_entry.owners.is_empty());
+            let spec = &table_entry.spec;
+            let is_moving = !table_entry.owners.is_empty();
             let is_named = names.contains(&&*spec.name);
             // Resharding with a lost group would never finish, and would obscure which buckets were
             // lost.
@@ -294,7 +297,8 @@ impl Planner<'_> {
                 .iter()
                 .find(|agent| !hello.types.contains(&agent.kind))
             {
-                let (name, kind) = (&agent.name, &agent.kind);
+                let name = &agent.name;
+                let kind = &agent.kind;
                 return rejected(format!(
                     "agent.{name}: the program of server {id} lacks the type {kind}: restart it with one that has it"
                 ));

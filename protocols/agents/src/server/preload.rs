@@ -56,7 +56,7 @@ impl Preload {
         match progress {
             Progress::Checkpoint if owner == TABLE_RECORD => {
                 self.preload_table(groups, peers);
-                for owner in Vec::from_iter(self.stores.keys().copied()) {
+                for owner in self.stores.keys().copied().collect::<Vec<_>>() {
                     self.preload_store(groups, peers, journal, owner);
                 }
             }

@@ -63,7 +63,9 @@ pub(super) fn show(groups: &Groups, peers: &Peers, losses: &Losses) -> String {
 
 /// Says how many of an agent's key buckets have reached their new shard, if any must move.
 fn describe_moves(groups: &Groups, entry: &TableEntry) -> Option<String> {
-    let (agent, mut arrived, mut total) = (entry.id, 0, 0);
+    let agent = entry.id;
+    let mut arrived = 0;
+    let mut total = 0;
     for (bucket, (home, owner)) in (0..).zip(entry.homes.iter().zip(&entry.owners)) {
         let holder = groups.holders.get(&BucketAddress { agent, bucket });
         let destination = entry.groups[usize::from(*owner)].id;

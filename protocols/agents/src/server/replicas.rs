@@ -74,7 +74,8 @@ impl Agents {
             .announce_stranded(cx, &self.groups, &mut self.peers, &mut self.losses, group);
         self.storage.note_work(cx, &self.groups, group);
         self.groups.timers.set_alarm(group, due);
-        let (leader, id) = (self.groups.leader(&self.peers, group), env.scope.group.id);
+        let leader = self.groups.leader(&self.peers, group);
+        let id = env.scope.group.id;
         let before = core::mem::replace(&mut self.groups.leaders[group], leader);
         let has_grown = || {
             let told = self.groups.sizes.get(&id).copied().unwrap_or_default();
@@ -82,7 +83,8 @@ impl Agents {
                 replica.reported_size(env.scope, env.format).abs_diff(told) > told / 4 + SIZE_SLACK
             })
         };
-        let (led, leads) = (before == Some(self.setup.id), leader == Some(self.setup.id));
+        let led = before == Some(self.setup.id);
+        let leads = leader == Some(self.setup.id);
         if led != leads || leads && has_grown() {
             for peer in self.peers.ids() {
                 self.groups.announce(cx, &mut self.peers, peer, group);
@@ -118,8 +120,8 @@ impl Agents {
         // Reuse these buffers, since nearly every step fills them again.
         outputs.bytes.clear();
         outputs.bytes.shrink_to(2 * FRAME);
-        (self.groups.outputs.records, self.groups.outputs.messages) =
-            (outputs.records, outputs.messages);
+        self.groups.outputs.records = outputs.records;
+        self.groups.outputs.messages = outputs.messages;
         self.groups.outputs.bytes = outputs.bytes;
         if !outputs.answers.is_empty() {
             let replies = self.gateway.handle_answers(outputs.answers);

@@ -123,7 +123,7 @@ impl Report<'_> {
                     self.groups.directory.name_of(group)
                 ))
             });
-        let downloads = Vec::from_iter(downloads.take(MAX_NAMES));
+        let downloads: Vec<_> = downloads.take(MAX_NAMES).collect();
         if downloads.is_empty() {
             String::new()
         } else {

@@ -118,7 +118,8 @@ impl Agents {
             match is_valid {
                 Ok(true) => {}
                 Ok(false) => {
-                    let (name, kind) = (&env.scope.agent.name, env.scope.agent.kind.name);
+                    let name = &env.scope.agent.name;
+                    let kind = env.scope.agent.kind.name;
                     return self.refusal.refuse(format!(
                         "the stored state of the agent {name} can't be read by its type {kind}: start the \
                          program that wrote it, or go on without the agent with --suspend-agent {name}"
@@ -133,7 +134,8 @@ impl Agents {
             if is_stored && found.is_none() {
                 // Recovery ignores records without a complete checkpoint, so write the first one in
                 // one go.
-                let (chunk_size, mut outputs) = (usize::MAX, Outputs::default());
+                let chunk_size = usize::MAX;
+                let mut outputs = Outputs::default();
                 replica.checkpoint(ReplicaEnv { chunk_size, ..env }, &mut outputs);
                 for (_, what) in outputs.records {
                     self.storage.store(cx, &self.groups, group, what);
@@ -278,10 +280,8 @@ impl Agents {
     /// Registers this server's disk with the metadata agent. Starts the agents once the local table
     /// is at least as new as the version in the reply.
     fn confirm(&mut self, cx: &mut Cx<'_>) {
-        let (version, disk) = (
-            self.groups.directory.table.version,
-            self.groups.disk.durable_id(),
-        );
+        let version = self.groups.directory.table.version;
+        let disk = self.groups.disk.durable_id();
         if self.groups.disk.history.is_registered || version == 0 || disk == 0 {
             return;
         }

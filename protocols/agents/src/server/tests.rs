@@ -121,8 +121,10 @@ impl Grid {
 
     fn start(&mut self, id: u32) {
         let mut config = Config::new(id, self.size);
-        (config.ephemeral, config.incarnation) = (true, self.now.as_micros() + u64::from(id) + 1);
-        (config.limits.lag, config.limits.high_water) = (LAG, LAG / 32);
+        config.ephemeral = true;
+        config.incarnation = self.now.as_micros() + u64::from(id) + 1;
+        config.limits.lag = LAG;
+        config.limits.high_water = LAG / 32;
         config.protocol = self.composition.clone();
         let mut node = Node::new(config).unwrap();
         if self.outdated == Some(id) {
@@ -165,7 +167,8 @@ impl Grid {
                 let other = self.call(to.0, |node, now| {
                     node.handle_accepted(now, LINKS, Incoming::default())
                 });
-                let (near, far) = ((id, conn), (to.0, other.unwrap()));
+                let near = (id, conn);
+                let far = (to.0, other.unwrap());
                 self.links.extend([(near, far), (far, near)]);
                 self.call(id, |node, now| {
                     node.handle_dialled(now, conn, Dialled::Connected).unwrap()
@@ -224,7 +227,7 @@ impl Grid {
                 );
                 self.start_moves(to, &bytes);
             }
-            for end in Vec::from_iter(self.clients.keys().copied()) {
+            for end in self.clients.keys().copied().collect::<Vec<_>>() {
                 let read = self.take(end, usize::MAX);
                 let Some(client) = self.clients.get_mut(&end) else {
                     continue;
@@ -241,7 +244,7 @@ impl Grid {
                 let bytes: Vec<_> = client.unsent.drain(..count).collect();
                 self.start_moves(end, &bytes);
             }
-            for id in Vec::from_iter(self.nodes.keys().copied()) {
+            for id in self.nodes.keys().copied().collect::<Vec<_>>() {
                 self.call(id, Node::handle_timeout);
             }
         }
@@ -291,11 +294,12 @@ fn each_shard_needs_one_snapshot_under_constant_writes_and_two_arrive_at_a_time(
     let put = |key: usize| format!("put {key} {key:01000}\n");
     grid.kill(2);
     grid.run(2_000);
-    let writer = grid.connect(0, &String::from_iter((0..800).map(put)));
+    let writer = grid.connect(0, &(0..800).map(put).collect::<String>());
     assert_eq!(grid.read(writer, 10_000), ["ok"; 800]);
     grid.slow = Some(2);
     grid.start(2);
-    let (observer, mut most) = (grid.connect(2, ""), 0);
+    let observer = grid.connect(2, "");
+    let mut most = 0;
     for key in 0..800 {
         grid.say(writer, &put(key));
         grid.say(observer, "status\n");
@@ -458,7 +462,8 @@ fn messages_between_agents_break_no_link() {
 #[test]
 fn slow_and_empty_replicas_of_many_shards_catch_up() {
     let mut store = spec("store", "kv", &[0, 1, 2]);
-    (store.shards, store.without) = (Some(16), ["scan".into()].into());
+    store.shards = Some(16);
+    store.without = ["scan".into()].into();
     let mut grid = Grid::new(3, &[store]);
     let value = "x".repeat(4_000);
     let puts: String = (0..200).map(|key| format!("put {key} {value}\n")).collect();

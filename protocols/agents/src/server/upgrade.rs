@@ -41,7 +41,7 @@ impl Agents {
                     || has_waited && self.groups.runs_agents() && !has_replica(server)
             }
         };
-        if (self.peers.ids()).all(agrees) {
+        if self.peers.ids().all(agrees) {
             self.adopt_format(cx, latest);
         }
     }
@@ -50,7 +50,8 @@ impl Agents {
         if format <= self.groups.format {
             return;
         }
-        (self.groups.format, self.storage.journal.format) = (format, format);
+        self.groups.format = format;
+        self.storage.journal.format = format;
         if !self.setup.is_ephemeral {
             self.storage.store_disk(cx, &self.groups.disk);
         }

@@ -73,7 +73,7 @@ fn usages(groups: &Groups) -> impl Iterator<Item = (String, Usage)> {
 pub(super) fn describe_usage(groups: &Groups, most: usize) -> String {
     let levels =
         usages(groups).filter_map(|(name, usage)| Some(format!("{name}:{}", usage.level()?)));
-    let levels = Vec::from_iter(levels.take(most));
+    let levels: Vec<_> = levels.take(most).collect();
     if levels.is_empty() {
         String::new()
     } else {

@@ -119,7 +119,8 @@ impl Versions {
         peers: &mut Peers,
         peer: u32,
     ) {
-        let (session, version) = (&mut peers[peer], groups.directory.table.version);
+        let session = &mut peers[peer];
+        let version = groups.directory.table.version;
         if session
             .hello
             .as_ref()

@@ -87,7 +87,8 @@ impl Audit {
             self.skipped += 1;
             return None;
         }
-        (self.log, self.skipped) = (add(self.log, value), 0);
+        self.log = add(self.log, value);
+        self.skipped = 0;
         self.bytes += value.len() as u64;
         Some(entries)
     }
@@ -190,10 +191,13 @@ impl State {
         scope: Scope<'_>,
         max_size: usize,
     ) -> Result<Option<usize>, &'static str> {
-        let (mut size, mut snapshot, mut hasher) = (0, 0, Checksum(0));
+        let mut size = 0;
+        let mut snapshot = 0;
+        let mut hasher = Checksum(0);
         let mut bytes = Vec::new();
         for bucket in self.buckets.values() {
-            let (agent, mut bookmark) = (&bucket.agent, Vec::new());
+            let agent = &bucket.agent;
+            let mut bookmark = Vec::new();
             bytes.clear();
             let write = || {
                 while !agent.snapshot_part(&mut bookmark, max_size, &mut bytes)
@@ -235,7 +239,7 @@ impl State {
             .audit
             .unconfirmed
             .partition_point(|batch| batch.expected.slot <= leaders.slot);
-        for batch in Vec::from_iter(self.audit.unconfirmed.drain(..count)) {
+        for batch in self.audit.unconfirmed.drain(..count).collect::<Vec<_>>() {
             effects.answers.extend(batch.answers);
             for (from, to, outgoing) in batch.outgoing {
                 self.enqueue(from, to, outgoing);
@@ -271,7 +275,7 @@ impl State {
         let batches = self.audit.unconfirmed.iter_mut().chain([current]);
         let held =
             batches.flat_map(|batch| batch.outgoing.extract_if(.., |(from, ..)| *from == id));
-        for (from, to, outgoing) in Vec::from_iter(held) {
+        for (from, to, outgoing) in held.into_iter().collect::<Vec<_>>() {
             self.enqueue(from, to, outgoing);
         }
     }

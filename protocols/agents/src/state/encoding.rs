@@ -71,7 +71,8 @@ impl State {
     /// Starts to restore a state from `end`, which must extend to the end of the snapshot. The
     /// returned reader restores the agent's own data in chunks.
     pub(crate) fn reader(scope: Scope<'_>, mut end: &[u8]) -> Option<Reader> {
-        let (from, mut agents) = (&mut end, VecDeque::new());
+        let from = &mut end;
+        let mut agents = VecDeque::new();
         let mut state = Self::read_header(from)?;
         state.moves = Moves::read(from)?;
         for _ in 0..from.number()? {

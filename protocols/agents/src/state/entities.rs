@@ -66,7 +66,9 @@ impl State {
     /// Lets entities act on what has changed since the settings `before`.
     pub(super) fn notify_entities(&mut self, before: &Settings) {
         let buckets = self.buckets.keys().copied();
-        let buckets = Vec::from_iter(buckets.filter(|bucket| self.entities(*bucket).is_some()));
+        let buckets: Vec<_> = buckets
+            .filter(|bucket| self.entities(*bucket).is_some())
+            .collect();
         if self.format >= Format::V3
             && self.settings.attributes.get(RETENTION) != before.attributes.get(RETENTION)
         {
@@ -88,7 +90,12 @@ impl State {
         let settings = &self.settings;
         let receivers = |settings: &Settings, route: &str| {
             let targets = settings.routes.get(route)?;
-            Some(Vec::from_iter(targets.iter().map(|target| target.agent)))
+            Some(
+                targets
+                    .iter()
+                    .map(|target| target.agent)
+                    .collect::<Vec<_>>(),
+            )
         };
         // An agent may outlive its route, so its replies get time to arrive. An entity type can't.
         let delay = |route: &str| {

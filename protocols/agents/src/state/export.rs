@@ -195,7 +195,8 @@ impl Export {
                 self.sent.push((id, *receiver, stream.last));
             }
         }
-        let (address, kind) = (bucket_address(scope, id), self.state.kind(scope));
+        let address = bucket_address(scope, id);
+        let kind = self.state.kind(scope);
         scope.require("snapshot", || {
             Some(BucketExport::new(address, packed, (kind.new)().into()))
         })
@@ -265,7 +266,8 @@ impl BucketExport {
                 self.written += bytes.len();
             } else if let Some((agent, cursor)) = &mut self.agent {
                 self.buffer.clear();
-                (self.section, self.written) = (Section::Snapshot, 0);
+                self.section = Section::Snapshot;
+                self.written = 0;
                 if agent.snapshot_part(cursor, room, &mut self.buffer) {
                     garbage.extend(self.agent.take().map(|(agent, _)| agent));
                 }

@@ -196,7 +196,7 @@ impl State {
         if !used.is_empty() {
             self.flush_mailboxes(
                 scope,
-                &Vec::from_iter(used.iter().map(|(id, _)| *id)),
+                &used.iter().map(|(id, _)| *id).collect::<Vec<_>>(),
                 effects,
             )?;
         }
@@ -213,7 +213,8 @@ impl State {
                 }
                 None => Vec::new(),
             };
-            let (version, checksum) = (self.assignment.version, hash(&bytes));
+            let version = self.assignment.version;
+            let checksum = hash(&bytes);
             let count = self.moves.count(id) + 1;
             self.moves.last.insert(id, (count, false));
             self.moves.leaving.insert(

@@ -103,7 +103,8 @@ impl State {
         leader_time: u64,
         trials: &mut Trials,
     ) -> Option<ReadReply> {
-        let (kind, name) = (self.kind(scope), &*scope.agent.name);
+        let kind = self.kind(scope);
+        let name = &*scope.agent.name;
         let is_timer_due =
             !kind.is_built_in && self.next_timer().is_some_and(|at| at <= leader_time);
         if !self.holds(scope, id)
@@ -119,7 +120,9 @@ impl State {
             Some(bucket) => bucket,
             None => unused.insert(scope.call("default", || Bucket::new(kind, self.epoch))?),
         };
-        let (epoch, index, offset) = (bucket.epoch, bucket.handled, bucket.offset);
+        let epoch = bucket.epoch;
+        let index = bucket.handled;
+        let offset = bucket.offset;
         let bucket_time = |log_time: u64| Duration::from_micros(log_time.wrapping_add(offset));
         let now = bucket_time(self.now);
         let reply = |text| ReadReply {
@@ -221,8 +224,8 @@ impl State {
             return QueryResult::Declined;
         };
         let buckets = entity_buckets(scope.agent.is_sharded).filter(|id| self.holds(scope, *id));
-        let buckets = Vec::from_iter(buckets);
-        let entities = Vec::from_iter(buckets.iter().filter_map(|id| self.entities(*id)));
+        let buckets: Vec<_> = buckets.into_iter().collect();
+        let entities: Vec<_> = buckets.iter().filter_map(|id| self.entities(*id)).collect();
         let (findings, work) = search(&entities, &find, after, deployed, usage);
         QueryResult::Found {
             findings,

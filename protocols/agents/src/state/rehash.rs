@@ -267,7 +267,8 @@ impl State {
         if self.rehash == Rehash::Verbatim || !self.kind(scope).is_store() {
             return Ok(false);
         }
-        let (id, mut body) = (message.bucket, message.body);
+        let id = message.bucket;
+        let mut body = message.body;
         if is_internal(scope, message, PAIR)
             && let Some(pair) = Pair::read(body)
         {
@@ -385,10 +386,8 @@ impl State {
             .store_mut(id)
             .and_then(|store| store.increment(CONFLICTS))
         {
-            let (key, value) = (
-                &format!("{CONFLICTS}-{number}"),
-                &String::from_utf8_lossy(name),
-            );
+            let key = &format!("{CONFLICTS}-{number}");
+            let value = &String::from_utf8_lossy(name);
             self.send_pair(
                 scope,
                 id,

@@ -302,7 +302,8 @@ impl State {
         restoration: &mut Restoration,
         bytes: &[u8],
     ) -> Option<()> {
-        let (kind, epoch) = (self.kind(scope), self.epoch);
+        let kind = self.kind(scope);
+        let epoch = self.epoch;
         restoration.snapshot.extend_from_slice(bytes);
         restoration.is_streaming |=
             kind.is_store() && KeyValue::is_streamable(&restoration.snapshot);

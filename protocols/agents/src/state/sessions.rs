@@ -105,7 +105,8 @@ impl Sessions {
             let first = 1 + first_id(epoch).max(mix(epoch, 0) >> 16);
             self.issued = first..first;
         }
-        let (id, now) = (self.issued.end, self.tick());
+        let id = self.issued.end;
+        let now = self.tick();
         self.issued.end += 1;
         self.table.open(id, now);
         id
@@ -178,7 +179,8 @@ impl Sessions {
         if let Some(id) = self.deferred.remove(to)
             && is_pending(&self.table, id)
         {
-            let (reply, last_used) = (Outcome::Answered(text.into()), self.tick());
+            let reply = Outcome::Answered(text.into());
+            let last_used = self.tick();
             self.table.insert(
                 id.session,
                 Session {
@@ -255,7 +257,9 @@ fn write_session(id: u64, session: &Session<Outcome>, out: &mut Vec<u8>) {
 }
 
 fn read_session(from: &mut &[u8]) -> Option<(u64, Session<Outcome>)> {
-    let (id, number, last_used) = (from.number()?, from.number()?, from.number()?);
+    let id = from.number()?;
+    let number = from.number()?;
+    let last_used = from.number()?;
     let reply = match from.byte()? {
         0 => Outcome::OneWay,
         1 => Outcome::Deferred(Box::new(Address::read(from)?)),

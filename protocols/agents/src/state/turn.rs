@@ -81,7 +81,8 @@ impl State {
         } else {
             None
         };
-        let (used, buckets) = (self.used(), self.buckets.len());
+        let used = self.used();
+        let buckets = self.buckets.len();
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());
         };
@@ -388,7 +389,7 @@ impl State {
                     effects,
                 );
             }
-            let known = Vec::from_iter(settings.routes.keys().take(20));
+            let known: Vec<_> = settings.routes.keys().take(20).collect();
             return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
         };
         for target in targets {

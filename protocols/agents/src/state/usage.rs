@@ -26,7 +26,8 @@ impl State {
     /// Must be called when buckets are added, removed or changed other than by the agent's handler,
     /// to reset what is cached about them.
     pub(crate) fn reset_caches(&mut self) {
-        (self.used, self.changed) = (None, None);
+        self.used = None;
+        self.changed = None;
     }
 
     /// Returns how full the group is, if its agent has a quota.

@@ -40,7 +40,8 @@ impl Writer {
     /// Switches to the stream format, which is serialized only as far as it is consumed. Nothing
     /// may have been written yet.
     pub(crate) fn into_stream(self) -> StreamWriter {
-        let (mut outline, mut copied) = (Vec::new(), 0);
+        let mut outline = Vec::new();
+        let mut copied = 0;
         for (offset, _) in &self.agents {
             outline.extend(&self.frame[copied..*offset]);
             outline.push(0);
@@ -60,7 +61,8 @@ impl Writer {
 
     /// Writes about `size` more bytes. Returns the snapshot if that was all.
     pub(crate) fn write(&mut self, size: usize) -> Option<&[u8]> {
-        let (out, end) = (self.bytes.len(), self.bytes.len().saturating_add(size));
+        let out = self.bytes.len();
+        let end = self.bytes.len().saturating_add(size);
         while let Some((offset, agent)) = self.agents.front() {
             if self.bytes.len() >= end && self.bytes.len() > out {
                 return None;

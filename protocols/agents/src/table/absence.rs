@@ -23,7 +23,8 @@ impl Table {
         unfinished: &BTreeSet<GroupId>,
         down: &BTreeMap<u32, u64>,
     ) -> Option<Self> {
-        let (mut next, version) = (None, self.version + 1);
+        let mut next = None;
+        let version = self.version + 1;
         for (index, agent) in self.agents.iter().enumerate() {
             // A chain promises to store its first values on all its voters, and a group without
             // disks bootstraps again after each loss.
@@ -50,7 +51,8 @@ impl Table {
                 next.absent.extend(absent.iter().map(|id| (*id, down[id])));
                 if group.is_spare {
                     let initial_voters = present.len() as u32;
-                    let (voters, buckets) = ([present, absent].concat(), group.buckets.clone());
+                    let voters = [present, absent].concat();
+                    let buckets = group.buckets.clone();
                     next.agents[index].groups[shard] = Group {
                         initial_voters,
                         ..Group::new((agent.id, &agent.spec), shard, voters, buckets, version)

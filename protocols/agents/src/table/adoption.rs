@@ -10,7 +10,8 @@ impl Table {
     /// backup's agents have their saved ids. Returns `None` if nothing must change. An agent whose
     /// id changes gets new, empty replica groups.
     pub(crate) fn adopt_ids(&self, backup: &Manifest) -> Option<Self> {
-        let (mut next, version) = (self.clone(), self.version + 1);
+        let mut next = self.clone();
+        let version = self.version + 1;
         next.removed.extend(&backup.removed);
         for agent in &mut next.agents {
             let saved = backup
@@ -24,7 +25,8 @@ impl Table {
                     ..TableEntry::new(&agent.spec, &self.zones, version)
                 };
                 for group in &mut agent.groups {
-                    (group.is_spare, group.must_begin) = (false, false);
+                    group.is_spare = false;
+                    group.must_begin = false;
                 }
             }
             next.removed.remove(&agent.id);
@@ -32,7 +34,8 @@ impl Table {
         if next == *self {
             return None;
         }
-        (next.version, next.settled) = (version, version);
+        next.version = version;
+        next.settled = version;
         // Routes contain ids, so every group must log its settings again.
         for group in next.agents.iter_mut().flat_map(|agent| &mut agent.groups) {
             group.version = version;

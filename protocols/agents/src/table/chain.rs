@@ -191,8 +191,8 @@ impl Table {
                 {
                     let next = next.get_or_insert_with(|| self.clone());
                     next.version = self.version + 1;
-                    let (group, mut version) =
-                        (&mut next.agents[agent].groups[shard], chain.version);
+                    let group = &mut next.agents[agent].groups[shard];
+                    let mut version = chain.version;
                     // Marking a member as complete does not change the quorum, so it needs no new
                     // chain version.
                     if !members
@@ -200,7 +200,8 @@ impl Table {
                         .map(|member| member.server)
                         .eq(chain.members.iter().map(|member| member.server))
                     {
-                        (group.version, version) = (next.version, next.version);
+                        group.version = next.version;
+                        version = next.version;
                     }
                     group.chain = Some(Chain { version, members });
                     // A group refuses buckets from a group with a newer assignment, so all shards

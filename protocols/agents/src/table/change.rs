@@ -97,7 +97,8 @@ impl TableEntry {
         if spec.kind == was.kind {
             return None;
         }
-        let (from, to) = (goal.kind(&was.kind), goal.kind(&spec.kind));
+        let from = goal.kind(&was.kind);
+        let to = goal.kind(&spec.kind);
         let can_upgrade = from
             .zip(to)
             .map_or(Some(false), |(from, to)| to.can_upgrade(from));
@@ -139,12 +140,14 @@ impl TableEntry {
         for shard in 0..self.groups.len() {
             let voters = self.voters(spec, zones, shard);
             let group = &mut self.groups[shard];
-            (group.is_spare, group.must_begin) = (false, false);
+            group.is_spare = false;
+            group.must_begin = false;
             if reshards || !same(&voters, &group.voters) {
                 group.move_to(voters, version);
             }
         }
-        (self.spec, self.is_leaving) = (spec.clone(), false);
+        self.spec = spec.clone();
+        self.is_leaving = false;
     }
 
     fn settle(&mut self, version: u64) {
@@ -158,7 +161,8 @@ impl TableEntry {
             let left = replicas.filter(|host| !group.voters.contains(&host.server));
             left.for_each(|host| host.since = None);
             group.steady.clone_from(&group.voters);
-            (group.version, group.is_changing) = (version, false);
+            group.version = version;
+            group.is_changing = false;
         }
     }
 }
@@ -177,8 +181,10 @@ impl Group {
             }
         }
         self.steady.retain(|id| voters.contains(id));
-        (self.voters, self.initial_voters) = (voters, 0);
-        (self.version, self.is_changing) = (version, true);
+        self.voters = voters;
+        self.initial_voters = 0;
+        self.version = version;
+        self.is_changing = true;
     }
 }
 
@@ -194,7 +200,8 @@ impl Table {
             return Err(mistakes);
         }
         let mut next = self.clone();
-        (next.version, next.stage) = (self.version + 1, Stage::Preparing);
+        next.version = self.version + 1;
+        next.stage = Stage::Preparing;
         next.zones.clone_from(&goal.zones);
         next.zones.resize(servers as usize, String::new());
         // Groups still name the servers that are no longer listed.
@@ -220,7 +227,8 @@ impl Table {
                 continue;
             };
             if let Some((setting, value, problem)) = agent.obstacle(spec, goal, &next.zones) {
-                let (agent, setting) = (spec.name.clone(), setting.into());
+                let agent = spec.name.clone();
+                let setting = setting.into();
                 mistakes.push(Mistake {
                     agent,
                     setting,
@@ -296,7 +304,8 @@ impl Table {
 
     fn start(&mut self) {
         self.stage = Stage::Moving;
-        let (known, before) = (self.by_name(), self.settings());
+        let known = self.by_name();
+        let before = self.settings();
         self.agents
             .iter_mut()
             .for_each(|agent| agent.is_leaving = true);
@@ -312,7 +321,8 @@ impl Table {
             .filter(|(_, differs)| *differs)
         {
             for group in &mut agent.groups {
-                (group.version, group.is_changing) = (self.version, true);
+                group.version = self.version;
+                group.is_changing = true;
             }
         }
         let order: BTreeMap<_, _> = goal.iter().map(|spec| &spec.name).zip(0..).collect();
@@ -321,7 +331,8 @@ impl Table {
     }
 
     fn settle(&mut self) {
-        (self.stage, self.settled) = (Stage::Settled, self.version);
+        self.stage = Stage::Settled;
+        self.settled = self.version;
         self.absent.clear();
         let leaving = self.agents.iter().filter(|agent| agent.is_leaving);
         let leaving: BTreeSet<_> = leaving.map(|agent| agent.id).collect();
@@ -355,7 +366,9 @@ mod tests {
     #[test]
     fn the_buckets_of_entities_spread_over_the_shards() {
         let keys = (0..5_000_u32).map(u32::to_le_bytes);
-        let used = BTreeSet::from_iter(keys.map(|key| crate::keys::entity_bucket_of(&key)));
+        let used: BTreeSet<_> = keys
+            .map(|key| crate::keys::entity_bucket_of(&key))
+            .collect();
         let mut homes = vec![0; BUCKETS.into()];
         for shards in [2, 3, 4, 8, 5, 16] {
             homes = distribute(&homes, shards);
@@ -402,7 +415,8 @@ mod tests {
 
     #[test]
     fn a_change_that_is_taken_back_keeps_every_replica_until_it_is_settled() {
-        let (before, after) = (["a type=locks shards=2 servers=0"], ["b type=kv"]);
+        let before = ["a type=locks shards=2 servers=0"];
+        let after = ["b type=kv"];
         let moved = ["a type=locks shards=5 voters=3 servers=1,2,3"];
         let mut table = first(&before);
         let homes = table.agents[0].homes.clone();

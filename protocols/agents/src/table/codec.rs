@@ -31,13 +31,16 @@ impl Table {
         write_texts(&mut out, &self.goal);
         write_texts(&mut out, &self.zones);
         out.list(&self.agents, |out, agent| agent.write(out));
-        out.numbers(&Vec::from_iter(self.removed.iter().copied()));
+        out.numbers(&self.removed.iter().copied().collect::<Vec<_>>());
         // Since format 2. Earlier releases reject a table with this list.
         if !self.absent.is_empty() {
-            out.list(&Vec::from_iter(&self.absent), |out, (server, disk)| {
-                out.number((**server).into());
-                out.number(**disk);
-            });
+            out.list(
+                &self.absent.iter().collect::<Vec<_>>(),
+                |out, (server, disk)| {
+                    out.number((**server).into());
+                    out.number(**disk);
+                },
+            );
         }
         out
     }
@@ -55,7 +58,9 @@ impl Table {
             absent: if from.is_empty() {
                 BTreeMap::new()
             } else {
-                BTreeMap::from_iter(from.list(|from| Some((from.small()?, from.number()?)))?)
+                from.list(|from| Some((from.small()?, from.number()?)))?
+                    .into_iter()
+                    .collect::<BTreeMap<_, _>>()
             },
         };
         let groups = table.agents.iter().flat_map(|agent| &agent.groups);
@@ -80,7 +85,8 @@ impl TableEntry {
     }
 
     fn read(from: &mut &[u8]) -> Option<Self> {
-        let (id, spec) = (from.number()?, spec(from)?);
+        let id = from.number()?;
+        let spec = spec(from)?;
         let by_chain = spec.by_chain;
         let agent = Self {
             id,
@@ -120,7 +126,8 @@ impl Group {
 
     fn read(from: &mut &[u8], by_chain: bool) -> Option<Self> {
         let host = |from: &mut &[u8]| {
-            let (server, since) = (from.small()?, from.number()?.checked_sub(1));
+            let server = from.small()?;
+            let since = from.number()?.checked_sub(1);
             Some(ReplicaHost { server, since })
         };
         let group = Self {

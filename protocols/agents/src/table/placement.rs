@@ -59,7 +59,7 @@ pub(super) fn place_replicas(zones: &[String], spec: &AgentSpec, shard: usize) -
 fn table_spec_with(agents: &[AgentSpec], zones: &[String], voters: u32) -> AgentSpec {
     let mut preferred: Vec<_> = members(zones).collect();
     preferred.sort_by_cached_key(|id| !agents.iter().any(|agent| agent.may_use(*id)));
-    let servers = BTreeSet::from_iter(spread(zones, &preferred, voters));
+    let servers: BTreeSet<_> = spread(zones, &preferred, voters).into_iter().collect();
     AgentSpec {
         voters: servers.len() as u32,
         servers,
@@ -99,7 +99,10 @@ impl Table {
     pub(crate) fn better_table_voters(&self) -> Option<Vec<u32>> {
         let current = self.agents.iter().find(|agent| agent.spec.name == TABLE)?;
         let agents: Vec<_> = self.wanted().cloned().collect();
-        let wanted = Vec::from_iter(table_spec(&agents, &self.zones).servers);
+        let wanted: Vec<_> = table_spec(&agents, &self.zones)
+            .servers
+            .into_iter()
+            .collect();
         (!same(&wanted, &current.groups[0].voters)).then_some(wanted)
     }
 
@@ -146,7 +149,12 @@ mod tests {
     #[test]
     fn the_table_tolerates_as_many_failures_as_any_agent() {
         let zones = ["a", REMOVED, "a", "a", "a", "a", "a"].map(String::from);
-        let servers = |voters| Vec::from_iter(table_spec(&[store(voters)], &zones).servers);
+        let servers = |voters| {
+            table_spec(&[store(voters)], &zones)
+                .servers
+                .into_iter()
+                .collect::<Vec<_>>()
+        };
         assert_eq!(servers(1), [0, 2, 3]);
         assert_eq!(servers(4), [0, 2, 3]);
         assert_eq!(servers(5), [0, 2, 3, 4, 5]);

@@ -38,7 +38,8 @@ pub(crate) fn put(server: u32, table: &[u8]) -> Vec<Vec<u8>> {
     let checksum = hash(table);
     let message = |(index, chunk): (usize, &[u8])| {
         let mut out = Vec::new();
-        let (at, length) = ((index * CHUNK_SIZE) as u64, table.len() as u64);
+        let at = (index * CHUNK_SIZE) as u64;
+        let length = table.len() as u64;
         for number in [server.into(), at, length, checksum] {
             out.number(number);
         }
@@ -98,8 +99,11 @@ impl Register {
     /// accepted.
     fn add(&mut self, mut message: &[u8]) -> Option<bool> {
         let from = &mut message;
-        let (server, at, length) = (from.small()?, from.number()?, from.number()?);
-        let (checksum, chunk) = (from.number()?, from.bytes()?);
+        let server = from.small()?;
+        let at = from.number()?;
+        let length = from.number()?;
+        let checksum = from.number()?;
+        let chunk = from.bytes()?;
         let draft = self.drafts.entry(server).or_default();
         draft.truncate(at.try_into().ok()?);
         draft.extend_from_slice(chunk);
@@ -144,7 +148,8 @@ impl Agent for Register {
 
     fn restore(mut snapshot: &[u8]) -> Option<Self> {
         let from = &mut snapshot;
-        let (table, mut drafts) = (from.bytes()?.into(), BTreeMap::new());
+        let table = from.bytes()?.into();
+        let mut drafts = BTreeMap::new();
         while !from.is_empty() {
             drafts.insert(from.small()?, from.bytes()?.into());
         }

@@ -150,7 +150,8 @@ impl TableEntry {
         zones: &[String],
         sizes: &dyn Sizes,
     ) -> Vec<Step> {
-        let (name, mut steps) = (&spec.name, Vec::new());
+        let name = &spec.name;
+        let mut steps = Vec::new();
         let mut was = self.spec.clone();
         // An entity type's route to a new one comes with that type, and is no step of its own.
         for new in added
@@ -196,7 +197,8 @@ impl TableEntry {
             if same(&voters, &group.voters) {
                 continue;
             }
-            let (from, to) = (servers(group.voters.clone()), servers(voters.clone()));
+            let from = servers(group.voters.clone());
+            let to = servers(voters.clone());
             let mut step = Step::new(format!("move {} from {from} to {to}", self.name_of(shard)));
             let new: Vec<_> = voters
                 .into_iter()
@@ -287,7 +289,8 @@ impl Table {
         for agent in &before.agents {
             for (shard, group) in agent.groups.iter().enumerate() {
                 if !group.is_spare && !kept.contains(&group.id) {
-                    let (name, voters) = (agent.name_of(shard), servers(group.voters.clone()));
+                    let name = agent.name_of(shard);
+                    let voters = servers(group.voters.clone());
                     let mut step = Step::new(format!("reset {name}, which has lost its state"));
                     step.estimate = format!(": it begins empty; waits for {voters}");
                     steps.push(step);

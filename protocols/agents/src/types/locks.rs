@@ -90,16 +90,15 @@ impl Agent for Locks {
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        let (mut locks, mut unread) = (Self::default(), str::from_utf8(snapshot).ok()?);
+        let mut locks = Self::default();
+        let mut unread = str::from_utf8(snapshot).ok()?;
         while !unread.is_empty() {
             // Not line by line: a name has no spaces, but may have newlines.
             let (name, rest) = unread.split_once(' ')?;
             let (token, rest) = rest.split_once(' ')?;
             let (expiry, rest) = rest.split_once('\n')?;
-            let (token, expiry) = (
-                token.parse().ok()?,
-                Duration::from_micros(expiry.parse().ok()?),
-            );
+            let token = token.parse().ok()?;
+            let expiry = Duration::from_micros(expiry.parse().ok()?);
             locks.insert(name.into(), Lease { token, expiry });
             unread = rest;
         }

@@ -59,7 +59,8 @@ fn decode_key(command: &[u8], word: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn unescape(word: &[u8]) -> Option<Vec<u8>> {
-    let (mut key, mut rest) = (Vec::with_capacity(word.len()), word.iter());
+    let mut key = Vec::with_capacity(word.len());
+    let mut rest = word.iter();
     while let Some(&byte) = rest.next() {
         let mut digit = || char::from(*rest.next()?).to_digit(16);
         key.push(if byte == b'%' {

@@ -88,7 +88,8 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         {
             self.0.set_rules_version(1);
         }
-        let (index, last) = (turn.index(), self.0.timers().next_back());
+        let index = turn.index();
+        let last = self.0.timers().next_back();
         if turn.port() == Turn::TIMER {
             self.0.apply_bytes(Origin { index, server: 0 }, message);
         } else {
@@ -226,16 +227,17 @@ impl Store {
 impl Store {
     /// Returns the pairs that belong to other buckets.
     pub(crate) fn misplaced(&self, bucket: u16) -> Vec<(String, String)> {
-        let (mut misplaced, mut after) = (Vec::new(), String::new());
+        let mut misplaced = Vec::new();
+        let mut after = String::new();
         loop {
             let page = self.0.0.read(&format!("scan  {after}")).head;
             // `pairs COUNT of ALL KEY VALUE …`
-            let words = Vec::from_iter(
-                page.strip_prefix("pairs ")
-                    .unwrap_or_default()
-                    .split(' ')
-                    .skip(3),
-            );
+            let words: Vec<_> = page
+                .strip_prefix("pairs ")
+                .unwrap_or_default()
+                .split(' ')
+                .skip(3)
+                .collect();
             let (pairs, _) = words.as_chunks();
             let Some([last, _]) = pairs.last() else {
                 return misplaced;
@@ -362,10 +364,8 @@ mod tests {
 
     #[test]
     fn lease_ends_unless_it_is_renewed() {
-        let (mut store, millis) = (
-            Alone::<Store>::default(),
-            chatroom_machine::Duration::from_millis,
-        );
+        let mut store = Alone::<Store>::default();
+        let millis = chatroom_machine::Duration::from_millis;
         assert_eq!(store.ask("lease 1000"), ["lease 1"]);
         assert_eq!(store.ask("hold 1 lock mine"), ["ok"]);
         store.wait(millis(999));

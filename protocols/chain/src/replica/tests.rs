@@ -89,7 +89,8 @@ impl World {
     fn step(&mut self, what: u8, choice: usize) {
         let mut members = self.members();
         let count = self.replicas.len();
-        let (one, other) = ((choice % count) as u32, (choice / count % count) as u32);
+        let one = (choice % count) as u32;
+        let other = (choice / count % count) as u32;
         match what {
             0 => {
                 members.retain(|id| *id != one);
@@ -147,7 +148,8 @@ fn a_replica_without_the_history_never_serves() {
 #[test]
 fn messages_that_skip_something_are_errors() {
     let mut middle = World::of_three().replicas.swap_remove(1);
-    let (length, stable) = (1, 1);
+    let length = 1;
+    let stable = 1;
     for (from, body) in [
         (2, Body::Update(1, 7)),
         (2, Body::Fetch(1)),

@@ -66,7 +66,8 @@ impl Block {
 /// Clones onto the heap, even if the original uses the driver's pages.
 impl Clone for Block {
     fn clone(&self) -> Self {
-        let (storage, len) = (Storage::Heap(self.bytes().to_vec()), self.len);
+        let storage = Storage::Heap(self.bytes().to_vec());
+        let len = self.len;
         Self { storage, len }
     }
 }

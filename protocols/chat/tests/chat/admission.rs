@@ -66,7 +66,8 @@ fn eviction_frees_half_from_the_largest_source_first() {
 #[test]
 fn received_bytes_postpone_eviction() {
     let mut s = limited(|l| l.unidentified = 2);
-    let (a, b) = (s.accept(LINKS), s.accept(LINKS));
+    let a = s.accept(LINKS);
+    let b = s.accept(LINKS);
     s.advance_to(Instant::ZERO + GRACE - us(1));
     s.bytes(a, b"ping ");
     s.bytes(b, b"ping 3\n");
@@ -121,7 +122,8 @@ fn client_waiting_for_a_slot_is_not_evicted() {
 fn accept_rate_ignores_identified_and_closed_connections() {
     let mut s = limited(|l| (l.accepts, l.unidentified) = (2, 100));
     for round in 0..10 {
-        let (link, client) = (s.accept(LINKS), s.client());
+        let link = s.accept(LINKS);
+        let client = s.client();
         match round % 2 {
             0 => {
                 s.disconnect(link, Disconnect::Finished);
@@ -198,7 +200,8 @@ fn crash_halts_with_a_full_listener() {
     let mut s = limited(|l| (l.unidentified, l.masters) = (2, 1));
     let has_slot = s.client();
     s.ask(has_slot, "alive");
-    let (waits, _silent) = (s.client(), s.client());
+    let waits = s.client();
+    let _silent = s.client();
     s.bytes(waits, b"alive\ncrash\n");
     s.disconnect(has_slot, Disconnect::Broken);
     assert_eq!(s.halt, Some(Halt::Crash));

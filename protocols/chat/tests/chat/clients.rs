@@ -41,7 +41,8 @@ fn replies_come_in_command_order() {
 #[test]
 fn get_returns_the_log_at_the_time_of_the_request() {
     let mut s = Solo::start(0, 2);
-    let (m, p) = (s.client(), s.peer(1));
+    let m = s.client();
+    let p = s.peer(1);
     s.bytes(m, b"broadcast a\nget\n");
     assert_eq!(s.take(m, 3), b"mes");
     s.bytes(p, b"msg 1 b\n");
@@ -52,7 +53,8 @@ fn get_returns_the_log_at_the_time_of_the_request() {
 #[test]
 fn watch_reports_later_events() {
     let mut s = Solo::start(1, 3);
-    let (m, w) = (s.client(), s.client());
+    let m = s.client();
+    let w = s.client();
     s.bytes(m, b"broadcast before\n");
     s.bytes(w, b"watch\nwatch\n");
     assert_eq!(s.read(w), "");
@@ -70,7 +72,8 @@ fn watch_reports_later_events() {
 #[test]
 fn watch_can_include_past_events() {
     let mut s = Solo::start(1, 3);
-    let (m, w) = (s.client(), s.client());
+    let m = s.client();
+    let w = s.client();
     s.bytes(m, b"broadcast one\nbroadcast two\n");
     let p = s.peer(2);
     s.bytes(p, b"msg 2 a,b  c\n");
@@ -125,7 +128,8 @@ fn replies_can_be_written_in_chunks_of_any_size() {
 #[test]
 fn crash_discards_all_output() {
     let mut s = Solo::start(1, 3);
-    let (m, p) = (s.client(), s.peer(2));
+    let m = s.client();
+    let p = s.peer(2);
     s.server
         .handle_bytes(
             s.now,
@@ -197,7 +201,8 @@ fn commands_after_a_close_are_ignored() {
 #[test]
 fn shutdown_flushes_accepted_commands() {
     let mut s = Solo::start(1, 3);
-    let (m, p) = (s.client(), s.peer(2));
+    let m = s.client();
+    let p = s.peer(2);
     let unidentified = s.accept(LINKS);
     s.bytes(m, b"broadcast a\nget\n");
     s.server.handle_shutdown(s.now);

@@ -81,10 +81,13 @@ fn contender_takes_over_however_the_link_ends() {
 #[test]
 fn contender_takes_over_from_a_lagging_link() {
     let mut config = Config::new(0, 3);
-    (config.limits.text, config.limits.high_water) = (4, 1);
+    config.limits.text = 4;
+    config.limits.high_water = 1;
     config.limits.lag = 2 * "msg 0 abc\n".len();
     let mut s = Solo::with(config);
-    let (old, m, new) = (s.peer(2), s.client(), s.accept(LINKS));
+    let old = s.peer(2);
+    let m = s.client();
+    let new = s.accept(LINKS);
     s.bytes(new, b"ping 2\nmsg 2 x\n");
     s.bytes(m, b"broadcast abc\nbroadcast def\n");
     assert_eq!(s.reason(old), None);
@@ -338,10 +341,12 @@ fn shutdown_closes_contenders() {
 #[test]
 fn contenders_of_different_peers_have_separate_deadlines() {
     let mut s = Solo::start(0, 4);
-    let (two, three) = (s.peer(2), s.peer(3));
+    let two = s.peer(2);
+    let three = s.peer(3);
     s.advance_to(at_ms(100));
     s.bytes(three, b"ping 3\n");
-    let (new_two, new_three) = (s.accept(LINKS), s.accept(LINKS));
+    let new_two = s.accept(LINKS);
+    let new_three = s.accept(LINKS);
     s.bytes(new_three, b"ping 3\n");
     s.bytes(new_two, b"ping 2\n");
     s.advance_to(Instant::ZERO + OVERDUE);

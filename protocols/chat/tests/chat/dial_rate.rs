@@ -19,7 +19,8 @@ fn pause(s: &mut Solo) -> Duration {
 
 /// Refuses every dial at once for `span` and returns their number.
 fn refused_for(s: &mut Solo, span: Duration) -> u64 {
-    let (until, before) = (s.now + span, s.server.counters().dials);
+    let until = s.now + span;
+    let before = s.server.counters().dials;
     loop {
         while let Some((&peer, _)) = s.dials.first_key_value() {
             s.dial_fails(peer);
@@ -63,7 +64,8 @@ fn longest_pause_grows_up_to_its_limit() {
 /// Checks the longest pause, in microseconds, for each number of missing peers.
 fn check_longest_pauses(cases: &[(u32, u64)]) {
     for &(missing, most) in cases {
-        let (mut least, mut longest) = (Duration::from_millis(9999), Duration::ZERO);
+        let mut least = Duration::from_millis(9999);
+        let mut longest = Duration::ZERO;
         for seed in 0..8 {
             let mut config = Config::new(missing, missing + 1);
             config.seed = seed;
@@ -71,7 +73,8 @@ fn check_longest_pauses(cases: &[(u32, u64)]) {
             for _ in 0..14 {
                 let pause = pause(&mut s);
                 if pause.times(2) >= us(most) {
-                    (least, longest) = (least.min(pause), longest.max(pause));
+                    least = least.min(pause);
+                    longest = longest.max(pause);
                 }
             }
         }
@@ -137,7 +140,8 @@ fn returning_peers_are_dialled_sooner_than_new_ones() {
     assert!(first <= ms(960) && first > ms(800), "{first}");
     assert!(later <= ms(2500) && later > ms(2200), "{later}");
     let longest = longest_pauses(&mut s, ms(20_000));
-    let (least, most) = (longest.iter().min(), longest.iter().max());
+    let least = longest.iter().min();
+    let most = longest.iter().max();
     assert!(least > Some(&ms(2200)) && most <= Some(&ms(2500)));
 }
 

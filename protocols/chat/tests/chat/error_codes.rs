@@ -45,7 +45,8 @@ fn errors_have_codes_from_the_request_on_however_it_is_split() {
 #[test]
 fn refused_clients_learn_that_they_may_come_again() {
     let mut s = server(1);
-    let (first, second) = (s.client(), s.client());
+    let first = s.client();
+    let second = s.client();
     assert_eq!(s.ask(first, "codes"), "codes\n");
     assert_eq!(s.ask(first, "alive"), "alive 0\n");
     assert_eq!(s.ask(second, "codes"), "codes\n", "it needs no place");

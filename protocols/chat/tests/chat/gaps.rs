@@ -33,7 +33,9 @@ fn announced(s: &Solo, of: u32) -> Vec<u64> {
 #[test]
 fn full_log_drops_later_messages_of_the_same_peer() {
     let mut s = limited(5);
-    let (m, two, three) = (s.client(), s.peer(2), s.peer(3));
+    let m = s.client();
+    let two = s.peer(2);
+    let three = s.peer(3);
     s.bytes(two, b"msg 2 a\nmsg 2 bb\n");
     assert_eq!(s.log(), "a,bb");
     s.bytes(two, b"msg 2 ccc\n");
@@ -42,7 +44,8 @@ fn full_log_drops_later_messages_of_the_same_peer() {
             .contains(&NodeEvent::Protocol(ChatEvent::LogFull { bytes: 5 }))
     );
     let mut s2 = limited(5);
-    let (p, q) = (s2.peer(2), s2.peer(3));
+    let p = s2.peer(2);
+    let q = s2.peer(3);
     // The last message would fit, but only after a gap.
     s2.bytes(p, b"msg 2 a\nmsg 2 bbbb\nmsg 2 cc\n");
     s2.bytes(q, b"msg 3 dd\n");
@@ -77,7 +80,8 @@ fn gap_persists_across_sessions() {
 #[test]
 fn first_gap_is_announced_at_once_then_periodically() {
     let mut s = limited(1);
-    let (w, p) = (s.client(), s.peer(2));
+    let w = s.client();
+    let p = s.peer(2);
     s.ask(w, "watch");
     s.bytes(p, b"msg 2 a\nmsg 2 b\nmsg 2 c\n");
     let due = s.server.poll_timeout().expect("due");
@@ -136,7 +140,8 @@ fn all_gaps_are_announced_before_the_halt() {
     ];
     for (end, halt) in ends {
         let mut s = limited(1);
-        let (m, p) = (s.client(), s.peer(2));
+        let m = s.client();
+        let p = s.peer(2);
         s.bytes(p, b"msg 2 a\nmsg 2 b\n");
         s.handle_due_timeouts();
         s.advance(ms(10));
@@ -158,7 +163,8 @@ fn all_gaps_are_announced_before_the_halt() {
 #[test]
 fn watchers_see_all_gaps_before_a_graceful_shutdown() {
     let mut s = limited(1);
-    let (w, p) = (s.client(), s.peer(2));
+    let w = s.client();
+    let p = s.peer(2);
     s.ask(w, "watch");
     s.bytes(p, b"msg 2 a\nmsg 2 b\n");
     s.handle_due_timeouts();

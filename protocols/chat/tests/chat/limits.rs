@@ -17,7 +17,8 @@ fn limited(servers: u32, change: impl FnOnce(&mut Limits)) -> Solo {
 #[test]
 fn text_limit_applies_to_clients_and_peers() {
     let mut s = limited(2, |l| l.text = 4);
-    let (m, p) = (s.client(), s.peer(1));
+    let m = s.client();
+    let p = s.peer(1);
     assert_eq!(s.ask(m, "broadcast abcd"), "");
     assert!(
         s.ask(m, "broadcast abcde")
@@ -85,7 +86,8 @@ fn accept_rate_limit_pauses_one_listener() {
 fn clients_pause_past_the_high_water_mark() {
     let line = "msg 0 abc\n".len();
     let mut s = limited(2, |l| l.high_water = 2 * line);
-    let (p, m) = (s.peer(1), s.client());
+    let p = s.peer(1);
+    let m = s.client();
     s.bytes(m, b"broadcast abc\nbroadcast abc\n");
     assert!(s.paused.is_empty());
     s.bytes(m, b"broadcast abc\n");
@@ -103,7 +105,9 @@ fn only_a_peer_past_its_lag_limit_is_disconnected() {
         l.lag = 3 * line;
         l.high_water = 1;
     });
-    let (slow, fast, m) = (s.peer(1), s.peer(2), s.client());
+    let slow = s.peer(1);
+    let fast = s.peer(2);
+    let m = s.client();
     for _ in 0..3 {
         s.bytes(m, b"broadcast abc\n");
         s.read(fast);
@@ -133,7 +137,9 @@ fn peer_at_its_lag_limit_stays_connected() {
         l.lag = 3 * line;
         l.high_water = 1;
     });
-    let (past, at, m) = (s.peer(1), s.peer(2), s.client());
+    let past = s.peer(1);
+    let at = s.peer(2);
+    let m = s.client();
     for _ in 0..3 {
         s.bytes(m, b"broadcast abc\n");
         s.advance(STALL);
@@ -151,7 +157,9 @@ fn peer_at_its_lag_limit_stays_connected() {
 #[test]
 fn broadcasts_read_by_all_peers_are_freed() {
     let mut s = limited(3, |_| ());
-    let (p, q, m) = (s.peer(1), s.peer(2), s.client());
+    let p = s.peer(1);
+    let q = s.peer(2);
+    let m = s.client();
     s.bytes(m, b"broadcast abc\n");
     s.read(p);
     s.read(q);
@@ -219,7 +227,9 @@ fn watcher_past_its_limit_is_disconnected() {
         l.text = 4;
         l.watch = 2 * "delivered 1 abc\n".len();
     });
-    let (w, m, p) = (s.client(), s.client(), s.peer(1));
+    let w = s.client();
+    let m = s.client();
+    let p = s.peer(1);
     let reads = s.client();
     s.bytes(w, b"watch\n");
     s.bytes(reads, b"watch\n");
@@ -237,7 +247,8 @@ fn full_log_rejects_own_broadcasts() {
     let mut config = Config::new(0, 2);
     config.protocol.log = 7;
     let mut s = Solo::with(config);
-    let (m, p) = (s.client(), s.peer(1));
+    let m = s.client();
+    let p = s.peer(1);
     s.bytes(m, b"broadcast abc\nbroadcast def\n");
     assert_eq!(s.read(m), "");
     let full = NodeEvent::Protocol(ChatEvent::LogFull { bytes: 7 });
@@ -258,7 +269,8 @@ fn delayed_input_is_handled_in_order() {
         l.replies = OVERHEAD + reply;
         l.high_water = 5;
     });
-    let (p, m) = (s.peer(1), s.client());
+    let p = s.peer(1);
+    let m = s.client();
     s.bytes(m, b"alive\nalive\nbroadcast abc\nalive\n");
     assert_eq!((s.log().as_str(), s.paused.contains(&m)), ("", true));
     s.take(m, 2 * reply - 1);
@@ -291,7 +303,8 @@ fn client_blocked_by_a_slow_peer_does_not_block_others() {
         l.replies = OVERHEAD + reply;
         l.high_water = 5;
     });
-    let (p, m) = (s.peer(1), s.client());
+    let p = s.peer(1);
+    let m = s.client();
     s.bytes(m, b"broadcast abc\nalive\nalive\nbroadcast d\n");
     assert_eq!(s.read(m), "alive 0,1\n".repeat(2));
     assert_eq!((s.log().as_str(), s.paused.contains(&m)), ("abc", true));
@@ -321,7 +334,8 @@ fn split_long_line_leaves_no_stale_bytes() {
 /// Starts server 0 of 4, whose clients may send messages of a mebibyte, with a client.
 fn with_long_texts() -> (Solo, Conn) {
     let mut config = Config::new(0, 4);
-    (config.incarnation, config.limits.text) = (70, 1 << 20);
+    config.incarnation = 70;
+    config.limits.text = 1 << 20;
     let mut s = Solo::with(config);
     let m = s.client();
     (s, m)
@@ -390,7 +404,8 @@ fn longer_suspicion_timeout_applies_to_both_sides() {
 #[test]
 fn longer_watched_line_than_the_limit_closes_nobody() {
     let mut s = limited(4, |l| (l.text, l.watch) = (4, 100));
-    let (m, p) = (s.client(), s.peer(1));
+    let m = s.client();
+    let p = s.peer(1);
     assert_eq!(s.ask(m, "watch"), "");
     let text = "x".repeat(1000);
     s.bytes(p, format!("msg 1 {text}\n").as_bytes());

@@ -40,7 +40,8 @@ fn invalid_lines_close_only_their_link() {
     let cases = on_session.iter().map(|c| (true, c));
     for (session, (line, reason)) in cases.chain(on_stranger.iter().map(|c| (false, c))) {
         let mut s = Solo::start(2, 5);
-        let (other, client) = (s.peer(4), s.client());
+        let other = s.peer(4);
+        let client = s.client();
         let bad = if session { s.peer(3) } else { s.accept(LINKS) };
         // What follows in the same chunk is ignored.
         s.bytes(bad, &[line, &b"msg 3 after\nmsg 4 after\n"[..]].concat());
@@ -189,7 +190,8 @@ fn unfinished_last_line_is_discarded() {
 fn broadcasts_reach_only_the_peers_that_are_up() {
     let mut s = Solo::start(1, 4);
     let client = s.client();
-    let (two, zero) = (s.peer(2), s.connected(0));
+    let two = s.peer(2);
+    let zero = s.connected(0);
     s.read(zero);
     s.bytes(client, b"broadcast a\n");
     s.bytes(zero, b"ping 0\n");
@@ -211,7 +213,8 @@ fn broadcasts_reach_only_the_peers_that_are_up() {
 #[test]
 fn heartbeat_never_splits_a_line() {
     let mut s = Solo::start(0, 2);
-    let (client, peer) = (s.client(), s.peer(1));
+    let client = s.client();
+    let peer = s.peer(1);
     s.bytes(client, b"broadcast abc\n");
     assert_eq!(s.take(peer, 7), b"msg 0 a");
     s.advance(HEARTBEAT);
@@ -227,7 +230,8 @@ fn heartbeat_never_splits_a_line() {
 fn one_write_may_span_a_heartbeat_and_broadcasts() {
     for at_once in 1..18 {
         let mut s = Solo::start(0, 2);
-        let (client, peer) = (s.client(), s.peer(1));
+        let client = s.client();
+        let peer = s.peer(1);
         s.advance(HEARTBEAT);
         s.bytes(client, b"broadcast d\n");
         assert_eq!(s.server.pending(peer, 0), b"ping 0\n");
@@ -255,7 +259,8 @@ fn one_write_may_span_a_heartbeat_and_broadcasts() {
 #[test]
 fn send_action_is_not_repeated_while_sending() {
     let mut s = Solo::start(0, 2);
-    let (client, peer) = (s.client(), s.peer(1));
+    let client = s.client();
+    let peer = s.peer(1);
     s.advance(HEARTBEAT);
     assert_eq!(s.take(peer, 3), b"pin");
     let line = b"broadcast d\n";
@@ -269,7 +274,9 @@ fn send_action_is_not_repeated_while_sending() {
 #[test]
 fn blocks_read_by_all_links_are_freed() {
     let mut s = Solo::start(0, 3);
-    let (a, b, m) = (s.peer(1), s.peer(2), s.client());
+    let a = s.peer(1);
+    let b = s.peer(2);
+    let m = s.client();
     let line = format!("broadcast {}\n", "x".repeat(993));
     for _ in 0..200 {
         s.bytes(m, line.as_bytes());
@@ -297,7 +304,10 @@ fn only_lower_ids_are_dialled() {
 #[test]
 fn failed_lagging_peer_frees_its_broadcasts() {
     let mut s = Solo::start(0, 4);
-    let (a, b, c, m) = (s.peer(1), s.peer(2), s.peer(3), s.client());
+    let a = s.peer(1);
+    let b = s.peer(2);
+    let c = s.peer(3);
+    let m = s.client();
     s.bytes(m, b"broadcast one\n");
     assert_eq!(s.read(a), "msg 0 one\n");
     s.disconnect(b, Disconnect::Broken);

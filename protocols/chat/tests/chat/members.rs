@@ -109,7 +109,8 @@ fn removal_closes_links_without_a_session() {
     s.read(incompatible);
     let held = s.accept(LINKS);
     s.bytes(held, b"ping 3\n");
-    let (first, second) = (s.peer(2), s.accept(LINKS));
+    let first = s.peer(2);
+    let second = s.accept(LINKS);
     s.bytes(second, b"ping 2\n");
     assert_eq!(resize(&mut s, 2), Ok(()));
     for conn in [held, first, second] {

@@ -222,7 +222,8 @@ fn broadcasts_from_an_earlier_position_close_the_link() {
 fn broadcasts_are_retained_up_to_the_lag_limit() {
     for (more, lost) in [(1, false), (2, true)] {
         let mut s = server_with(|config| {
-            (config.limits.text, config.limits.high_water) = (4, 1);
+            config.limits.text = 4;
+            config.limits.high_water = 1;
             config.limits.lag = 10 * 8;
         });
         let m = s.client();
@@ -452,7 +453,8 @@ fn mismatched_peer_is_reported_once() {
         ("", None),
     ] {
         let mut config = Config::new(0, 4);
-        (config.incarnation, config.grid) = (70, "office".into());
+        config.incarnation = 70;
+        config.grid = "office".into();
         let mut s = Solo::with(config);
         let conn = s.accept(LINKS);
         s.bytes(
@@ -507,7 +509,8 @@ fn server_without_incarnation_ignores_hello() {
 #[test]
 fn link_waiting_for_hello_has_the_same_lag_limit() {
     let mut s = server_with(|config| {
-        (config.limits.text, config.limits.high_water) = (4, 1);
+        config.limits.text = 4;
+        config.limits.high_water = 1;
         config.limits.lag = 10 * 8;
     });
     let m = s.client();

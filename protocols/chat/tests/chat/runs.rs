@@ -50,7 +50,8 @@ fn outcome(
     let again = s.accept(LINKS);
     s.bytes(again, hello);
     let sent = [acks.unwrap_or_default(), s.read(again), s.read(watcher)];
-    let (history, counters) = (s.ask(late, "watch 9999"), s.server.counters());
+    let history = s.ask(late, "watch 9999");
+    let counters = s.server.counters();
     let counts = (counters.deliveries, counters.missed, counters.skipped);
     (s.log(), sent, history, counts, s.events)
 }
@@ -68,10 +69,14 @@ proptest! {
         observe: bool,
         is_watched: bool,
     ) {
-        let lines = Vec::from_iter(lines.into_iter().flat_map(|(line, times)| vec![line; times]));
+        let lines: Vec<_> = lines.into_iter().flat_map(|(line, times)| vec![line; times]).collect();
         let mut config = Config::new(0, 4);
-        (config.incarnation, config.observe, config.protocol.log) = (70, observe, log);
-        (config.limits.text, config.limits.high_water, config.limits.lag) = (100, 1000, lag);
+        config.incarnation = 70;
+        config.observe = observe;
+        config.protocol.log = log;
+        config.limits.text = 100;
+        config.limits.high_water = 1000;
+        config.limits.lag = lag;
         let single = outcome(&config, is_watched, lines.iter().map(Vec::as_slice).collect());
         prop_assert_eq!(outcome(&config, is_watched, lines.concat().chunks(size).collect()), single);
     }
@@ -114,11 +119,17 @@ fn outcome_of_commands(
     for read in reads {
         s.bytes(client, read);
     }
-    let sent = Vec::from_iter(s.open.clone().into_iter().map(|conn| s.read(conn)));
+    let sent: Vec<_> = s
+        .open
+        .clone()
+        .into_iter()
+        .map(|conn| s.read(conn))
+        .collect();
     // A new link is told where the broadcasts continue, and is sent those that were retained.
     let again = s.accept(LINKS);
     s.bytes(again, hello);
-    let (resent, history) = (s.read(again), s.ask(late, "watch 9999"));
+    let resent = s.read(again);
+    let history = s.ask(late, "watch 9999");
     let count = s.server.counters().broadcasts;
     (s.log(), sent, resent, history, count, s.events)
 }
@@ -136,9 +147,13 @@ proptest! {
         is_watched: bool,
     ) {
         let mut config = Config::new(0, 4);
-        (config.incarnation, config.observe, config.protocol.log) = (70, observe, log);
+        config.incarnation = 70;
+        config.observe = observe;
+        config.protocol.log = log;
         // The client is never paused, so it may send the next read.
-        (config.limits.text, config.limits.high_water, config.limits.lag) = (MAX_TEXT, lag, lag);
+        config.limits.text = MAX_TEXT;
+        config.limits.high_water = lag;
+        config.limits.lag = lag;
         config.limits.replies = 1 << 24;
         let outcome = |reads| outcome_of_commands(&config, has_peer, is_watched, reads);
         let whole = lines.concat();
@@ -164,7 +179,8 @@ fn a_client_without_the_right_broadcasts_nothing_of_a_burst() {
 fn large_reads_stay_below_the_high_water_mark_and_spare_watchers() {
     let mut s = Solo::start(0, 2);
     let high_water = Limits::default().high_water;
-    let (link, client) = (s.peer(1), s.client());
+    let link = s.peer(1);
+    let client = s.client();
     assert_eq!(
         (s.server.input_room(link), s.server.input_room(client)),
         (0, 0)

@@ -31,7 +31,9 @@ fn only_a_valid_command_takes_a_slot() {
         let silent = s.client();
         assert!(s.ask(silent, "nonsense").starts_with("error unknown"));
     }
-    let (a, b, c) = (s.client(), s.client(), s.client());
+    let a = s.client();
+    let b = s.client();
+    let c = s.client();
     assert_eq!(s.ask(a, "alive") + &s.ask(b, "alive"), "alive 0\nalive 0\n");
     assert_eq!(s.ask(c, "alive"), "");
     assert_eq!(s.ask(c, "alive"), "");
@@ -41,7 +43,8 @@ fn only_a_valid_command_takes_a_slot() {
 #[test]
 fn waiting_client_continues_when_a_slot_is_free() {
     let (mut s, clients) = full(2);
-    let (first, second) = (s.client(), s.client());
+    let first = s.client();
+    let second = s.client();
     s.bytes(first, b"broadcast a\nget\nbroadc");
     s.bytes(first, b"ast b\n");
     s.bytes(second, b"get\n");
@@ -64,7 +67,8 @@ fn waiting_client_is_refused_at_its_timeout() {
     let (mut s, clients) = full(2);
     s.advance(ms(7));
     let from = s.now;
-    let (m, later) = (s.client(), s.client());
+    let m = s.client();
+    let later = s.client();
     s.bytes(m, b"broadcast lost\n");
     s.advance(ms(1));
     s.bytes(later, b"alive\n");

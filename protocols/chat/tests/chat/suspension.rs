@@ -35,7 +35,8 @@ fn long_suspension_grants_silent_peers_a_grace_period() {
 #[test]
 fn repeated_suspensions_do_not_hide_a_silent_peer() {
     let mut s = Solo::start(0, 3);
-    let (silent, heard) = (s.peer(1), s.peer(2));
+    let silent = s.peer(1);
+    let heard = s.peer(2);
     let away = HEARTBEAT + WAKEUP_SLACK + us(1);
     let mut from = s.now;
     for _ in 0..2 {
@@ -63,7 +64,8 @@ fn repeated_suspensions_do_not_hide_a_silent_peer() {
 #[test]
 fn suspension_grants_new_links_a_grace_period() {
     let mut s = Solo::start(1, 3);
-    let (inbound, outbound) = (s.accept(LINKS), s.connected(0));
+    let inbound = s.accept(LINKS);
+    let outbound = s.connected(0);
     let at = Instant::ZERO + GREETING.times(2);
     wake(&mut s, at);
     assert_eq!((s.reason(inbound), s.reason(outbound)), (None, None));
@@ -121,7 +123,8 @@ fn slow() -> (Solo, Conn, Conn) {
     config.limits.high_water = 1000;
     config.limits.lag = 256 << 10;
     let mut s = Solo::with(config);
-    let (p, m) = (s.peer(1), s.client());
+    let p = s.peer(1);
+    let m = s.client();
     (s, p, m)
 }
 

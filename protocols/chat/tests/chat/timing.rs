@@ -32,7 +32,8 @@ fn received_bytes_postpone_suspicion() {
         (s.server.alive(), s.reason(peer)),
         (vec![0], Some(CloseReason::Silent))
     );
-    let (at, reason) = (peer, CloseReason::Silent);
+    let at = peer;
+    let reason = CloseReason::Silent;
     let event = NodeEvent::Down {
         peer: 1,
         conn: at,
@@ -46,7 +47,8 @@ fn received_bytes_postpone_suspicion() {
 #[test]
 fn sent_bytes_do_not_postpone_suspicion() {
     let mut s = Solo::start(0, 2);
-    let (peer, client) = (s.peer(1), s.client());
+    let peer = s.peer(1);
+    let client = s.client();
     for _ in 0..8 {
         s.advance(crate::harness::ms(100));
         s.bytes(client, b"broadcast a\n");
@@ -60,7 +62,8 @@ fn sent_bytes_do_not_postpone_suspicion() {
 fn link_without_a_valid_line_ends_at_the_greeting_time() {
     let mut s = Solo::start(1, 3);
     s.advance_to(at_ms(10));
-    let (inbound, outbound) = (s.accept(LINKS), s.connected(0));
+    let inbound = s.accept(LINKS);
+    let outbound = s.connected(0);
     s.advance_to(at_ms(10) + GREETING - us(1));
     // Bytes without a complete line do not extend the time.
     s.bytes(inbound, b"ping ");
@@ -82,7 +85,9 @@ fn links_and_dials_have_separate_deadlines() {
     s.dial_fails(1);
     let first = s.accept(LINKS);
     s.advance_to(at_ms(100));
-    let (second, older, younger) = (s.accept(LINKS), s.dials[&0], s.dials[&1]);
+    let second = s.accept(LINKS);
+    let older = s.dials[&0];
+    let younger = s.dials[&1];
     s.advance_to(Instant::ZERO + DIAL);
     assert_eq!(
         (s.reason(older), s.reason(younger)),
@@ -133,7 +138,8 @@ fn pause(s: &mut Solo) -> Duration {
 
 #[test]
 fn dial_pauses_double_within_their_range() {
-    let (mut least, mut most) = (u64::MAX, 0);
+    let mut least = u64::MAX;
+    let mut most = 0;
     for seed in 0..300 {
         let mut config = Config::new(1, 2);
         config.seed = seed;
@@ -142,7 +148,8 @@ fn dial_pauses_double_within_their_range() {
             let pause = pause(&mut s).as_micros();
             assert!((bound / 2..=bound).contains(&pause), "{pause} of {bound}");
             if bound == BACKOFF_MIN.as_micros() {
-                (least, most) = (least.min(pause), most.max(pause));
+                least = least.min(pause);
+                most = most.max(pause);
             }
         }
     }
@@ -173,7 +180,9 @@ fn stalled_peer_blocks_clients_for_the_stall_time() {
     let mut config = Config::new(0, 2);
     config.limits.high_water = 20;
     let mut s = Solo::with(config);
-    let (peer, m, other) = (s.peer(1), s.client(), s.client());
+    let peer = s.peer(1);
+    let m = s.client();
+    let other = s.client();
     s.bytes(m, b"broadcast 0123456789\n");
     assert!(s.paused.is_empty());
     s.advance(crate::harness::ms(1));
@@ -208,7 +217,8 @@ fn stalled_peer_blocks_clients_for_the_stall_time() {
 #[test]
 fn shutdown_ends_at_its_timeout() {
     let mut s = Solo::start(0, 2);
-    let (peer, m) = (s.peer(1), s.client());
+    let peer = s.peer(1);
+    let m = s.client();
     s.bytes(m, b"broadcast a\n");
     s.server.handle_shutdown(s.now);
     s.drain();
@@ -226,7 +236,8 @@ fn shutdown_ends_at_its_timeout() {
 fn shutdown_is_unfinished_if_a_silent_peer_took_nothing() {
     for (text, how) in [("broadcast a\n", Halt::Unfinished), ("alive\n", Halt::Done)] {
         let mut s = Solo::start(0, 3);
-        let (silent, other) = (s.peer(1), s.peer(2));
+        let silent = s.peer(1);
+        let other = s.peer(2);
         s.advance_to(Instant::ZERO + SUSPICION - us(1));
         s.bytes(other, b"ping 2\n");
         s.read(silent);
@@ -313,7 +324,9 @@ fn stall_time_is_measured_per_peer() {
     let mut config = Config::new(0, 3);
     config.limits.high_water = 15;
     let mut s = Solo::with(config);
-    let (_slow, fast, m) = (s.peer(1), s.peer(2), s.client());
+    let _slow = s.peer(1);
+    let fast = s.peer(2);
+    let m = s.client();
     s.bytes(m, b"broadcast abc\n");
     s.read(fast);
     s.advance(crate::harness::ms(30));

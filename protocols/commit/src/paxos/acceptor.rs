@@ -338,7 +338,8 @@ impl<R: Rules> PaxosCommit<R> {
         if let Some(decision) = &value {
             self.playlist.apply(decision);
         }
-        (self.last, self.next) = (value, seq + 1);
+        self.last = value;
+        self.next = seq + 1;
     }
 
     /// Replays a stored record at startup; returns `None` if it is invalid.
@@ -351,7 +352,8 @@ impl<R: Rules> PaxosCommit<R> {
             word @ (ABSTAINS | ACCEPTS) => self.abstains = word == ABSTAINS,
             "promised" => self.ballot = self.ballot.max(w.number()?),
             "accepted" => {
-                let (ballot, seq): (u64, u64) = (w.number()?, w.number()?);
+                let ballot: u64 = w.number()?;
+                let seq: u64 = w.number()?;
                 self.ballot = self.ballot.max(ballot);
                 self.accepted.insert(seq, (ballot, value(w)?));
             }

@@ -54,7 +54,8 @@ impl<R: Rules> PaxosCommit<R> {
             );
         }
         if !self.has_quorum() {
-            let (needed, all) = (self.quorum(), self.acceptors());
+            let needed = self.quorum();
+            let all = self.acceptors();
             return Some(match all {
                 1 => "server 0 is down, without which nothing is decided".into(),
                 _ => format!(
@@ -109,7 +110,8 @@ impl<R: Rules> PaxosCommit<R> {
         if ballot > self.ballot {
             self.ballot = ballot;
             self.role = Role::Follower;
-            (self.announced, self.waits) = (false, None);
+            self.announced = false;
+            self.waits = None;
         }
     }
 
@@ -214,7 +216,8 @@ impl<R: Rules> PaxosCommit<R> {
         self.linked.remove(peer);
         self.statuses.remove(&peer);
         if self.pulling == Some(peer) {
-            (self.pulling, self.incoming) = (None, None);
+            self.pulling = None;
+            self.incoming = None;
         }
         self.give_up_forwarded(cx, |to| to == peer);
         for txn in self.unanswered.values_mut() {

@@ -185,7 +185,8 @@ impl<R: Rules> PaxosCommit<R> {
         if slots.is_empty() {
             return;
         }
-        (*first_own, *next_free) = (slots.end, slots.end);
+        *first_own = slots.end;
+        *next_free = slots.end;
         let mut proposals = Vec::new();
         for seq in slots {
             let value = found.remove(&seq).and_then(|(_, value)| value);
@@ -358,10 +359,12 @@ impl<R: Rules> PaxosCommit<R> {
         else {
             return;
         };
-        let (seq, term) = (*next_free, self.ballot);
+        let seq = *next_free;
+        let term = self.ballot;
         *next_free += 1;
         let txn = Txn { seq, term };
-        let (transaction, stored) = (Some((txn, op.clone())), Servers::default());
+        let transaction = Some((txn, op.clone()));
+        let stored = Servers::default();
         open.insert(
             seq,
             OpenSlot {

@@ -18,8 +18,11 @@ impl<R: Rules> PaxosCommit<R> {
     /// Starts abstaining if a peer has just revealed that this acceptor has lost its disk.
     pub(super) fn detect_lost_disk(&mut self, cx: &mut Cx<'_>) {
         if cx.has_lost_files() && !self.knows_of_loss && self.id < self.acceptors() {
-            (self.knows_of_loss, self.abstains) = (true, true);
-            (self.role, self.announced, self.waits) = (Role::Follower, false, None);
+            self.knows_of_loss = true;
+            self.abstains = true;
+            self.role = Role::Follower;
+            self.announced = false;
+            self.waits = None;
             self.journal.store(cx, ABSTAINS);
         }
     }
@@ -42,7 +45,8 @@ impl<R: Rules> PaxosCommit<R> {
     }
 
     pub(super) fn accept_again(&mut self, cx: &mut Cx<'_>) {
-        (self.abstains, self.waits) = (false, None);
+        self.abstains = false;
+        self.waits = None;
         // The learned decisions must be durable before the record that ends the abstention.
         self.record_decisions(cx);
         self.journal.store(cx, ACCEPTS);

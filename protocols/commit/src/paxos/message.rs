@@ -153,7 +153,8 @@ impl fmt::Display for Message {
                     next,
                     free,
                 } = status;
-                let (follows, leads) = (yes(follows), yes(leads));
+                let follows = yes(follows);
+                let leads = yes(leads);
                 write!(
                     f,
                     "status {faults} {ballot} {follows} {leads} {next} {free}"
@@ -281,7 +282,8 @@ mod tests {
     #[test]
     fn formatted_messages_parse_back_and_others_are_rejected() {
         let txn = Txn { seq: 7, term: 5 };
-        let (song, url) = (String::from("s"), String::from("u"));
+        let song = String::from("s");
+        let url = String::from("u");
         let op = Op::Add { song, url };
         let decision = Decision {
             txn,

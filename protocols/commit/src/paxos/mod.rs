@@ -388,7 +388,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
             role: Role::Follower,
             announced: false,
             announcer: Announcer::new(config),
-            linked: Servers::from_iter([config.id]),
+            linked: [config.id].into_iter().collect(),
             statuses: BTreeMap::new(),
             last_status: Status::default(),
             times: config.times.clone(),

@@ -55,7 +55,8 @@ impl<R: Rules> PaxosCommit<R> {
 
     fn apply(&mut self, cx: &mut Cx<'_>, value: Value) {
         let seq = self.next;
-        (self.next, self.attempts) = (seq + 1, 0);
+        self.next = seq + 1;
+        self.attempts = 0;
         let accepted = self.accepted.remove(&seq);
         if let Role::Leader {
             open, next_free, ..
@@ -165,7 +166,8 @@ impl<R: Rules> PaxosCommit<R> {
         // Prefer the current leader's playlist, since a deposed leader may be behind.
         let current = self.pulling == Some(self.server_of(self.ballot));
         if self.pulling != Some(from) && !current {
-            (self.pulling, self.incoming) = (Some(from), None);
+            self.pulling = Some(from);
+            self.incoming = None;
             self.send(cx, from, Message::Pull);
         }
     }
@@ -216,7 +218,8 @@ impl<R: Rules> PaxosCommit<R> {
             return self.try_to_lead(cx);
         }
         self.playlist = incoming.playlist;
-        (self.next, self.last) = (incoming.next, incoming.last.clone());
+        self.next = incoming.next;
+        self.last = incoming.last.clone();
         self.learned = self.learned.split_off(&self.next);
         self.accepted = self.accepted.split_off(&self.next);
         if let Role::Leader {
@@ -226,7 +229,8 @@ impl<R: Rules> PaxosCommit<R> {
             *open = open.split_off(&self.next);
             *next_free = (*next_free).max(self.next);
         }
-        let (seq, term) = (self.next, 0);
+        let seq = self.next;
+        let term = 0;
         self.votes = self.votes.split_off(&Txn { seq, term });
         if self.is_disk_slow(cx) {
             // Skip the snapshot, or each reconnect could add a whole playlist to the write backlog.

@@ -35,7 +35,9 @@ fn request(text: &str) -> Result<String, Failure> {
 fn the_specification_has_a_row_for_each_effect_and_operation() {
     let page = include_str!("../../../../docs/reference/entity-protocol.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
-    let words = Vec::from_iter(rows.filter_map(|row| row.split([' ', '`']).next()));
+    let words: Vec<_> = rows
+        .filter_map(|row| row.split([' ', '`']).next())
+        .collect();
     let effects = EffectKind::ALL.iter().map(|kind| kind.name());
     for word in effects.chain(OperationKind::ALL.iter().map(|kind| kind.name())) {
         assert!(words.contains(&word), "the specification lacks `{word}`");
@@ -304,7 +306,8 @@ fn a_workers_messages_keep_their_text() {
     for wrong in ["hello|2|A", "hello|1", "hello|1|A.B"] {
         assert!(Hello::parse(&tabs(wrong)).is_err(), "{wrong}");
     }
-    let (seed, count) = ("7", 20);
+    let seed = "7";
+    let count = 20;
     assert_eq!(
         Question::parse("workload\t7\t20"),
         Some(Question::Workload { seed, count })
@@ -389,7 +392,7 @@ fn each_result_keeps_its_text() {
     }
     let when = tabs("when|4|0 9 * * *|UTC|1|2");
     assert_eq!(When::parse(&when).unwrap().to_string(), when);
-    let numbered = Vec::from_iter(Events::parse("7\ta\tb").unwrap().numbered());
+    let numbered: Vec<_> = Events::parse("7\ta\tb").unwrap().numbered().collect();
     assert_eq!(numbered, [(6, "a"), (7, "b")]);
     assert!(Events::parse("1\ta\tb").is_err());
 }
@@ -409,7 +412,7 @@ fn a_batch_has_further_calls_and_its_done_has_their_effects() {
         assert_eq!(batch.first, Task::parse(&text).unwrap());
         assert_eq!(batch.is_early, is_early);
         assert_eq!(
-            String::from_iter(batch.further.iter().map(|call| call.id)),
+            batch.further.iter().map(|call| call.id).collect::<String>(),
             ids
         );
     }

@@ -6,5 +6,9 @@ mod round_trips;
 use chatroom_entity_protocol::Effect;
 
 fn encode_all(effects: &[Effect<'_>]) -> String {
-    Vec::from_iter(effects.iter().map(Effect::to_string)).join("\t")
+    effects
+        .iter()
+        .map(Effect::to_string)
+        .collect::<Vec<_>>()
+        .join("\t")
 }

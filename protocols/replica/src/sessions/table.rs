@@ -173,7 +173,8 @@ impl<R: AsRef<[u8]> + Default> SessionTable<R> {
     pub fn record(&mut self, request: RequestId, reply: R) {
         if let Some(session) = self.sessions.get_mut(&request.session) {
             self.reply_bytes = self.reply_bytes - cost(&session.reply) + cost(&reply);
-            (session.number, session.reply) = (request.number, reply);
+            session.number = request.number;
+            session.reply = reply;
         }
     }
 
@@ -213,7 +214,7 @@ mod tests {
         assert_eq!(table.admit(first(3), 7), Admission::New);
         table.record(first(3), "b".repeat(2_000));
         assert_eq!(table.evict(capacity), Some(4));
-        assert_eq!(Vec::from_iter(table.iter().map(|(id, _)| id)), [3]);
+        assert_eq!(table.iter().map(|(id, _)| id).collect::<Vec<_>>(), [3]);
         assert_eq!(
             table.admit(first(3), 8),
             Admission::Repeated(&"b".repeat(2_000))

@@ -18,7 +18,8 @@ use alloc::vec::Vec;
 pub(super) type Outcome = Result<Cow<'static, str>, String>;
 
 fn check_length(host: &Host, value: &[u8]) -> Result<(), String> {
-    let (length, most) = (value.len(), host.max_value);
+    let length = value.len();
+    let most = host.max_value;
     if length > most {
         return Err(
             Refusal::LongValue.reason_with(format_args!("{length} bytes: expected at most {most}"))
@@ -204,7 +205,9 @@ impl KeyValue {
     }
 
     fn check_writes(&self, host: &Host, writes: &[Write<'_>]) -> Result<(), String> {
-        let (rules, mut added, mut held) = (self.rules, 0, BTreeMap::new());
+        let rules = self.rules;
+        let mut added = 0;
+        let mut held = BTreeMap::new();
         for &Write {
             key,
             value,
@@ -277,7 +280,8 @@ impl KeyValue {
     /// keys or leases. The store rejects all other requests until the restore is complete, so no
     /// client sees partial data.
     fn begin_restoration(&mut self, number: u64) -> Outcome {
-        let (keys, leases) = (self.pairs.len(), self.leases.all.len());
+        let keys = self.pairs.len();
+        let leases = self.leases.all.len();
         if self.restoration.is_none() && keys + leases > 0 {
             return Err(format!(
                 "the store has {keys} keys and {leases} leases: expected a new group, which has none"
@@ -286,7 +290,8 @@ impl KeyValue {
         // Keep the counters, so that revisions and lease ids are never reused.
         self.history = History::at(self.history.revision);
         let before = core::mem::take(&mut self.leases);
-        (self.leases.last, self.leases.alarms) = (before.last, before.alarms);
+        self.leases.last = before.last;
+        self.leases.alarms = before.alarms;
         (self.pairs, self.size) = Default::default();
         self.restoration = Some(number);
         Ok(format!("restore {number}").into())

@@ -191,8 +191,10 @@ impl History {
             ));
             return B::from(format!("error {reason}"));
         }
-        let (mut page, mut count) = (B::default(), 0);
-        let (mut last, mut next) = (after, self.revision);
+        let mut page = B::default();
+        let mut count = 0;
+        let mut last = after;
+        let mut next = self.revision;
         for (revision, key, value) in self
             .after(after)
             .filter(|(_, key, _)| key.starts_with(prefix))
@@ -201,7 +203,8 @@ impl History {
                 next = revision - 1;
                 break;
             }
-            (last, count) = (revision, count + 1);
+            last = revision;
+            count += 1;
             page.push_number(revision);
             page.push_text(if value.is_some() { " put" } else { " delete" });
             page.push_data(key);

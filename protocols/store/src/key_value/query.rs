@@ -173,7 +173,9 @@ impl KeyValue {
     /// pairs on this page, and `ALL` the number on this and later pages. Pairs outside the page are
     /// counted without being visited.
     fn scan<B: ReplyBuffer>(&self, prefix: &[u8], after: &[u8]) -> B {
-        let (ranks, mut page, mut count) = (self.ranks(prefix, after), B::default(), 0);
+        let ranks = self.ranks(prefix, after);
+        let mut page = B::default();
+        let mut count = 0;
         for pair in self.pairs.skip(ranks.start).take(ranks.len()) {
             page.push_data(pair.key);
             page.push_data(pair.value);

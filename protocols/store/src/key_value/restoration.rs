@@ -57,7 +57,9 @@ impl KeyValue {
                 .flat_map(|lease| [lease.id, lease.millis].map(text));
             steps.push([b"leases".to_vec()].into_iter().chain(words).collect());
         }
-        let (mut count, mut size, mut encoded) = (MAX_STEPS, 0, Vec::new());
+        let mut count = MAX_STEPS;
+        let mut size = 0;
+        let mut encoded = Vec::new();
         for Pair { key, value, .. } in self.pairs.iter() {
             let mut words = match self.leases.holder(key) {
                 Some(id) => vec![b"hold".to_vec(), text(id)],
@@ -68,15 +70,18 @@ impl KeyValue {
             words.iter().for_each(|word| push_word(word, &mut encoded));
             if count == MAX_STEPS || size + encoded.len() > BATCH {
                 steps.push(vec![b"pairs".to_vec()]);
-                (count, size) = (0, 0);
+                count = 0;
+                size = 0;
             }
-            (count, size) = (count + 1, size + encoded.len());
+            count += 1;
+            size += encoded.len();
             if let Some(step) = steps.last_mut() {
                 step.append(&mut words);
             }
         }
         let next = self.history.revision.max(self.leases.last) + ID_GAP;
-        let (keys, next) = (self.pairs.len() as u64, next.min(*NUMBERS.end()));
+        let keys = self.pairs.len() as u64;
+        let next = next.min(*NUMBERS.end());
         steps.push(vec![b"end".to_vec(), text(keys), text(next)]);
         steps
     }

@@ -55,7 +55,9 @@ impl Cursor {
         end: usize,
         out: &mut Vec<u8>,
     ) -> bool {
-        let (mut pairs, mut block, mut length) = (pairs.peekable(), Vec::new(), 0);
+        let mut pairs = pairs.peekable();
+        let mut block = Vec::new();
+        let mut length = 0;
         while let Some(pair) = pairs.next() {
             length += pair.encoded_len();
             block.push(pair);
@@ -203,7 +205,8 @@ impl KeyValue {
 
     /// Restores whole blocks until about `limit` bytes are consumed.
     fn read_blocks(&mut self, bytes: &[u8], limit: usize) -> Option<(usize, bool)> {
-        let (mut rest, mut consumed) = (bytes.strip_prefix(MAGIC).unwrap_or(bytes), 0);
+        let mut rest = bytes.strip_prefix(MAGIC).unwrap_or(bytes);
+        let mut consumed = 0;
         while let Some(block) = next_word(&mut rest) {
             let is_last = self.read_block(&block)?;
             consumed = bytes.len() - rest.len();

@@ -96,11 +96,13 @@ impl KeyValue {
         at: usize,
         more: usize,
     ) -> Option<usize> {
-        let (mut pairs, end) = (snapshot, at.saturating_add(more));
+        let mut pairs = snapshot;
+        let end = at.saturating_add(more);
         let count = number(&mut pairs)?;
         let rest = &mut if at == 0 { pairs } else { snapshot.get(at..)? };
         while (self.pairs.len() as u64) < count {
-            let (key, value) = (next_word(rest)?, next_word(rest)?);
+            let key = next_word(rest)?;
+            let value = next_word(rest)?;
             self.size += self.rules.pair_size(&key, &value);
             if !self.pairs.insert(Pair::new(&key, &value, 0)) {
                 return None;

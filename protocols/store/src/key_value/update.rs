@@ -301,17 +301,20 @@ pub(super) fn encode(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
 /// transaction or a lease, revision or restore command.
 pub(super) fn words_of(line: &[u8]) -> Option<Words<'_>> {
     let (name, mut rest) = split_word(line).unwrap_or((line, b""));
-    let (rest, word) = (&mut rest, |word: &'static [u8]| Some(Cow::Borrowed(word)));
+    let rest = &mut rest;
+    let word = |word: &'static [u8]| Some(Cow::Borrowed(word));
     match name {
         // As in `put`, the last argument of `cad`, `hold` and `ttl` may contain spaces.
         b"cad" if split_word(rest).is_some() => {
             let key = next_word(rest);
-            let (is, old) = (word(b"is"), last_word(rest));
+            let is = word(b"is");
+            let old = last_word(rest);
             let words = [word(b"txn"), is, key.clone(), old, word(b"delete"), key];
             words.into_iter().collect()
         }
         b"hold" | b"ttl" => {
-            let (lifetime, key) = (next_word(rest), next_word(rest));
+            let lifetime = next_word(rest);
+            let key = next_word(rest);
             let words = [
                 word(b"txn"),
                 Some(name.into()),

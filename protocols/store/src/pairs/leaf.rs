@@ -170,7 +170,8 @@ impl Leaf {
     }
 
     pub(super) fn remove(&mut self, at: usize) {
-        let (start, length) = (self.offsets[at], self.inline(at).encoded_len());
+        let start = self.offsets[at];
+        let length = self.inline(at).encoded_len();
         if start < IN_BASE {
             self.bytes.drain(start as usize..start as usize + length);
         }
@@ -206,7 +207,8 @@ impl Leaf {
 
     /// Removes and returns the second half.
     pub(super) fn split(&mut self) -> Self {
-        let (whole, mut second) = (core::mem::take(self), Self::default());
+        let whole = core::mem::take(self);
+        let mut second = Self::default();
         self.copy_from(&whole, 0..whole.len / 2);
         second.copy_from(&whole, whole.len / 2..whole.len);
         second

@@ -28,7 +28,8 @@ fn write_varint(mut number: u64, write: &mut impl FnMut(&[u8])) {
 }
 
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let byte = *bytes.split_off_first()?;
         number |= u64::from(byte & 0x7f).checked_shl(shift)?;
@@ -52,7 +53,8 @@ impl<'a> Pair<'a> {
     }
 
     pub(crate) const fn encoded_len(self) -> usize {
-        let (key, value) = (self.key.len(), self.value.len());
+        let key = self.key.len();
+        let value = self.value.len();
         varint_len(key as u64) + key + varint_len(self.tag) + varint_len(value as u64) + value
     }
 

@@ -13,10 +13,10 @@ const REMEDY: &str = "`chatroom sim sweep --broken NAME OPTIONS` finds a new see
 #[test]
 fn the_table_has_every_injected_bug_once() {
     let bugs = Protocol::all().flat_map(|protocol| Simulation::new(protocol, None, None).bugs);
-    let bugs = BTreeSet::from_iter(bugs.map(|(name, _)| name));
-    let mut listed = Vec::from_iter(Finding::all().map(|finding| finding.bug));
+    let bugs: BTreeSet<_> = bugs.map(|(name, _)| name).collect();
+    let mut listed: Vec<_> = Finding::all().map(|finding| finding.bug).collect();
     listed.sort_unstable();
-    assert_eq!(listed, Vec::from_iter(bugs), "{REMEDY}");
+    assert_eq!(listed, bugs.into_iter().collect::<Vec<_>>(), "{REMEDY}");
 }
 
 /// Returns the property that a bug's pinned seed violates, with the bug or without it.

@@ -46,6 +46,6 @@ fn with_and_without(servers: &ServerOptions, bug: &str) -> [Box<dyn AnySubject +
 /// Fails with all problems at once, since one change to a protocol may affect many seeds and plans.
 #[track_caller]
 fn assert_none(problems: impl IntoIterator<Item = String>, remedy: &str) {
-    let problems = Vec::from_iter(problems);
+    let problems: Vec<_> = problems.into_iter().collect();
     assert!(problems.is_empty(), "{}\n{remedy}", problems.join("\n"));
 }

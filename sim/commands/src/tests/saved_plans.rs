@@ -131,7 +131,7 @@ impl Saved {
         if let Some(situation) = self.note("reaches") {
             let event =
                 |record: &Record| format!("{} {}: {}", record.lane, record.kind, record.text);
-            let events = Vec::from_iter(records.iter().map(event));
+            let events: Vec<_> = records.iter().map(event).collect();
             if let Some(step) = missing_step(situation, &events) {
                 return Err(format!("it does not reach `{step}`"));
             }
@@ -202,7 +202,7 @@ fn each_plan_passes_and_reaches_what_it_was_saved_for() {
 #[test]
 fn bugs_of_agents_and_commit_and_those_without_a_seed_have_a_plan() {
     let plans = Saved::all();
-    let found = BTreeSet::from_iter(plans.iter().flat_map(Saved::finds));
+    let found: BTreeSet<_> = plans.iter().flat_map(Saved::finds).collect();
     for choice in [Choice::Agents, Choice::Commit] {
         for (bug, _) in Simulation::new(Protocol::Served(choice), None, None).bugs {
             assert!(found.iter().any(|(name, _)| *name == bug), "{bug}");

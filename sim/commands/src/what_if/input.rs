@@ -78,7 +78,8 @@ impl Dialogue {
             .strip_prefix("@lines ")
             .and_then(|count| count.parse().ok())
         {
-            (self.lines_left, self.last) = (count, self.waiting.pop_front().flatten());
+            self.lines_left = count;
+            self.last = self.waiting.pop_front().flatten();
             return None;
         }
         // This answers `agent NAME`, which gets no reply when it succeeds.
@@ -130,7 +131,8 @@ struct Input<'a> {
 /// Keeps only the first attempt of each request in a session, with the reply to the last attempt.
 /// `requests` must be in chronological order.
 fn merge_retries(requests: Vec<Request>) -> Vec<Request> {
-    let (mut merged, mut first_attempts) = (Vec::<Request>::new(), BTreeMap::new());
+    let mut merged = Vec::<Request>::new();
+    let mut first_attempts = BTreeMap::new();
     for request in requests {
         let Some(id) = request.id else {
             merged.push(request);
@@ -150,7 +152,8 @@ fn merge_retries(requests: Vec<Request>) -> Vec<Request> {
             }
             Entry::Occupied(entry) if request.reply.is_some() || request.is_one_way => {
                 let first = &mut merged[*entry.get()];
-                (first.reply, first.is_one_way) = (request.reply, request.is_one_way);
+                first.reply = request.reply;
+                first.is_one_way = request.is_one_way;
             }
             Entry::Occupied(_) => {}
         }
@@ -228,8 +231,10 @@ impl<'a> Input<'a> {
         // An incarnation is the time of its start in nanoseconds, and so about the zero of its
         // clock.
         let zero = config.incarnation / 1_000;
-        let (mut clients, mut links) = (BTreeMap::new(), BTreeMap::new());
-        let (mut is_client, mut has_state) = (false, false);
+        let mut clients = BTreeMap::new();
+        let mut links = BTreeMap::new();
+        let mut is_client = false;
+        let mut has_state = false;
         while let Some(record) = records.next_record()? {
             if let Record::Call(_, Call::Accepted(listener, _)) = record {
                 is_client = listener == MASTERS;

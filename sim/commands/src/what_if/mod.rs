@@ -44,10 +44,12 @@ pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<Exi
     let differs = |index: &usize| calm.text(*index) != recorded(*index);
     let changed: Vec<_> = compared.iter().copied().filter(differs).collect();
     let list = |title: &str, found: &[usize], run: &Replies, why: &dyn Fn(usize) -> String| {
-        let (count, all) = (found.len(), compared.len());
+        let count = found.len();
+        let all = compared.len();
         print_line(format_args!("{title}: {count} of {all} replies differ"))?;
         for &index in found.iter().take(given.show) {
-            let (request, got) = (describe(&requests[index]), run.text(index));
+            let request = describe(&requests[index]);
+            let got = run.text(index);
             let [was, got] =
                 [recorded(index), got].map(|reply| reply.map_or("no reply".into(), quote));
             let why = why(index);
@@ -88,7 +90,8 @@ fn faults(kinds: &[FaultKind], hosts: u16) -> Vec<Fault> {
 
 /// Names a request by its position among all requests, as in `request 3, "take tea" to stock`.
 fn describe(request: &Request) -> String {
-    let (number, message) = (request.number, quote(&request.message));
+    let number = request.number;
+    let message = quote(&request.message);
     match &request.agent {
         Some(agent) => format!("request {number}, {message} to {}", agent.escape_debug()),
         None => format!("request {number}, {message}"),

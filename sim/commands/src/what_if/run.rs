@@ -244,7 +244,8 @@ impl Clients<'_> {
     /// Returns the client for a request. Like our own clients, one whose server is down uses the
     /// next.
     fn connect(&mut self, request: &Request) -> Client {
-        let connected = self.with(|replies| BTreeSet::from_iter(replies.dialogues.keys().copied()));
+        let connected =
+            self.with(|replies| replies.dialogues.keys().copied().collect::<BTreeSet<_>>());
         self.connections
             .retain(|client, _| connected.contains(client));
         let mut connections = self.connections.iter();
@@ -309,7 +310,8 @@ pub(super) fn replay(
         Failure::denied(format!("the simulated grid failed: {why}"), hint)
     };
     let mut plan = Plan::new(0, hosts, Instant::from_micros(MAX_MOMENT));
-    (plan.net.latency, plan.net.jitter) = (LATENCY, Duration::ZERO);
+    plan.net.latency = LATENCY;
+    plan.net.jitter = Duration::ZERO;
     // Requests that were sent one after the other arrive in that order.
     plan.net.client_jitter = Duration::ZERO;
     (0..hosts).for_each(|id| plan.push(Instant::ZERO, Change::Start(Host(id))));

@@ -13,7 +13,7 @@ pub(super) fn receive_events(
     reply: &str,
 ) -> Checked<usize> {
     let [last, events] = fields(reply);
-    let events = Vec::from_iter(events.split_terminator('\t'));
+    let events: Vec<_> = events.split_terminator('\t').collect();
     let before = last
         .parse::<usize>()
         .ok()
@@ -70,7 +70,8 @@ pub(super) fn receive_dead_letters(
             call: Call::new(&entity.kind, &entity.key, handler, arguments),
             code: code.into(),
         });
-        (last, rest) = (number.parse().ok(), more);
+        last = number.parse().ok();
+        rest = more;
     }
     last
 }

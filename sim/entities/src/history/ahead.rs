@@ -75,7 +75,11 @@ impl History {
         let Some(entity) = self.entities.get(address) else {
             return state.is_empty();
         };
-        (entity.versions.0.iter()).any(|version| version.state == state)
+        entity
+            .versions
+            .0
+            .iter()
+            .any(|version| version.state == state)
     }
 
     /// Returns the runs that have followed `run` in its batch.
@@ -135,9 +139,13 @@ impl History {
         let runs = current.flat_map(|current| &self.deliveries[*current].runs);
         let batches = runs.filter(|run| run.may_commit()).filter_map(|run| {
             let rest = self.rest_of_batch(run);
-            let mut batch =
-                Vec::from_iter(rest.take_while(|index| Some(&*self.ahead[*index].task.id) != next));
-            while (batch.pop_if(|last| self.ahead[*last].state_after() != state)).is_some() {}
+            let mut batch: Vec<_> = rest
+                .take_while(|index| Some(&*self.ahead[*index].task.id) != next)
+                .collect();
+            while batch
+                .pop_if(|last| self.ahead[*last].state_after() != state)
+                .is_some()
+            {}
             (!batch.is_empty() || run.answer.state_after(&run.state) == state).then_some(batch)
         });
         let longest = batches.max_by_key(Vec::len);
@@ -162,7 +170,9 @@ impl History {
     pub(crate) fn deliver_ahead(&mut self, index: usize) -> Checked {
         let ahead = &mut self.ahead[index];
         ahead.is_committed = true;
-        let (task, run, position) = (ahead.task.clone(), ahead.run.clone(), ahead.position);
+        let task = ahead.task.clone();
+        let run = ahead.run.clone();
+        let position = ahead.position;
         if self.is_delivered(&task.id) {
             let text = format!(
                 "{} has committed with the id {}, which is in use",
@@ -204,7 +214,8 @@ impl History {
             }
             let requests = self.requests.iter();
             let requests = requests.filter(|request| request.made.call == task.call);
-            let (mut waits, mut needs_look) = (false, run.at >= entity.looked_at);
+            let mut waits = false;
+            let mut needs_look = run.at >= entity.looked_at;
             for request in requests {
                 waits |= request.reply.is_none();
                 needs_look |= request.reply.is_some() && request.replied_at >= entity.looked_at;

@@ -10,7 +10,7 @@ impl History {
         let effects = self.deliveries[index].effects();
         let maps = maps_after(&self.entities[address].versions.latest().maps, effects);
         let published = count_events(effects);
-        let mut effects = Vec::from_iter(effects.iter().cloned().enumerate());
+        let mut effects: Vec<_> = effects.iter().cloned().enumerate().collect();
         // A handler may reply to the call that it defers, and a deletion comes last.
         effects.sort_by_key(|(_, effect)| (*effect != Effect::Defer, *effect == Effect::Delete));
         for (position, effect) in effects {

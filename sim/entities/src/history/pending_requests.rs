@@ -64,7 +64,9 @@ impl Attempt {
     }
 
     pub(crate) fn has_code(&self, code: &str) -> bool {
-        (self.ending.as_ref()).is_some_and(|ending| ending.code == code)
+        self.ending
+            .as_ref()
+            .is_some_and(|ending| ending.code == code)
     }
 
     /// Returns whether no attempt follows this one, if its report has come in time.

@@ -95,7 +95,10 @@ impl History {
         }
         // A query may see calls that the model has not settled yet.
         let ahead = self.runs_behind(task.entity(), &task.state, None);
-        let mut runs = Vec::from_iter(ahead.into_iter().map(|index| &self.ahead[index].run));
+        let mut runs: Vec<_> = ahead
+            .into_iter()
+            .map(|index| &self.ahead[index].run)
+            .collect();
         let state = runs.first().map_or(&task.state, |run| &run.state);
         let current = entity.current.map(|current| &self.deliveries[current]);
         let first = current.and_then(|call| Some(&call.runs[call.run_that_leaves(state)?]));

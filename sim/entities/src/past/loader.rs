@@ -105,7 +105,10 @@ impl BackupLoader {
             loader.setup_calls.push(SetupCall {
                 entity: address.clone(),
                 caller: String::new(),
-                effects: Vec::from_iter(state.map(|state| (Start::Now, state, Original::Same))),
+                effects: state
+                    .map(|state| (Start::Now, state, Original::Same))
+                    .into_iter()
+                    .collect(),
                 is_done: false,
             });
         }
@@ -346,7 +349,8 @@ impl BackupLoader {
             .pending_request
             .and_then(|tag| self.pending_requests.get(&tag))
         {
-            (self.ids).insert((task.entity().clone(), id.clone()), task.id.clone());
+            self.ids
+                .insert((task.entity().clone(), id.clone()), task.id.clone());
             vec![Effect::Defer]
         } else {
             let mut effects = self.perform(task, history.now).unwrap_or_default();
@@ -381,7 +385,8 @@ impl BackupLoader {
                     *delay += wait;
                 }
                 if let Original::Date(date) = original {
-                    (self.dates).insert((setup_call.entity.clone(), timer_tag(name)), date);
+                    self.dates
+                        .insert((setup_call.entity.clone(), timer_tag(name)), date);
                 }
             } else if let Effect::PendingRequest(PendingRequest { delay, kind, .. }) = &mut effect {
                 *delay += wait;
@@ -397,7 +402,7 @@ impl BackupLoader {
                         {
                             *timeout += setup_end.saturating_sub(wait);
                         }
-                        (self.pending_requests)
+                        self.pending_requests
                             .insert(request_tag(&task.id, effects.len()), original);
                     }
                 }
@@ -419,7 +424,10 @@ impl BackupLoader {
         // A new entity shares the log time of the others of its type.
         let mut entities = past.entities.iter();
         let peer = entities.find(|(entity, _)| entity.kind == task.entity().kind);
-        let saved = (past.entities.get(task.entity())).or(peer.map(|(_, saved)| saved));
+        let saved = past
+            .entities
+            .get(task.entity())
+            .or(peer.map(|(_, saved)| saved));
         let time = task.time + saved.map_or(0, |saved| saved.log_time);
         task.show(Task::TIME, &(time / MS).to_string());
         match &task.origin {

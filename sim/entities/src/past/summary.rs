@@ -11,7 +11,9 @@ impl Saved {
     }
 
     pub(crate) fn map_sizes(&self) -> impl Iterator<Item = String> {
-        (self.maps.iter()).map(|(map, items)| format!("{} in {map}", items.len()))
+        self.maps
+            .iter()
+            .map(|(map, items)| format!("{} in {map}", items.len()))
     }
 }
 

@@ -57,8 +57,9 @@ pub(super) struct Exerciser {
 
 /// Returns the entity types of a plan, except for the feed.
 pub(super) fn kinds(plan: &Plan) -> Result<Vec<String>, PlanError> {
-    let background_tasks =
-        (Features::of(plan)?.background_tasks).map(|_| format!("{BACKGROUND_TASK_TYPE}{FUNCTION}"));
+    let background_tasks = Features::of(plan)?
+        .background_tasks
+        .map(|_| format!("{BACKGROUND_TASK_TYPE}{FUNCTION}"));
     Ok(KINDS
         .map(String::from)
         .into_iter()
@@ -172,7 +173,8 @@ fn step(task: &Task, choice: Choice) -> Vec<Effect> {
 
 fn any_effect(receiver: Choice, choice: Choice, depth: Option<u64>) -> Option<Effect> {
     let name = choice.on("name").pick(&NAMES)?.to_string();
-    let (callback, context) = (unheard_handler(choice), arguments(choice.on("context"), 0));
+    let callback = unheard_handler(choice);
+    let context = arguments(choice.on("context"), 0);
     Some(match choice.on("effect").below(12) {
         0..=1 => Effect::Send {
             call: any_call(receiver, choice, depth?),
@@ -384,7 +386,7 @@ impl Application for Exerciser {
             }
             ("poll", _) => {
                 let send = (!self.lacks_feed).then(|| send_to_feed(own));
-                tick(task, own, 300 * MS, Vec::from_iter(send))
+                tick(task, own, 300 * MS, send.into_iter().collect::<Vec<_>>())
             }
             // The feed is to have calls in its mailbox, and to owe replies, when it is removed.
             ("hold", _) if awaits_removal && choice.chance(300) => Answer::Again("busy".into()),

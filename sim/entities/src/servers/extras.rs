@@ -58,7 +58,8 @@ pub(super) fn effects(
     }
     if !task.lineage.caller.is_empty() && choice.on("traces").chance(300) {
         // As a worker's tracer does, this names another span of the same trace.
-        let (own, new) = (&task.lineage.trace, any_trace(choice));
+        let own = &task.lineage.trace;
+        let new = any_trace(choice);
         let trace = own.get(..TRACE_ID_END);
         effects.extend(trace.map(|trace| Effect::Trace([trace, &new[TRACE_ID_END..]].concat())));
     }

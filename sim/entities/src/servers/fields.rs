@@ -78,7 +78,9 @@ fn place(name: &str, value: Option<&str>) -> Option<usize> {
 
 /// Draws members for a state, each after a comma.
 pub(super) fn any_members(choice: Choice) -> String {
-    let present = (FIELDS.iter()).filter(|field| choice.on(field.name).on("has").chance(850));
+    let present = FIELDS
+        .iter()
+        .filter(|field| choice.on(field.name).on("has").chance(850));
     let member = |field: &Field| {
         let value = field.any_value(choice.on(field.name), NULL);
         format!(r#","{}":{value}"#, field.name)
@@ -95,7 +97,9 @@ pub(super) fn any_find(kind: &str, choice: Choice) -> Find {
         let value = field.any_value(choice.on("value"), usize::from(comparison != "eq"));
         [field.name, comparison, value].map(String::from)
     };
-    let conditions = Vec::from_iter((0..choice.on("conditions").below(3)).map(condition));
+    let conditions: Vec<_> = (0..choice.on("conditions").below(3))
+        .map(condition)
+        .collect();
     let is_ordered = conditions.is_empty() || choice.on("ordered").chance(600);
     Find {
         kind: kind.into(),
@@ -117,7 +121,8 @@ pub(super) fn found_at(find: &Find, state: &str) -> Option<usize> {
     let own = |name: &str| place(name, members.get(name).map(|value| value.get()));
     let mut equals = BTreeMap::new();
     for [name, comparison, value] in &find.conditions {
-        let (own, given) = (own(name)?, place(name, Some(value))?);
+        let own = own(name)?;
+        let given = place(name, Some(value))?;
         let order = own.cmp(&given);
         let holds = match &**comparison {
             "eq" => {

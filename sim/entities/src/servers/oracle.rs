@@ -229,7 +229,11 @@ impl Oracle {
 /// Checks that the events of an entity's background tasks have arrived once, and those of an
 /// attempt in order.
 fn check_progress(history: &History, address: &Address, entity: &Entity) -> Checked {
-    let mut rest = Vec::from_iter(entity.received.values().filter(|event| is_progress(event)));
+    let mut rest: Vec<_> = entity
+        .received
+        .values()
+        .filter(|event| is_progress(event))
+        .collect();
     for attempt in &history.attempts {
         let starter = history
             .starter(attempt)
@@ -237,7 +241,9 @@ fn check_progress(history: &History, address: &Address, entity: &Entity) -> Chec
         if starter.is_none_or(|starter| starter.entity() != address) {
             continue;
         }
-        let arrived = Vec::from_iter(rest.extract_if(.., |event| attempt.events.contains(event)));
+        let arrived: Vec<_> = rest
+            .extract_if(.., |event| attempt.events.contains(event))
+            .collect();
         if !arrived
             .iter()
             .copied()

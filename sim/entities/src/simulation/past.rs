@@ -29,7 +29,10 @@ impl Simulation<'_> {
         let has_past = !history.past.entities.is_empty() || !history.past.is_whole();
         has_past
             && history.now >= history.progress_at.max(self.calm_at()) + 2 * SECOND
-            && (history.entities.values()).any(|entity| !entity.deferred.is_empty())
+            && history
+                .entities
+                .values()
+                .any(|entity| !entity.deferred.is_empty())
             && self.is_idle()
             && history.is_quiet()
             && self.sessions.next_wake().is_none()

@@ -114,8 +114,9 @@ impl Simulation<'_> {
                 session, number, ..
             } = self.sessions.steps.remove(index);
             self.history.progress_at = self.history.now;
-            let steps =
-                (self.application).resume_session(session, number, &result, &self.history)?;
+            let steps = self
+                .application
+                .resume_session(session, number, &result, &self.history)?;
             self.take_steps(network, session, steps)?;
         }
     }
@@ -129,9 +130,12 @@ impl Simulation<'_> {
             }
             *taken += 1;
             if let Directive::Call(made) = &mut directive {
-                (self.sessions.aim).redirect(&self.history.past, self.plan.seed, made);
+                self.sessions
+                    .aim
+                    .redirect(&self.history.past, self.plan.seed, made);
             }
-            let (requests, searches) = (self.history.requests.len(), self.history.searches.len());
+            let requests = self.history.requests.len();
+            let searches = self.history.searches.len();
             let awaits = if let Directive::Pass(Span::Time(time)) = directive {
                 match self.history.clock() + time {
                     due if due > self.horizon.unwrap_or(MAX_SPAN) => continue,

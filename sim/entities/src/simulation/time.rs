@@ -145,8 +145,9 @@ fn end_of(span: Span, history: &History) -> u64 {
         Span::Time(time) => clock + time,
         Span::Timer { index, lead } => {
             let dues = waits::in_order(history).map(|wait| wait.due);
-            let mut dues =
-                Vec::from_iter(dues.filter(|due| (clock + 1..clock + FAR).contains(due)));
+            let mut dues: Vec<_> = dues
+                .filter(|due| (clock + 1..clock + FAR).contains(due))
+                .collect();
             dues.sort_unstable();
             let due = index.checked_rem(dues.len()).map(|index| dues[index]);
             due.map_or(clock, |due| due.saturating_sub(lead))

@@ -53,7 +53,9 @@ impl Supervisors<'_> {
         let runs = &history.deliveries[first].runs;
         let attempt = runs.len() - 1;
         // A deletion hides which runs have preceded it, so only one batch of a call may have it.
-        let may_delete = (runs.iter().flat_map(|run| history.rest_of_batch(run)))
+        let may_delete = runs
+            .iter()
+            .flat_map(|run| history.rest_of_batch(run))
             .all(|index| !history.ahead[index].run.answer.deletes());
         // Nor may a batch return to the empty state, which a full shard also leaves by refusing it.
         let may_delete = may_delete && !(history.has_quota && task.state.is_empty());

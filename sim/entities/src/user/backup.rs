@@ -199,7 +199,11 @@ impl Backup {
             if start >= self.count || self.survey.get().is_some() {
                 return Ok(());
             }
-            let own = Vec::from_iter(entities.by_ref().skip(start - position).take(BATCH));
+            let own: Vec<_> = entities
+                .by_ref()
+                .skip(start - position)
+                .take(BATCH)
+                .collect();
             position = start + own.len();
             let findings = surveyor.examine(&own)?;
             let mut merger = self.merger.lock().expect("merging does not panic");
@@ -243,7 +247,7 @@ impl ApplicationTest {
     /// Neither version has a type of the backup.
     pub fn check_owns(&self, backup: &Backup) -> io::Result<()> {
         let kinds = self.worker.all_kinds();
-        let stored = Vec::from_iter(backup.entities.types());
+        let stored: Vec<_> = backup.entities.types().collect();
         if kinds.iter().any(|kind| stored.contains(&&**kind)) {
             return Ok(());
         }

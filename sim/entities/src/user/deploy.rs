@@ -27,7 +27,9 @@ pub(super) fn add_rollouts(plan: &mut Plan, rolls_back: bool, calls: &[Directive
         4.. if rolls_back => 2 + u64::from(choice.on("again").chance(400)),
         _ => 1,
     };
-    let mut times = Vec::from_iter((0..count).map(|index| moment(plan, choice.at(index))));
+    let mut times: Vec<_> = (0..count)
+        .map(|index| moment(plan, choice.at(index)))
+        .collect();
     times.sort_unstable();
     // From when on the clients have each version.
     let mut clients = vec![(0, Code::Old)];

@@ -87,8 +87,9 @@ impl Limits {
             let real = MAX_PAYLOAD >> 10;
             format!("note: the limit of a state is lowered from {real} KiB to {bytes} bytes")
         });
-        let quota =
-            (self.quota).map(|bytes| format!("note: the quota is lowered to {bytes} bytes"));
+        let quota = self
+            .quota
+            .map(|bytes| format!("note: the quota is lowered to {bytes} bytes"));
         state.into_iter().chain(quota)
     }
 
@@ -117,7 +118,8 @@ impl Limits {
             self.has_overflowed = true;
             let lost = (!has_listener(task, history)).then(|| {
                 let Task { call, .. } = task;
-                let (entity, handler) = (&call.target.entity, &call.target.handler);
+                let entity = &call.target.entity;
+                let handler = &call.target.handler;
                 format!("the state of {entity} is full, so a call of {handler} is lost, and nobody gets the error")
             });
             return self.fail(&too_many(state.len(), "bytes of state", limit), lost);
@@ -156,7 +158,7 @@ fn too_many(count: usize, what: &str, limit: usize) -> String {
 
 /// Returns why real servers would fail a call with this answer.
 fn excess(entity: &Entity, task: &Task, answer: &Answer) -> Option<String> {
-    let mut timers = BTreeSet::from_iter(entity.timers.keys().map(String::as_str));
+    let mut timers: BTreeSet<_> = entity.timers.keys().map(String::as_str).collect();
     for effect in answer.effects() {
         if let Effect::Timer { name, .. } = effect {
             timers.insert(name);

@@ -57,7 +57,8 @@ impl Growth {
                 continue;
             };
             let delivery = &history.deliveries[*delivery];
-            let (task, index) = (&delivery.task, delivery.task.entity());
+            let task = &delivery.task;
+            let index = delivery.task.entity();
             if task.origin != Origin::Entity || delivery.committed != Some(*run) {
                 continue;
             }
@@ -139,7 +140,11 @@ impl ApplicationTest {
     /// # Errors
     /// The worker can't be started.
     pub fn find_overflow(&mut self, summary: &mut Summary) -> io::Result<Option<Counterexample>> {
-        if (self.limits.iter()).any(|limit| matches!(limit, Limit::State(_))) {
+        if self
+            .limits
+            .iter()
+            .any(|limit| matches!(limit, Limit::State(_)))
+        {
             return Ok(None);
         }
         let indexes = self.find_indexes(Code::New, &summary.growth);

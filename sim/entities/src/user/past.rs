@@ -67,7 +67,9 @@ impl ApplicationTest {
     /// The worker can't be started.
     pub fn find_suspect(&mut self, index: usize) -> io::Result<Option<Finding>> {
         let backup = self.backup.clone();
-        let Some(suspect) = (backup.as_ref()).and_then(|backup| backup.suspects().get(index))
+        let Some(suspect) = backup
+            .as_ref()
+            .and_then(|backup| backup.suspects().get(index))
         else {
             return Ok(None);
         };
@@ -209,7 +211,7 @@ impl ApplicationTest {
         }
         let before = sample.len();
         let kinds = self.worker.all_kinds();
-        let mut queue = VecDeque::from_iter(entities.into_iter().map(|entity| (entity, false)));
+        let mut queue: VecDeque<_> = entities.into_iter().map(|entity| (entity, false)).collect();
         while let Some((entity, is_linked)) = queue.pop_front() {
             let Address { kind, key } = &entity;
             let is_chosen = are_chosen && !is_linked;
@@ -247,7 +249,7 @@ impl ApplicationTest {
         let mut has_searched = false;
         for _ in 0..MAX_RERUNS {
             let past = &outcome.history.past;
-            let mut missed = Vec::from_iter(past.missed.iter().cloned());
+            let mut missed: Vec<_> = past.missed.iter().cloned().collect();
             if past.has_rested && outcome.verdict.violation.is_some() && !has_searched {
                 has_searched = true;
                 missed = self.possible_senders(past);
@@ -265,7 +267,7 @@ impl ApplicationTest {
         let Some(backup) = &self.backup else {
             return Vec::new();
         };
-        let keys = BTreeSet::from_iter(past.entities.keys().map(|entity| &*entity.key));
+        let keys: BTreeSet<_> = past.entities.keys().map(|entity| &*entity.key).collect();
         let mut senders = BTreeMap::<_, BTreeSet<_>>::new();
         let others = backup.with_work().iter();
         for other in others.filter(|other| !past.entities.contains_key(other)) {

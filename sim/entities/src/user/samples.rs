@@ -68,7 +68,8 @@ impl FeatureCounts {
     pub(super) fn add(&mut self, kind: &str, key: &str, shape: &Shape) {
         let features = shape.features();
         let member = LazyCell::new(|| {
-            let (kind, key) = (kind.into(), key.into());
+            let kind = kind.into();
+            let key = key.into();
             Arc::new(Member {
                 address: Address { kind, key },
                 features: features.clone(),
@@ -96,13 +97,15 @@ impl FeatureCounts {
     }
 
     fn rarest_first(&self, classes: impl Fn(&TypeCounts) -> &Classes) -> Vec<(u64, &Member)> {
-        let mut all = Vec::from_iter(
-            self.0
-                .values()
-                .flat_map(|feature_counts| &classes(feature_counts).0),
-        );
+        let mut all: Vec<_> = self
+            .0
+            .values()
+            .flat_map(|feature_counts| &classes(feature_counts).0)
+            .collect();
         all.sort_by_key(|(id, class)| (class.count, **id));
-        Vec::from_iter(all.into_iter().map(|(id, class)| (*id, &*class.first)))
+        all.into_iter()
+            .map(|(id, class)| (*id, &*class.first))
+            .collect()
     }
 }
 
@@ -165,7 +168,7 @@ impl Samples {
         let per_seed = count.min(self.per_seed() as u64);
         (0..per_seed).map(move |slot| {
             let position = seed.wrapping_mul(per_seed).wrapping_add(slot);
-            let mut order = Vec::from_iter(0..self.len());
+            let mut order: Vec<_> = (0..self.len()).collect();
             if position >= count {
                 Choice::seed(position / count).shuffle(&mut order);
             }
@@ -193,9 +196,13 @@ impl Samples {
         let round = self.len().div_ceil(self.per_seed());
         // Twice as many seeds include a whole round.
         let reached = seeds.take(2 * round).flat_map(|seed| self.turn(seed));
-        let reached = BTreeSet::from_iter(reached.filter(|index| *index < self.needed)).len();
+        let reached = reached
+            .filter(|index| *index < self.needed)
+            .collect::<BTreeSet<_>>()
+            .len();
         (reached < self.needed).then(|| {
-            let (needed, enough) = (self.needed, self.needed.div_ceil(self.per_seed()));
+            let needed = self.needed;
+            let enough = self.needed.div_ceil(self.per_seed());
             format!(
                 "the seeds began with {reached} of the {needed} entities that stand for the shapes of the backup's data: use --seeds {enough} for all"
             )
@@ -227,7 +234,7 @@ mod tests {
         assert_eq!(samples.of(0)[0].key, "777");
         let sampled = (0..100).flat_map(|seed| samples.of(seed));
         let features = sampled.map(|address| address.key.parse::<u64>().unwrap() / 10);
-        assert_eq!(BTreeSet::from_iter(features).len(), 300);
+        assert_eq!(features.into_iter().collect::<BTreeSet<_>>().len(), 300);
         assert_eq!(samples.shortfall(0..75), None);
         assert_eq!(samples.shortfall(u64::MAX / 8..u64::MAX), None);
         let warning = samples.shortfall(0..74).unwrap();

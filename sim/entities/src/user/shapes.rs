@@ -333,7 +333,10 @@ fn invocations<'a>(work: &'a Work<'a>) -> impl Iterator<Item = (&'static str, In
         .jobs
         .iter()
         .map(|background_task| ("job", background_task.invocation));
-    let waiters = (work.calls.iter().map(|call| call.waiter))
+    let waiters = work
+        .calls
+        .iter()
+        .map(|call| call.waiter)
         .chain(work.deferred.iter().map(|deferred| deferred.waiter))
         .filter_map(|waiter| {
             let Waiter::Entity { callback, .. } = waiter else {
@@ -341,7 +344,10 @@ fn invocations<'a>(work: &'a Work<'a>) -> impl Iterator<Item = (&'static str, In
             };
             Some(("waiter", callback.invocation))
         });
-    let callbacks = (work.sends.iter().filter_map(|send| send.callback))
+    let callbacks = work
+        .sends
+        .iter()
+        .filter_map(|send| send.callback)
         .chain(
             work.jobs
                 .iter()
@@ -412,8 +418,9 @@ mod tests {
     fn odd_values_have_features_that_usual_ones_lack() {
         let mut place = Place::default();
         (0..1_000).for_each(|index| place.learn(&usual(index), 0));
-        let known =
-            BTreeSet::from_iter((0..9_000).flat_map(|index| features(&place, &usual(index))));
+        let known: BTreeSet<_> = (0..9_000)
+            .flat_map(|index| features(&place, &usual(index)))
+            .collect();
         // Neither ids nor the keys of a dictionary are features.
         assert!(known.len() < 25, "{}", known.len());
         for (field, odd) in [

@@ -93,8 +93,13 @@ impl Shrinker<'_> {
     /// Lets the versions change at once: when they began to, or else soon after one of the events.
     /// So a story shows an overlap only if the violation needs it.
     fn remove_overlaps(&mut self) -> io::Result<()> {
-        let ends = (self.best.plan.events.iter()).map(|event| event.at.as_micros() + SECOND / 10);
-        for earliest in BTreeSet::from_iter(ends.chain([0])) {
+        let ends = self
+            .best
+            .plan
+            .events
+            .iter()
+            .map(|event| event.at.as_micros() + SECOND / 10);
+        for earliest in ends.chain([0]).collect::<BTreeSet<_>>() {
             let simple = deploy::without_overlaps(&self.best.plan, earliest);
             if simple == self.best.plan || self.spent >= BUDGET && earliest > 0 {
                 break;
@@ -126,10 +131,10 @@ impl Shrinker<'_> {
     fn remove_alike<G: Ord>(&mut self, group: impl Fn(Directive) -> Option<G>) -> io::Result<()> {
         let group = |change: &Change| group(Directive::of(change)?.1);
         let events = self.best.plan.events.iter();
-        let groups = BTreeSet::from_iter(events.filter_map(|event| group(&event.change)));
-        self.remove_parts(Vec::from_iter(groups), |shrinker, block| {
+        let groups: BTreeSet<_> = events.filter_map(|event| group(&event.change)).collect();
+        self.remove_parts(groups.into_iter().collect::<Vec<_>>(), |shrinker, block| {
             let mut plan = shrinker.best.plan.clone();
-            (plan.events)
+            plan.events
                 .retain(|event| group(&event.change).is_none_or(|own| !block.contains(&own)));
             shrinker.keep_if_failing(&plan)
         })
@@ -145,7 +150,8 @@ impl Shrinker<'_> {
             size = size.div_ceil(2);
             let mut end = count(&self.best.plan);
             while end > 0 && self.spent < BUDGET {
-                let (mut plan, start) = (self.best.plan.clone(), end.saturating_sub(size));
+                let mut plan = self.best.plan.clone();
+                let start = end.saturating_sub(size);
                 plan.events.drain(start..end);
                 self.keep_if_failing(&plan)?;
                 end = start;
@@ -157,25 +163,32 @@ impl Shrinker<'_> {
     /// Removes entities of a backup, each with all its lines and the clients' calls to it.
     fn remove_entities(&mut self) -> io::Result<()> {
         let lines = past::lines(&self.best.plan).filter(|line| !past::is_new(line));
-        let entities = BTreeSet::from_iter(lines.map(|line| past::subject(&line)));
-        self.remove_parts(Vec::from_iter(entities), |shrinker, block| {
-            let plan = past::without(&shrinker.best.plan, block);
-            shrinker.keep_if_failing(&plan)
-        })
+        let entities: BTreeSet<_> = lines.map(|line| past::subject(&line)).collect();
+        self.remove_parts(
+            entities.into_iter().collect::<Vec<_>>(),
+            |shrinker, block| {
+                let plan = past::without(&shrinker.best.plan, block);
+                shrinker.keep_if_failing(&plan)
+            },
+        )
     }
 
     /// Removes the lines with items and events of a backup, unless that changes the reason for the
     /// violation in any way: a state that lacks them may well be wrong.
     fn remove_data(&mut self) -> io::Result<()> {
         let is_data = |line: &String| matches!(fields(line), [_, _, "items" | "events", _]);
-        let lines = Vec::from_iter(past::lines(&self.best.plan).filter(is_data));
+        let lines: Vec<_> = past::lines(&self.best.plan).filter(is_data).collect();
         self.remove_parts(lines, |shrinker, block| {
             let before = shrinker.best.clone();
             let mut plan = before.plan.clone();
-            let lines = BTreeSet::from_iter(block);
-            (plan.events)
+            let lines: BTreeSet<_> = block.iter().collect();
+            plan.events
                 .retain(|event| past::line(event).is_none_or(|line| !lines.contains(&line)));
-            for entity in BTreeSet::from_iter(block.iter().map(|line| past::subject(line))) {
+            for entity in block
+                .iter()
+                .map(|line| past::subject(line))
+                .collect::<BTreeSet<_>>()
+            {
                 let mark = format!("{}\t{}\tincomplete", entity.kind, entity.key);
                 if !past::lines(&plan).any(|line| line == mark) {
                     Directive::Past(mark).add_to(&mut plan, 0, Host(0));
@@ -265,7 +278,9 @@ impl Shrinker<'_> {
 /// Returns what must stay the same, so that shrinking does not slip to another bug: the property
 /// and, for an exception, the place in the code with which its reason ends.
 fn identity(found: &Counterexample) -> (&str, Option<&str>) {
-    let place = (found.reason.rsplit_once(" ("))
+    let place = found
+        .reason
+        .rsplit_once(" (")
         .filter(|(_, place)| found.property == NO_EXCEPTION && place.ends_with(')'));
     (&found.property, place.map(|(_, place)| place))
 }

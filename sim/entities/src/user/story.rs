@@ -95,7 +95,9 @@ impl Story {
         if is_folded {
             f.write_str("\n  note: --full shows all lines")?;
         }
-        (self.notes.iter()).try_for_each(|note| write!(f, "\n{}", wrap("  ", note, columns)))
+        self.notes
+            .iter()
+            .try_for_each(|note| write!(f, "\n{}", wrap("  ", note, columns)))
     }
 }
 

@@ -159,8 +159,10 @@ impl Summary {
                 }
                 Entry::Attempt(index) => {
                     let attempt = &history.attempts[*index];
-                    let ending =
-                        (attempt.answer.as_ref()).map_or(Ending::Failure, Ending::of_reply);
+                    let ending = attempt
+                        .answer
+                        .as_ref()
+                        .map_or(Ending::Failure, Ending::of_reply);
                     (&attempt.task, ending, attempt.offer.number > 1)
                 }
                 Entry::Query(task, answer) => (&**task, Ending::of_answer(answer.as_ref()), false),
@@ -400,7 +402,7 @@ impl Summary {
         }
         let ended = |is_so: fn(&BTreeSet<Ending>) -> bool| {
             let handlers = self.endings.iter().filter(|(_, endings)| is_so(endings));
-            Vec::from_iter(handlers.map(|(name, _)| &**name))
+            handlers.map(|(name, _)| &**name).collect::<Vec<_>>()
         };
         let refused = ended(|endings| endings.iter().eq([&Ending::Refusal]));
         list("refused every time", refused, "");
@@ -411,7 +413,7 @@ impl Summary {
         let mocks = |is_so: fn(u64, u64) -> bool| {
             let mocks = coverage.iter().flat_map(|coverage| &coverage.mocks);
             let mocks = mocks.filter(|(_, (calls, failures))| is_so(*calls, *failures));
-            Vec::from_iter(mocks.map(|(name, _)| &**name))
+            mocks.map(|(name, _)| &**name).collect::<Vec<_>>()
         };
         if self.has_seeds {
             let unused = mocks(|calls, _| calls == 0);
@@ -424,8 +426,9 @@ impl Summary {
         };
         let flawless = mocks(|calls, failures| calls > 0 && failures == 0);
         let fallible = coverage.map_or(&[][..], |coverage| &coverage.fallible);
-        let (lucky, flawless) =
-            (flawless.into_iter()).partition(|name| fallible.iter().any(|own| own == name));
+        let (lucky, flawless) = flawless
+            .into_iter()
+            .partition(|name| fallible.iter().any(|own| own == name));
         list("mocks that never failed", flawless, hint);
         if self.has_seeds {
             list("mocks that never failed", lucky, " (run more seeds)");
@@ -452,7 +455,10 @@ fn name(task: &Task) -> String {
 
 fn declared(manifest: &Manifest) -> Vec<String> {
     let handlers = manifest.types.iter().flat_map(|(kind, declared)| {
-        (declared.handlers.keys()).map(move |handler| format!("{kind}.{handler}"))
+        declared
+            .handlers
+            .keys()
+            .map(move |handler| format!("{kind}.{handler}"))
     });
     let tasks = manifest.tasks.keys().map(|name| format!("task {name}"));
     handlers.chain(tasks).collect()

@@ -117,7 +117,7 @@ impl<'a> Surveyor<'a> {
             .iter()
             .zip(&failures)
             .filter(|(_, value)| value.is_some());
-        let failed = Vec::from_iter(failed.map(|(entity, _)| *entity));
+        let failed: Vec<_> = failed.map(|(entity, _)| *entity).collect();
         let mut old_failures = self.check_states(Code::Old, &failed)?.into_iter();
         for (&entity, failure) in entities.iter().zip(failures) {
             if self.findings.is_conclusive() {

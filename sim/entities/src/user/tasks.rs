@@ -130,7 +130,8 @@ impl Worker {
         let Some(reply) = &attempt.answer else {
             return Ok(());
         };
-        let (code, call) = (self.run.running, TaskCall::of(attempt));
+        let code = self.run.running;
+        let call = TaskCall::of(attempt);
         if let Some(failed) = self.run.failed_attempts.get_mut(&(code, call.clone())) {
             failed.has_recovered |= reply.is_ok();
         }
@@ -276,8 +277,10 @@ impl ApplicationTest {
         history: &History,
         seed: u64,
     ) -> io::Result<bool> {
-        let background_task =
-            (history.pending_requests.iter()).find(|begun| begun.id == failed.task.id);
+        let background_task = history
+            .pending_requests
+            .iter()
+            .find(|begun| begun.id == failed.task.id);
         let Some(RequestKind::BackgroundTask(policy)) =
             background_task.map(|begun| &begun.pending_request.kind)
         else {
@@ -305,7 +308,9 @@ impl ApplicationTest {
         };
         // All timeouts look alike, so one of the old code excuses none.
         if failed.cause.kind != Kind::Timeout
-            && (control.iter()).any(|attempt| is_same_call(attempt) && fails_alike(attempt))
+            && control
+                .iter()
+                .any(|attempt| is_same_call(attempt) && fails_alike(attempt))
         {
             return Ok(None);
         }
@@ -324,7 +329,7 @@ impl ApplicationTest {
         let is_worse = old.has_passed && never_passes;
         let is_usual = old.failures.contains(&failed.reply.value);
         // New mocks may lack what the run has put there, so that neither version passes by itself.
-        let has_passed_before = (control.iter()).any(|attempt| {
+        let has_passed_before = control.iter().any(|attempt| {
             is_same_call(attempt) && attempt.answer.as_ref().is_some_and(has_passed)
         });
         let may_be_usual = !(old.failures.is_empty() || never_passes && has_passed_before);
@@ -357,7 +362,10 @@ impl ApplicationTest {
         // The deploy may mend a task that has failed before it.
         let fails_too = |attempt: &Attempt| {
             attempt.task.call.target.handler == *function
-                && (attempt.answer.as_ref()).is_some_and(|reply| reply.code == failed.reply.code)
+                && attempt
+                    .answer
+                    .as_ref()
+                    .is_some_and(|reply| reply.code == failed.reply.code)
         };
         if failed.cause.is_own()
             && !failed.has_recovered
@@ -369,7 +377,8 @@ impl ApplicationTest {
                 exception, place, ..
             } = &failed.cause;
             let warning = format!("a rollback breaks the task {function}: {exception}");
-            (self.summary).warn_of_task((function.clone(), place.clone()), warning);
+            self.summary
+                .warn_of_task((function.clone(), place.clone()), warning);
         }
         Ok(())
     }
@@ -383,6 +392,7 @@ impl ApplicationTest {
         } else {
             format!("the task {function} never gets through, unlike in the old code: {exception}")
         };
-        (self.summary).warn_of_task((function.clone(), cause.place.clone()), warning);
+        self.summary
+            .warn_of_task((function.clone(), cause.place.clone()), warning);
     }
 }

@@ -166,7 +166,12 @@ impl Worker {
     pub(super) fn all_kinds(&self) -> Vec<String> {
         let mut kinds = Vec::new();
         for version in [Code::New, Code::Old].map(|code| self.greeting(code)) {
-            for kind in (version.kinds.iter().cloned()).chain(version.manifest.job_types()) {
+            for kind in version
+                .kinds
+                .iter()
+                .cloned()
+                .chain(version.manifest.job_types())
+            {
                 if !kinds.contains(&kind) {
                     kinds.push(kind);
                 }
@@ -246,7 +251,8 @@ impl Worker {
             has_queries || !declared.indexes.is_empty() || !declared.io || self.has_old()
         });
         let declarations = declaring.map(|(name, declared)| declared.declaration(name, "declare"));
-        (self.serving, self.declarations) = (code, declarations.collect());
+        self.declarations = declarations.collect();
+        self.serving = code;
     }
 
     pub(super) fn workload(
@@ -326,7 +332,8 @@ impl Worker {
         date: u64,
         data: &dyn Fn(&read::Read) -> String,
     ) -> Checked<(Vec<String>, Answer)> {
-        let (timeout, process) = (self.timeout, self.process(code));
+        let timeout = self.timeout;
+        let process = self.process(code);
         let mut request = format!("{}\n", task.batch_at(date));
         let mut events = Vec::new();
         loop {
@@ -430,7 +437,9 @@ impl Application for Worker {
     }
 
     fn is_new(&self, entity: &Address) -> bool {
-        (self.backup.as_ref()).is_some_and(|backup| backup.get(entity).is_none())
+        self.backup
+            .as_ref()
+            .is_some_and(|backup| backup.get(entity).is_none())
     }
 
     fn run(&mut self, task: &Task, attempt: usize, history: &History) -> Checked<Answer> {

@@ -23,13 +23,18 @@ impl Worker {
 
     /// `own_mocks` says that another process has run some handlers, with mocks of its own.
     pub(super) fn rest_request(&self, code: Code, history: &History, own_mocks: bool) -> String {
-        let end = (history.entities.iter())
+        let end = history
+            .entities
+            .iter()
             .map(|(address, entity)| (address, entity.versions.latest().clone(), &*entity.events));
         let mut world = self.world(code, end);
-        let calls = Vec::from_iter(history.requests.iter().filter_map(answered_call));
+        let calls: Vec<_> = history.requests.iter().filter_map(answered_call).collect();
         world.push(("calls", array(&calls)));
         if !history.past.entities.is_empty() {
-            let start = (history.past.entities.iter())
+            let start = history
+                .past
+                .entities
+                .iter()
                 .map(|(address, saved)| (address, saved.version(), &*saved.events));
             world.push(("start", object(self.world(code, start))));
             world.push(("sample", "true".into()));
@@ -47,14 +52,13 @@ impl Worker {
         let (Ok(members), false) = (members, maps.is_empty()) else {
             return version.state.clone();
         };
-        let mut fields = BTreeMap::from_iter(
-            members
-                .iter()
-                .map(|(name, json)| (&**name, json.get().into())),
-        );
+        let mut fields: BTreeMap<_, _> = members
+            .iter()
+            .map(|(name, json)| (&**name, json.get().into()))
+            .collect();
         for name in maps {
             let items = version.maps.get(name).into_iter().flatten();
-            let items = Vec::from_iter(items.map(|(key, json)| (&**key, json.clone())));
+            let items: Vec<_> = items.map(|(key, json)| (&**key, json.clone())).collect();
             // A field that an earlier version has stored keeps its items until a call moves them.
             if !items.is_empty() || !fields.contains_key(&**name) {
                 fields.insert(name, object(items));
@@ -70,17 +74,18 @@ impl Worker {
         code: Code,
         entities: impl Iterator<Item = (&'a Address, Version, &'a [String])>,
     ) -> Vec<(&'static str, String)> {
-        let entities = Vec::from_iter(entities);
+        let entities: Vec<_> = entities.into_iter().collect();
         let mut states = Vec::new();
         let mut events = Vec::new();
         for kind in &self.greeting(code).kinds {
             let own = entities.iter().filter(|(entity, ..)| entity.kind == *kind);
-            let stored = (own
+            let stored = own
                 .clone()
-                .filter(|(_, version, _)| !version.state.is_empty()))
-            .map(|(entity, version, _)| (&*entity.key, self.whole_state(code, kind, version)));
+                .filter(|(_, version, _)| !version.state.is_empty())
+                .map(|(entity, version, _)| (&*entity.key, self.whole_state(code, kind, version)));
             states.push((&**kind, object(stored)));
-            let published = (own.filter(|(.., events)| !events.is_empty()))
+            let published = own
+                .filter(|(.., events)| !events.is_empty())
                 .map(|(entity, _, events)| (&*entity.key, array(events)));
             events.push((&**kind, object(published)));
         }
@@ -119,5 +124,5 @@ fn object<'a>(members: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let members = members
         .into_iter()
         .map(|(name, json)| format!("{}:{json}", string(name)));
-    format!("{{{}}}", Vec::from_iter(members).join(","))
+    format!("{{{}}}", members.into_iter().collect::<Vec<_>>().join(","))
 }

@@ -144,7 +144,8 @@ impl Availability {
         counts: &mut Sometimes,
     ) -> Result<(), Violation> {
         let Exchange { request, reply, .. } = exchange;
-        let (groups, server) = (&request.groups, Some(request.server));
+        let groups = &request.groups;
+        let server = Some(request.server);
         let during = request.sent..exchange.received;
         let why = Unanswered::of_reply(reply);
         let blames_replicas = why == Some(Unanswered::NoQuorum);

@@ -226,10 +226,8 @@ impl Agent for Ledger {
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
         let (pages, checksum) = snapshot.split_first_chunk()?;
-        let (pages, checksum) = (
-            u64::from_le_bytes(*pages),
-            u64::from_le_bytes(checksum.try_into().ok()?),
-        );
+        let pages = u64::from_le_bytes(*pages);
+        let checksum = u64::from_le_bytes(checksum.try_into().ok()?);
         Some(Self { pages, checksum })
     }
 
@@ -316,7 +314,8 @@ pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
             agent.attributes = other.attributes;
         }
         if agent.durable && choice.on("moves").chance(600) {
-            (agent.voters, agent.servers) = (other.voters, other.servers);
+            agent.voters = other.voters;
+            agent.servers = other.servers;
         }
         if agent.durable && (is_stock || agent.name == "locks") {
             agent.shards = Some(choice.on("shards").between(1, 3) as u32);
@@ -346,8 +345,10 @@ pub fn shop(hosts: u16) -> Composition {
             "locks" => (1, Some(1)),
             _ => (1, None),
         };
-        (agent.voters, agent.shards) = (voters.min(hosts.into()), shards);
-        (agent.kind, agent.durable) = (agent.name.clone(), true);
+        agent.voters = voters.min(hosts.into());
+        agent.shards = shards;
+        agent.kind = agent.name.clone();
+        agent.durable = true;
         agent.servers.clear();
         agent
             .attributes

@@ -117,7 +117,10 @@ impl Connection {
                 let rests: Vec<_> = texts.iter().filter_map(rest).collect();
                 if rests.is_empty() {
                     let expected = texts.iter().map(|text| String::from_utf8_lossy(text));
-                    return Err(format!("expected one of {:?}", Vec::from_iter(expected)));
+                    return Err(format!(
+                        "expected one of {:?}",
+                        expected.into_iter().collect::<Vec<_>>()
+                    ));
                 } else if !rests.iter().any(Vec::is_empty) {
                     *texts = rests;
                     return Ok(None);
@@ -249,7 +252,8 @@ impl Judge {
 
     /// Checks a reply of one of this crate's agents.
     fn check_reply(&mut self, exchange: &Exchange<'_>) -> Result<(), Violation> {
-        let (availability, counts) = (&self.availability, &mut self.sometimes);
+        let availability = &self.availability;
+        let counts = &mut self.sometimes;
         self.locks.check(exchange, availability, counts)?;
         self.retries.check(exchange, counts)?;
         if let Some(reads) = &mut self.reads {
@@ -326,7 +330,8 @@ impl Judge {
         } else if let (Some(answer), AgentsEvent::Answered { client, sender, .. }) = (answer, event)
             && let Some(link) = self.accepted.get(&(who, *client))
         {
-            let (connection, sender) = (self.connections.entry(*link).or_default(), sender.clone());
+            let connection = self.connections.entry(*link).or_default();
+            let sender = sender.clone();
             connection.announced.push_back(Announced { answer, sender });
         }
         Ok(())
@@ -347,10 +352,8 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             servers.client_sent(&String::from_utf8_lossy(line));
         }
         if let Some(first_agent) = &self.first_agent {
-            let (server, agent) = (
-                client.host.0.into(),
-                connection.pipeline.receiver(line, first_agent),
-            );
+            let server = client.host.0.into();
+            let agent = connection.pipeline.receiver(line, first_agent);
             let request = Request::new(
                 &self.reference,
                 server,
@@ -375,7 +378,9 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         if self.is_damaged {
             return Ok(());
         }
-        let (step, received, reply) = (context.step, context.now, &*String::from_utf8_lossy(line));
+        let step = context.step;
+        let received = context.now;
+        let reply = &*String::from_utf8_lossy(line);
         if let Some(servers) = &mut self.servers {
             servers.client_received(step, received, client.host.0.into(), reply);
         }

@@ -95,7 +95,10 @@ fn overlap(one: &Range<Instant>, other: &Range<Instant>) -> bool {
 impl Faults {
     pub(super) fn new(plan: &Plan) -> Self {
         let mut faults = Self {
-            outages: vec![Vec::from_iter(Some(Instant::ZERO..NEVER)); plan.hosts.into()],
+            outages: vec![
+                Some(Instant::ZERO..NEVER).into_iter().collect::<Vec<_>>();
+                plan.hosts.into()
+            ],
             others: Vec::new(),
             cuts: Vec::new(),
             jumps: Vec::new(),
@@ -188,7 +191,7 @@ impl Faults {
         server: Option<u32>,
         during: &Range<Instant>,
     ) -> Option<&'static str> {
-        let mut running = Vec::from_iter(server);
+        let mut running: Vec<_> = server.into_iter().collect();
         for group in groups {
             let before = running.len();
             running.extend(
@@ -227,7 +230,9 @@ impl Faults {
     /// any path, so nothing else may have happened in the grid.
     fn has_detour(&self, [from, to]: [u32; 2], during: &Range<Instant>) -> bool {
         let servers = 0..self.outages.len() as u32;
-        let up = Vec::from_iter(servers.filter(|id| !self.stayed_down(*id, during)));
+        let up: Vec<_> = servers
+            .filter(|id| !self.stayed_down(*id, during))
+            .collect();
         if up.iter().any(|id| self.was_down(*id, during))
             || self.others.iter().any(|(_, time)| overlap(time, during))
         {

@@ -217,8 +217,10 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
         // No two processes start at the same moment.
         let incarnation = u64::from(args.incarnation + 1) << 32;
         config.incarnation = incarnation + (u64::from(args.host.0) << 16);
-        (config.seed, config.observe) = (args.seed, true);
-        (config.ephemeral, config.times) = (self.is_ephemeral, self.times.clone());
+        config.seed = args.seed;
+        config.observe = true;
+        config.ephemeral = self.is_ephemeral;
+        config.times = self.times.clone();
         config.limits = self.limits.clone();
         config.protocol = if scenario::is_deployed(self.deploys, args.incarnation) {
             self.deployed.clone()

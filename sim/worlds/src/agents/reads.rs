@@ -60,7 +60,8 @@ impl Reads {
         exchange: &Exchange<'_>,
         counts: &mut Sometimes,
     ) -> Result<(), Violation> {
-        let (request, step) = (&exchange.request, exchange.step);
+        let request = &exchange.request;
+        let step = exchange.step;
         if exchange.code() == Some(ErrorCode::Invalid) {
             // The requests are well-formed, so the server denies that the agent exists.
             return self
@@ -72,13 +73,13 @@ impl Reads {
         }
         let shown = match (
             &*request.words(),
-            &*Vec::from_iter(exchange.reply.split(' ')),
+            &*exchange.reply.split(' ').collect::<Vec<_>>(),
         ) {
             (["cas", key, "-", _], ["ok"]) | (["get", key], ["value", ..]) => vec![*key],
             (["get", key], ["none"]) => return self.check_missed(exchange, |known| known == *key),
             (["scan"], ["pairs", count, "of", total, pairs @ ..]) => {
                 counts.hit("shards were scanned");
-                let keys = Vec::from_iter(pairs.iter().copied().step_by(2));
+                let keys: Vec<_> = pairs.iter().copied().step_by(2).collect();
                 Violation::unless(count == total, LINEARIZABLE, exchange.steps(), || {
                     format!("{exchange}, which counts a key twice")
                 })?;

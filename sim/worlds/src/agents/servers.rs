@@ -48,7 +48,8 @@ impl Servers {
     pub(super) fn client_sent(&mut self, line: &str) {
         let number = |prefix| line.strip_prefix(prefix)?.parse::<u32>().ok();
         if let Some(count) = number("@grid want servers ") {
-            (self.wanted, self.applied) = ((0..count).collect(), None);
+            self.wanted = (0..count).collect();
+            self.applied = None;
         } else if let Some(removed) = number("@grid want remove ") {
             self.wanted.retain(|server| *server != removed);
         }
@@ -71,7 +72,8 @@ impl Servers {
         } else if let AgentsEvent::Table(table) = event
             && table.version() > self.table.version()
         {
-            (self.table, self.changed_at) = (Arc::clone(table), at);
+            self.table = Arc::clone(table);
+            self.changed_at = at;
         }
     }
 
@@ -104,7 +106,9 @@ impl Servers {
         };
         counts.hit("changed the set of servers");
         self.table.placements().try_for_each(|group| {
-            let (name, hosts, wanted) = (group.name, group.hosts, &self.wanted);
+            let name = group.name;
+            let hosts = group.hosts;
+            let wanted = &self.wanted;
             let is_drained = hosts.iter().all(|host| wanted.contains(host));
             Violation::unless(is_drained, DRAINED, [step], || {
                 format!(
@@ -132,7 +136,8 @@ impl Servers {
             };
             counts.hit("checked the balance of leaders");
             for (voter, other) in statuses {
-                let (more, fewer) = (own.leads.len(), other.leads.len());
+                let more = own.leads.len();
+                let fewer = other.leads.len();
                 Violation::unless(more < fewer + 2, BALANCED, [own.step, other.step], || {
                     format!(
                         "server {leader} leads {more} groups, among them {name}, whose voter {voter} leads {fewer}"

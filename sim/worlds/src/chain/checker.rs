@@ -309,7 +309,8 @@ impl LineObserver<Server> for Judge {
             "crashAfterSending",
         ];
         if !silent.contains(&&*line) && !self.unchecked.contains(&client) {
-            let (step, stable) = (context.step, self.stable.len());
+            let step = context.step;
+            let stable = self.stable.len();
             self.unanswered
                 .entry(client)
                 .or_default()

@@ -26,8 +26,10 @@ impl World for ChainServers {
 
     fn spawn(&self, args: &Spawn) -> Self::Machine {
         let mut config = Config::<Options<Broken>>::new(args.host.0.into(), args.hosts.into());
-        (config.seed, config.incarnation) = (args.seed, u64::from(args.incarnation) + 1);
-        (config.observe, config.protocol.rules) = (true, Broken(self.0));
+        config.seed = args.seed;
+        config.incarnation = u64::from(args.incarnation) + 1;
+        config.observe = true;
+        config.protocol.rules = Broken(self.0);
         Node::new(config).expect("the defaults are within their bounds")
     }
 }

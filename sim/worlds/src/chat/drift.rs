@@ -16,11 +16,9 @@ const MILLION: u64 = 1_000_000;
 /// - A fast clock makes suspicion early: it must not expire between two heartbeats of a peer with
 ///   the slowest allowed clock, even if the timer and the network are as late as they may be.
 pub(super) fn bounds(late: u64, timer: u64) -> RangeInclusive<i64> {
-    let (notice, heartbeat, suspicion) = (
-        DETECTION_LIMIT.as_micros(),
-        HEARTBEAT.as_micros(),
-        SUSPICION.as_micros(),
-    );
+    let notice = DETECTION_LIMIT.as_micros();
+    let heartbeat = HEARTBEAT.as_micros();
+    let suspicion = SUSPICION.as_micros();
     let room = notice.saturating_sub(late + timer).max(1);
     // Both are rounded towards the true rate.
     let slowest = (suspicion * MILLION).div_ceil(room).min(MILLION);

@@ -179,7 +179,8 @@ where
                 continue;
             }
             for side in 0..2 {
-                let (host, peer) = (wire.host(side), wire.host(1 - side));
+                let host = wire.host(side);
+                let peer = wire.host(1 - side);
                 let end = &ends[1 - side];
                 let got = end.memory.first.map(|first| first + ends[side].memory.got);
                 if got != Some(state.commands_sent(peer, end.incarnation)) {

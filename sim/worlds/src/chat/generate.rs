@@ -96,7 +96,8 @@ fn add_strangers(builder: &mut PlanBuilder<'_, Clients>, host: Host, at: u64, ch
     for i in 0..choice.on("many").below(80) {
         let choice = choice.on("one").at(i);
         let number = STRANGERS + u8::try_from(i).unwrap_or(0);
-        let (client, at) = (Client { host, number }, at + i * apart);
+        let client = Client { host, number };
+        let at = at + i * apart;
         if at >= builder.heal {
             break;
         }

@@ -279,8 +279,10 @@ fn execute(
         events: done,
         ..plan.clone()
     };
-    (plan.phases.warm_up, plan.phases.trouble) = (ended, ended);
-    (plan.phases.heal, plan.phases.end) = (ended, ended + EXTENSION);
+    plan.phases.warm_up = ended;
+    plan.phases.trouble = ended;
+    plan.phases.heal = ended;
+    plan.phases.end = ended + EXTENSION;
     let setup = Setup {
         profile: Profile::Crash,
         ..Setup::default()
@@ -336,7 +338,8 @@ impl Master<'_> {
     /// Waits for answers to the last broadcasts, and reports them: only refused ones get any.
     fn report_refusals(&mut self) {
         let waiting = std::mem::take(&mut self.unanswered);
-        let (hosts, limit) = (waiting.keys().copied(), REFUSAL_LIMIT);
+        let hosts = waiting.keys().copied();
+        let limit = REFUSAL_LIMIT;
         let hosts: Vec<usize> = hosts.map(usize::from).collect();
         if hosts.is_empty() {
             return;

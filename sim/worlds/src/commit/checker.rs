@@ -299,7 +299,8 @@ impl Judge {
 
     /// Handles a YES vote or a pre-commit that a server recorded.
     fn recorded(&mut self, step: u64, host: Host, pending: &Pending) -> Result<(), Violation> {
-        let (txn, song) = (pending.txn, pending.op.song());
+        let txn = pending.txn;
+        let song = pending.op.song();
         if let Some(grid) = self.grids.get(&host.0.into()) {
             self.began_in.entry(txn).or_insert(*grid);
         }
@@ -357,7 +358,8 @@ impl Judge {
         self.sometimes
             .hit(if commit { "committed" } else { "aborted" });
         // The transactions of a round are decided in consecutive steps.
-        let (seq, term) = (txn.seq.saturating_sub(1), txn.term);
+        let seq = txn.seq.saturating_sub(1);
+        let term = txn.term;
         let neighbour = self.decided_by.get(&(host, Txn { seq, term }));
         if neighbour.is_some_and(|(other, at)| *other != commit && at + 1 == step) {
             self.sometimes.hit("round partly committed");
@@ -373,8 +375,10 @@ impl Judge {
             failures: self.failures,
         };
         let first = self.decisions.entry(txn).or_insert_with(|| seen.clone());
-        let (same, events) = (first.decision == *decision, [first.step, step]);
-        let (whose, first) = (first.host, first.decision.clone());
+        let same = first.decision == *decision;
+        let events = [first.step, step];
+        let whose = first.host;
+        let first = first.decision.clone();
         Violation::unless(same, AGREEMENT, events, || {
             let note = self.crash_only_note();
             format!("server {host} decided {decision}, but server {whose} decided {first}{note}")
@@ -391,11 +395,9 @@ impl Judge {
             format!("server {host} decided {decision}, but of {all:?} only {voted:?} voted YES")
         })?;
         let first_commit = self.committed.entry(txn.seq).or_insert(seen);
-        let (other, whose, events) = (
-            &first_commit.decision,
-            first_commit.host,
-            [first_commit.step, step],
-        );
+        let other = &first_commit.decision;
+        let whose = first_commit.host;
+        let events = [first_commit.step, step];
         let property = if first_commit.failures < self.failures {
             LAST_TO_FAIL
         } else {
@@ -437,7 +439,8 @@ impl Judge {
                 let text = format!("server {host} has not decided {txn}");
                 Violation::unless(self.unsettled, TERMINATION, [step], || text)?;
             }
-            let (one, first) = (lists[0].0, &lists[0].2);
+            let one = lists[0].0;
+            let first = &lists[0].2;
             Violation::unless(
                 self.unsettled || playlist == first,
                 AGREEMENT,

@@ -38,7 +38,8 @@ pub struct History {
 
 impl History {
     fn decide(&mut self, host: u8, decision: &Decision) {
-        let (txn, commit) = (decision.txn, decision.commit);
+        let txn = decision.txn;
+        let commit = decision.commit;
         let other = |other: &&Decision| {
             let same_slot = other.txn.seq == txn.seq && other.commit && commit;
             (other.txn == txn || same_slot) && *other != decision

@@ -97,8 +97,10 @@ impl<P: Replica<Options = Options<Broken>>> World for Playlists<P> {
 
     fn spawn(&self, args: &Spawn) -> Self::Machine {
         let mut config = chatroom_core::Config::new(args.host.0.into(), args.hosts.into());
-        (config.seed, config.incarnation) = (args.seed, u64::from(args.incarnation) + 1);
-        (config.observe, config.protocol) = (true, self.options.clone());
+        config.seed = args.seed;
+        config.incarnation = u64::from(args.incarnation) + 1;
+        config.observe = true;
+        config.protocol = self.options.clone();
         config.times = self.times.clone();
         match Node::new(config) {
             Ok(server) if self.options.rules.0.is_some() => server.without_witness(),

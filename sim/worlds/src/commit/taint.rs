@@ -138,7 +138,8 @@ impl Taint {
         };
         let mut senders = self.streams.range((link, Host(0))..=(link, Host(u16::MAX)));
         let (_, stream) = senders.find(|((_, sender), _)| *sender != who.host)?;
-        let (start, end) = (offset as usize, offset as usize + bytes.len());
+        let start = offset as usize;
+        let end = offset as usize + bytes.len();
         if stream.bytes[start..end] != *bytes {
             return Some((who.host, DAMAGED));
         }

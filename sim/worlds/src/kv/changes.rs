@@ -33,9 +33,11 @@ impl Changes {
         };
         let mut words = page.split(' ');
         let next: u64 = words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
-        let (mut words, mut seen) = (words.skip(1), BTreeMap::<u64, String>::new());
+        let mut words = words.skip(1);
+        let mut seen = BTreeMap::<u64, String>::new();
         while let Some(Ok(revision)) = words.next().map(str::parse) {
-            let (kind, key) = (words.next(), words.next().unwrap_or_default());
+            let kind = words.next();
+            let key = words.next().unwrap_or_default();
             let value = (kind == Some("put")).then(|| words.next()).flatten();
             if let (None, Some(Ok(id))) = (value, key.strip_prefix('h').map(str::parse)) {
                 leases.check_end(id, exchange.received, sometimes)?;

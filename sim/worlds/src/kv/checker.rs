@@ -189,7 +189,8 @@ impl Judge {
 
     /// Checks at the end of a run that no request has waited too long.
     fn check_unanswered(&mut self, now: Instant) -> Result<(), Finding> {
-        let (is_healthy, bound) = (self.is_healthy(), self.bound);
+        let is_healthy = self.is_healthy();
+        let bound = self.bound;
         if is_healthy {
             self.sometimes.hit("judged progress");
             for (client, request) in self.replies.pending() {
@@ -268,7 +269,8 @@ impl Judge {
             self.check_late_error(client, &exchange)?;
         }
         let healthy_since = self.is_healthy().then_some(self.settled);
-        let (history, sometimes) = (&mut self.histories[request.history], &mut self.sometimes);
+        let history = &mut self.histories[request.history];
+        let sometimes = &mut self.sometimes;
         let doubt = history.final_doubt.or(self.losses.doubt);
         if doubt < Some(Doubt::RolledBack) {
             self.ids.check(&exchange, sometimes)?;

@@ -24,7 +24,7 @@ struct Observation {
 impl Observation {
     fn of(exchange: &Exchange<'_>) -> Option<Self> {
         let [request, reply] =
-            [exchange.request, exchange.reply].map(|line| Vec::from_iter(line.split(' ')));
+            [exchange.request, exchange.reply].map(|line| line.split(' ').collect::<Vec<_>>());
         let (revision, value, expected) = match (&*request, &*reply) {
             (["stat", "fence"], ["none"]) => ("0", "", None),
             (["stat", "fence"], &["stat", revision, value])

@@ -50,7 +50,8 @@ pub fn generate(seed: u64, profile: Profile) -> Plan {
 /// arguments give the same command, as a retry requires. Applying it twice would change what
 /// clients see.
 fn numbered(host: u64, client: u8, number: u64) -> Vec<u8> {
-    let (key, value) = ((host + number) % KEYS, format!("s{host}.{client}.{number}"));
+    let key = (host + number) % KEYS;
+    let value = format!("s{host}.{client}.{number}");
     let command = match number % 3 {
         0 => format!("put k{key} {value}"),
         1 => format!("cas k{key} - {value}"),
@@ -173,10 +174,8 @@ fn add_fencing(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
 /// Takes a lease amid the faults, and probes it at all servers around its expiry.
 fn add_lease(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("lease").at(host.0.into());
-    let (asked, millis) = (
-        builder.moment(choice.on("at")),
-        choice.on("ms").between(100, 2_000),
-    );
+    let asked = builder.moment(choice.on("at"));
+    let millis = choice.on("ms").between(100, 2_000);
     builder.open(host, 1, asked - 20 * MS);
     builder.say(host, 1, asked, format!("lease {millis}\n").into_bytes());
     for i in 0..8 {
@@ -310,8 +309,8 @@ impl Commands for Clients {
                     65..=79 => format!("cas k{key} - {value}\n"),
                     80..=93 => {
                         // A value that some client may have written.
-                        let (of, old) =
-                            (choice.on("of").below(hosts), choice.on("old").below(i + 1));
+                        let of = choice.on("of").below(hosts);
+                        let old = choice.on("old").below(i + 1);
                         format!("cas k{key} {of}.{old}.0 {value}\n")
                     }
                     _ => format!("delete k{key}\n"),

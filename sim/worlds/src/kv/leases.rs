@@ -48,7 +48,8 @@ struct Lease {
 
 impl Leases {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (mut drift, mut jumps) = (0, Vec::new());
+        let mut drift = 0;
+        let mut jumps = Vec::new();
         for event in &plan.events {
             if let Change::Drift(_, ppm) = event.change {
                 drift = u64::try_from(ppm).unwrap_or(0).max(drift);
@@ -144,7 +145,8 @@ impl Leases {
             ));
         }
         if is_overdue {
-            let (lifetime, age) = (lease.lifetime, sent.since(lease.latest_start));
+            let lifetime = lease.lifetime;
+            let age = sent.since(lease.latest_start);
             return Err(Finding::new(
                 EXPIRY,
                 format!("lease {id} of {lifetime} still exists after {age}"),
@@ -201,8 +203,10 @@ impl Leases {
             return Ok(());
         };
         sometimes.hit("saw a lease end");
-        let (start, end) = (lease.earliest_start, *lease.ended.get_or_insert(now));
-        let (lifetime, lasted) = (lease.lifetime, end.since(start));
+        let start = lease.earliest_start;
+        let end = *lease.ended.get_or_insert(now);
+        let lifetime = lease.lifetime;
+        let lasted = end.since(start);
         let least = Duration::from_micros(lifetime.as_micros() * MILLION / (MILLION + self.drift));
         if lasted >= least || lease.is_revoked {
             return Ok(());

@@ -25,7 +25,8 @@ pub enum Operation {
 #[must_use]
 pub fn parse_operation(line: &str) -> Option<(&str, Operation)> {
     let mut words = line.split(' ');
-    let (word, key) = (words.next()?, words.next()?);
+    let word = words.next()?;
+    let key = words.next()?;
     let mut value = || words.next().map(str::to_owned);
     let operation = match word {
         "get" => Operation::Get,

@@ -64,7 +64,8 @@ impl Losses {
         event: &Event<'_, NodeEvent>,
         availability: &Availability,
     ) -> bool {
-        let (had_state, has_disks) = (!self.with_state.is_empty(), !availability.is_ephemeral());
+        let had_state = !self.with_state.is_empty();
+        let has_disks = !availability.is_ephemeral();
         if let Event::Started { who } = event {
             self.with_state.insert(who.host);
         } else if let Event::Ended { who, .. } = event

@@ -103,8 +103,11 @@ impl Availability {
 
     /// Forgets the group, after every server has lost its state.
     pub(crate) fn start_anew(&mut self) {
-        (self.members, self.damaged) = (None, None);
-        (self.members_removed, self.decided, self.new_log) = (false, false, false);
+        self.members = None;
+        self.damaged = None;
+        self.members_removed = false;
+        self.decided = false;
+        self.new_log = false;
         // As after one loss, progress takes all servers: a new group waits for them.
         self.losses = 1;
     }

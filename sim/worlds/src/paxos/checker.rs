@@ -289,13 +289,17 @@ impl Judge {
         for (host, other) in last {
             let alike = other.what == log.what;
             Violation::unless(alike, ALIKE, [log.step, other.step], || {
-                let (a, b) = (log.what.len(), other.what.len());
+                let a = log.what.len();
+                let b = other.what.len();
                 format!("in the end servers {first} and {host} show logs of {a} and {b} messages")
             })?;
         }
         for (id, ack) in &self.acknowledged {
             let shown = |piece: &str| log.what.iter().any(|shown| shown == piece);
-            let shown = (self.sent.get(id)).is_some_and(|text| pieces(text).all(shown));
+            let shown = self
+                .sent
+                .get(id)
+                .is_some_and(|text| pieces(text).all(shown));
             Violation::unless(shown, DURABILITY, [*ack, log.step], || {
                 format!("message {id} was acknowledged, but no server shows it in the end")
             })?;
@@ -318,7 +322,9 @@ fn commands(value: &Value) -> String {
         return format!("the members {}", change.members);
     }
     let named = value.entries().map(|entry| {
-        let (command, number, server) = (entry.command, entry.number, entry.server);
+        let command = entry.command;
+        let number = entry.number;
+        let server = entry.server;
         format!("{command:?} (command {number} of server {server})")
     });
     named.collect::<Vec<_>>().join(", ")
@@ -341,7 +347,8 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         let Some((id, text)) = self.chat.parse_sent(&line) else {
             return Ok(());
         };
-        let (id, text) = (id.to_owned(), text.to_owned());
+        let id = id.to_owned();
+        let text = text.to_owned();
         if self.chat == Chat::Ordered {
             self.readers.sent(client, &text);
         }
@@ -349,7 +356,8 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         if client.number == LAST
             && context.now >= self.heal + Duration::from_micros(LAST_MESSAGE) + self.slow
         {
-            let (what, step) = ((id, context.now), context.step);
+            let what = (id, context.now);
+            let step = context.step;
             self.unacknowledged.insert(client, Seen { what, step });
         }
         Ok(())
@@ -388,7 +396,8 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
             }
             (Chat::Ordered, Some(("gap", missed))) => {
                 let (sender, count) = missed.split_once(' ').unwrap_or((missed, ""));
-                let (sender, count) = (sender.parse(), count.parse());
+                let sender = sender.parse();
+                let count = count.parse();
                 self.readers
                     .missed(client, sender.unwrap_or(u32::MAX), count.unwrap_or(0));
                 self.sometimes.hit("missed");
@@ -430,7 +439,8 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
                     self.decide(context.step, who.host, *slot, value)?;
                 }
                 PaxosEvent::Disagreement { .. } => {
-                    let (host, property) = (who.host, AGREEMENT);
+                    let host = who.host;
+                    let property = AGREEMENT;
                     Violation::unless(false, property, [context.step], || {
                         format!("server {host}: {event}")
                     })?;

@@ -133,7 +133,10 @@ impl Model for Explored {
             );
         }
         let history = state.history();
-        let next = (history.decided.last_key_value()).map_or(0, |(slot, _)| slot + 1);
+        let next = history
+            .decided
+            .last_key_value()
+            .map_or(0, |(slot, _)| slot + 1);
         for (host, server) in live {
             let frontier = server.frontier();
             if frontier != next {

@@ -127,10 +127,8 @@ fn add_operator_commands<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Ho
     };
     for i in 0..losses {
         let choice = choice.on("loss").at(i);
-        let (lost, at) = (
-            some_host(choice.on("host")),
-            builder.moment(choice.on("at")),
-        );
+        let lost = some_host(choice.on("host"));
+        let at = builder.moment(choice.on("at"));
         builder.push(at, Change::Disk(lost, DiskFault::Lose));
         let back = at + choice.on("back").between(1, 400 * MS);
         builder.push(back, Change::Start(lost));
@@ -147,7 +145,8 @@ fn add_operator_commands<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Ho
             2 | 3 => "remove",
             _ => "replace",
         };
-        let (to, at) = (some_host(choice.on("to")), builder.moment(choice.on("at")));
+        let to = some_host(choice.on("to"));
+        let at = builder.moment(choice.on("at"));
         say(builder, to, at, word, some_host(choice.on("id")));
     }
 }
@@ -203,7 +202,8 @@ impl Commands for Clients {
                     builder.say(host, 0, at + MS, b"crash\n".to_vec());
                 }
                 _ if crashes => {
-                    let (a, b) = (some_host(choice.on("a")), some_host(choice.on("b")));
+                    let a = some_host(choice.on("a"));
+                    let b = some_host(choice.on("b"));
                     let line = match choice.on("which").below(5) {
                         0 => "crashAfterP1b\n".to_owned(),
                         1 => "crashAfterP2b\n".to_owned(),

@@ -100,7 +100,8 @@ impl Readers {
         let reader = self.0.entry(client).or_default();
         let missed = std::mem::take(&mut reader.missed);
         let next = |last: &usize| {
-            let (begin, end) = (last + 1, last + 1 + missed.values().sum::<usize>());
+            let begin = last + 1;
+            let end = last + 1 + missed.values().sum::<usize>();
             let mut between = BTreeMap::new();
             for (server, _) in log.get(begin..end)? {
                 *between.entry(*server).or_default() += 1;

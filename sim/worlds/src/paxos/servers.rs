@@ -93,11 +93,14 @@ impl<S: Service> World for Servers<S> {
     type Machine = Node<Paxos<S, Broken>>;
 
     fn spawn(&self, args: &Spawn) -> Self::Machine {
-        let (id, servers) = (args.host.0.into(), args.hosts.into());
+        let id = args.host.0.into();
+        let servers = args.hosts.into();
         let mut config = chatroom_core::Config::<Options<Broken>>::new(id, servers);
-        (config.seed, config.incarnation) = (args.seed, u64::from(args.incarnation) + 1);
+        config.seed = args.seed;
+        config.incarnation = u64::from(args.incarnation) + 1;
         // Small, so that there are many snapshots, and servers that were away need them.
-        (config.protocol.snapshot, config.protocol.rules) = (SNAPSHOT, self.rules);
+        config.protocol.snapshot = SNAPSHOT;
+        config.protocol.rules = self.rules;
         config.protocol.initial_quorum = self.group.initial_quorum;
         config.ephemeral = self.group.is_ephemeral;
         config.observe = true;

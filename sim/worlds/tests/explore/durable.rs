@@ -129,7 +129,8 @@ fn found(steps: &[Step], forgets: bool) -> Vec<String> {
 
 #[test]
 fn crash_loses_only_unstored_records() {
-    let (say, store) = (Step::Say(0), Step::Store(0, 0));
+    let say = Step::Say(0);
+    let store = Step::Store(0, 0);
     let none = "volume 0 up to record 0";
     assert_eq!(found(&[say, say], false), [none]);
     let first = "volume 0 record 0 broadcast s0l0n0.\\n";

@@ -116,7 +116,8 @@ fn independent_steps_commute_in_every_state() {
         start: Start::Down,
         ..bounds(2, 1, 1, 1, 0)
     };
-    let (mut pairs, mut kinds) = (0, BTreeSet::new());
+    let mut pairs = 0;
+    let mut kinds = BTreeSet::new();
     for bounds in [bounds(3, 1, 1, 0, 0), down, bounds(3, 1, 0, 0, 1)] {
         let (more, found) = independent_steps_commute(&Explored(server), &bounds);
         pairs += more;
@@ -325,7 +326,8 @@ fn partial_line_joined_to_next_incarnation_is_caught() {
 #[test]
 fn message_skipped_on_an_old_link_is_caught() {
     let text = "server 0 delivered s1l0n1. on 1>0#0, expected number 0";
-    let (dead, live) = (bounds(2, 2, 1, 1, 0), bounds(2, 2, 0, 0, 1));
+    let dead = bounds(2, 2, 1, 1, 0);
+    let live = bounds(2, 2, 0, 0, 1);
     let found = caught(Fault::SkipsOnOldLink, &dead, judge::PREFIX, text);
     assert!(found.steps.iter().any(|s| matches!(s, Step::Crash(_))));
     let found = caught(Fault::SkipsOnOldLink, &live, judge::FIFO, text);
@@ -468,7 +470,8 @@ fn client_bytes_form_one_stream() {
 
 /// Finds the path to a log that is sent again, and walks it.
 fn resent() -> Walked {
-    let (bounds, make) = (bounds(2, 1, 1, 1, 0), Altered::make(Fault::ResendsLog));
+    let bounds = bounds(2, 1, 1, 1, 0);
+    let make = Altered::make(Fault::ResendsLog);
     let (_, found) = search(&make, &bounds, Reduction::SleepSets);
     walk(&make, &bounds, &found.expect("it is caught").steps)
 }

@@ -64,7 +64,8 @@ fn check<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, mut failure
     assert_eq!(Plan::parse(&saved), Ok(failure.plan.clone()));
     let said = failure.to_string();
     let mut lines = said.lines();
-    let (seed, property) = (failure.seed, found.property);
+    let seed = failure.seed;
+    let property = found.property;
     assert_eq!(
         lines.next(),
         Some(&*format!("seed {seed} violates {property}"))
@@ -76,7 +77,8 @@ fn check<M: Chat>(make: impl Fn(chatroom_chat::Config) -> M + Clone, mut failure
     for line in &failure.lines {
         assert_eq!(lines.next(), Some(&*format!("  {line}")));
     }
-    let (events, hosts) = (failure.plan.events.len(), failure.plan.hosts);
+    let events = failure.plan.events.len();
+    let hosts = failure.plan.hosts;
     let size = format!(
         "shrunk to a plan of {events} lines on {hosts} servers in {} runs",
         failure.runs
@@ -100,7 +102,8 @@ fn failure_report_has_events_and_minimal_plan() {
 
 #[test]
 fn passing_run_is_not_a_failure() {
-    let (subject, budget) = (&ChatServers::new(server), Budget::default());
+    let subject = &ChatServers::new(server);
+    let budget = Budget::default();
     assert!(Failure::of_seed(subject, 3, Profile::Crash, budget, REPLAY).is_none());
     let plan = generate(3, Profile::Crash);
     assert!(matches!(

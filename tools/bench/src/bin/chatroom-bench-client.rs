@@ -22,7 +22,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut store = Store::new(Config::new([&options.server])?);
     let mut raw = BufReader::new(TcpStream::connect(store.server()?)?);
     raw.get_ref().set_nodelay(true)?;
-    let (value, mut reply) = ("v".repeat(64), String::new());
+    let value = "v".repeat(64);
+    let mut reply = String::new();
     let line = format!("put key {value}\n");
     let mut times: [Vec<Duration>; 2] = Default::default();
     for _ in 0..options.count {

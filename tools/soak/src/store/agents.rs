@@ -76,9 +76,11 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
     let shop = shop(settings.servers as u16);
     add_contested_agents(grid.addresses[0], shop.clone())?;
     let frames = grid.frames()?;
-    let (is_over, unanswered) = (AtomicBool::new(false), AtomicU64::new(0));
+    let is_over = AtomicBool::new(false);
+    let unanswered = AtomicU64::new(0);
     let goes_on = || !is_over.load(Ordering::Acquire);
-    let (mut report, verdict) = (Report::default(), Mutex::new(serde_json::Value::Null));
+    let mut report = Report::default();
+    let verdict = Mutex::new(serde_json::Value::Null);
     let rng = |number: usize| Rng::with_seed(settings.seed ^ (number as u64 + 1) << 32);
     let calm = CalmClock::default();
     let changes = thread::scope(|scope| {
@@ -90,8 +92,10 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
             }
         });
         for number in 0..settings.clients {
-            let (address, mut rng) = (grid.addresses[number % settings.servers], rng(number));
-            let (shop, unanswered) = (&shop, &unanswered);
+            let address = grid.addresses[number % settings.servers];
+            let mut rng = rng(number);
+            let shop = &shop;
+            let unanswered = &unanswered;
             scope.spawn(move || {
                 let mut connection = None;
                 while goes_on() {
@@ -109,7 +113,8 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
             });
         }
         let operator = scope.spawn(|| {
-            let (mut rng, mut count) = (rng(settings.clients), 0);
+            let mut rng = rng(settings.clients);
+            let mut count = 0;
             while goes_on() {
                 let agents = changed(&shop, settings.servers, &mut rng);
                 let address = grid.addresses[rng.usize(..settings.servers)];
@@ -143,13 +148,15 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
         result.map(|()| operator.join().unwrap_or_default())
     })?;
     let verdict = lock(&verdict);
-    (report.changes, report.unanswered) = (changes, unanswered.into_inner());
+    report.changes = changes;
+    report.unanswered = unanswered.into_inner();
     report.answered = verdict["explained"].as_u64().unwrap_or_default();
     if report.answered == 0 || !verdict["violation"].is_null() {
         report.violations.push(format!("the judge says {verdict}"));
     }
     if report.locks == 0 || report.leases == 0 {
-        let (locks, leases) = (report.locks, report.leases);
+        let locks = report.locks;
+        let leases = report.leases;
         report.violations.push(format!(
             "{locks} locks and {leases} leases were checked: expected some of each"
         ));

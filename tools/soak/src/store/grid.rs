@@ -55,7 +55,9 @@ impl UpGrid {
     fn request(&self, method: &str, path: &str, body: &str) -> io::Result<TcpStream> {
         let mut socket = TcpStream::connect_timeout(&self.page, TIMEOUT)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
-        let (token, page, length) = (&self.token, self.page, body.len());
+        let token = &self.token;
+        let page = self.page;
+        let length = body.len();
         write!(
             socket,
             "{method} /{token}/{path} HTTP/1.1\r\nHost: {page}\r\nContent-Length: {length}\r\n\r\n{body}"

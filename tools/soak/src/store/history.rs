@@ -58,9 +58,11 @@ impl History {
             self.keys.insert(self.last, Key::default());
             self.check_if_complete(before);
         }
-        let (number, called) = (self.current[slot], self.now());
+        let number = self.current[slot];
+        let called = self.now();
         let key = self.keys.entry(number).or_default();
-        let (name, new) = (format!("k{number}"), format!("v{called}"));
+        let name = format!("k{number}");
+        let new = format!("v{called}");
         let line = match rng.u32(..10) {
             0..4 => format!("get {name}"),
             4..7 => format!("put {name} {new}"),

@@ -134,7 +134,8 @@ impl fmt::Display for Report {
         {
             writeln!(f, "| {name} | {count} |")?;
         }
-        let (slowest, longest) = (self.slowest, self.longest);
+        let slowest = self.slowest;
+        let longest = self.longest;
         write!(
             f,
             "\nAfter each checkpoint began, every server decided something within {slowest:.1?}."
@@ -232,9 +233,12 @@ fn with_clients<T>(
     });
     let mut history = lock(&shared.history);
     history.finish();
-    (report.answered, report.unanswered) = (history.answered, history.unanswered);
-    (report.refused, report.longest) = (history.refused, history.longest);
-    (report.judged, report.unjudged) = (history.judged, history.unjudged);
+    report.answered = history.answered;
+    report.unanswered = history.unanswered;
+    report.refused = history.refused;
+    report.longest = history.longest;
+    report.judged = history.judged;
+    report.unjudged = history.unjudged;
     report.watched = history.writes.watched;
     report.violations.append(&mut failures);
     report.violations.append(&mut history.violations);
@@ -254,9 +258,11 @@ fn inject_faults(
     report: &mut Report,
 ) -> io::Result<()> {
     let mut rng = Rng::with_seed(settings.seed);
-    let (mut end, mut rounds) = (Instant::now() + settings.time, 0);
+    let mut end = Instant::now() + settings.time;
+    let mut rounds = 0;
     let mut repairs: Vec<Repair> = Vec::new();
-    let (mut next_action, mut next_checkpoint) = (Instant::now(), Instant::now());
+    let mut next_action = Instant::now();
+    let mut next_checkpoint = Instant::now();
     // The sum of the pauses between actions, so that a slow machine gets as many as a fast one.
     let mut paused = Duration::ZERO;
     loop {
@@ -314,7 +320,8 @@ fn perform_random_action(
     repairs: &mut Vec<Repair>,
     report: &mut Report,
 ) -> io::Result<()> {
-    let (id, other) = (rng.usize(..servers), rng.usize(1..servers));
+    let id = rng.usize(..servers);
+    let other = rng.usize(1..servers);
     let peer = (id + other) % servers;
     let back = Instant::now() + Duration::from_millis(rng.u64(10..1500));
     let mut inject = |action: String, repair: String| {

@@ -39,7 +39,8 @@ impl Writes {
     }
 
     pub(super) fn see(&mut self, watcher: usize, value: &str) {
-        let (flags, seen) = (self.flags(value), SEEN << watcher);
+        let flags = self.flags(value);
+        let seen = SEEN << watcher;
         *flags |= if *flags & seen == 0 { seen } else { SEEN_TWICE };
         self.watched += 1;
     }
@@ -48,7 +49,8 @@ impl Writes {
     pub(super) fn check(&self, watchers: usize) -> Vec<String> {
         let all = (SEEN << watchers) - SEEN;
         let violations = self.flags.iter().enumerate().filter_map(|(number, flags)| {
-            let (is, seen) = (|flag: u8| flags & flag != 0, flags & all);
+            let is = |flag: u8| flags & flag != 0;
+            let seen = flags & all;
             let what = match seen {
                 _ if is(SEEN_TWICE) => "was seen twice by one watcher",
                 1.. if is(REFUSED) => "was written, although its client was told otherwise",

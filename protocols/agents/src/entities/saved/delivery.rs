@@ -93,8 +93,10 @@ impl SavedEntities {
     pub(super) fn end_cancelled_and_lost_background_tasks(&mut self) {
         let mut endings = VecDeque::new();
         for (&address, bucket) in &self.buckets {
-            let pending_requests =
-                (bucket.entities.records).with_prefix([Kind::PendingRequest as u8].into());
+            let pending_requests = bucket
+                .entities
+                .records
+                .with_prefix([Kind::PendingRequest as u8].into());
             for record in pending_requests {
                 let request = PendingRequest::decode(record.value);
                 let Some(result) = self.certain_result(&request) else {
@@ -128,7 +130,9 @@ impl SavedEntities {
             return Some(Outcome::Error(Code::Cancelled, HAD_BEGUN));
         }
         let is_kept = request.history.state == RequestState::Delayed
-            || (self.find_background_task(request.route, request.invocation.handler, id)).is_some();
+            || self
+                .find_background_task(request.route, request.invocation.handler, id)
+                .is_some();
         (!is_kept).then_some(Outcome::Error(Code::Failed, LOST))
     }
 }

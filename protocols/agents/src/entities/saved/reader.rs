@@ -20,7 +20,8 @@ pub(super) fn entity_types(manifest: &Manifest) -> Result<Vec<SavedType>, String
     let mut types = Vec::new();
     for agent in &manifest.agents {
         if agent.kind.starts_with(&format!("{entity} of version ")) {
-            let (name, kind) = (&agent.name, &agent.kind);
+            let name = &agent.name;
+            let kind = &agent.kind;
             return Err(format!(
                 "is a backup of a later release: {name} has the type {kind:?}"
             ));
@@ -35,7 +36,7 @@ pub(super) fn entity_types(manifest: &Manifest) -> Result<Vec<SavedType>, String
         }
     }
     if types.is_empty() {
-        let names = Vec::from_iter(manifest.agents.iter().map(|agent| &agent.name));
+        let names: Vec<_> = manifest.agents.iter().map(|agent| &agent.name).collect();
         return Err(format!("has no entities, but only the agents {names:?}"));
     }
     types.sort_by(|a, b| a.name.cmp(&b.name));

@@ -77,8 +77,13 @@ impl<'a> SavedEntity<'a> {
     /// Returns what it has still to do.
     #[must_use]
     pub fn work(self) -> Work<'a> {
-        let calls = Vec::from_iter(self.records(Kind::Call).map(|record| self.call(record)));
-        let head = (calls.first()).and_then(|_| self.bucket.entities.head(self.key));
+        let calls: Vec<_> = self
+            .records(Kind::Call)
+            .map(|record| self.call(record))
+            .collect();
+        let head = calls
+            .first()
+            .and_then(|_| self.bucket.entities.head(self.key));
         let timers = self.records(Kind::Timer);
         let mut work = Work {
             status: head.as_ref().map_or(Status::Idle, |head| head.status()),
@@ -186,8 +191,9 @@ impl<'a> SavedEntity<'a> {
             background_task.delay = pause.map_or(0, |end| bucket.left(end));
             background_task.policy = kept.policy;
             background_task.failures = kept.failures;
-            background_task.is_stuck =
-                (records.get(&Kind::Stuck.numbered(function, number))).is_some();
+            background_task.is_stuck = records
+                .get(&Kind::Stuck.numbered(function, number))
+                .is_some();
             background_task.invocation.arguments = kept.arguments;
         }
         background_task

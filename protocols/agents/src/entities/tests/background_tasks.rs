@@ -247,7 +247,7 @@ proptest::proptest! {
                     grid.wait(SECOND.times(10));
                     queue.rotate_left(1);
                 }
-                (Some(_), 4) => grid.commit(&format!("cancel|{}", queue.pop_back().unwrap())),
+                (Some(_), 4) => grid.commit(format!("cancel|{}", queue.pop_back().unwrap())),
                 _ => {
                     grid.commit(start("f").name(&new.to_string()).arguments(&format!("[{new}]")).attempts(99));
                     queue.push_back(new);
@@ -475,7 +475,7 @@ fn pending_work_is_small() {
     let size = |effect: &str| {
         let mut grid = Loop::default();
         let effects = (1_000..1_100).map(|name| effect.replace('#', &format!("{name}")));
-        grid.commit(&Vec::from_iter(effects).join("|"));
+        grid.commit(effects.into_iter().collect::<Vec<_>>().join("|"));
         (grid.0.agent.used() / 100).next_multiple_of(50)
     };
     let effects = [
@@ -506,7 +506,7 @@ fn pending_work_is_listed_in_pages() {
             .delay(Duration::from_millis(9))
             .to_string()
     });
-    commit(host, &Vec::from_iter(timers.chain(sends)).join("|"));
+    commit(host, timers.chain(sends).collect::<Vec<_>>().join("|"));
     let mut cursors: Vec<String> = Vec::new();
     loop {
         let page = ask(

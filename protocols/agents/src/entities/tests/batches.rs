@@ -66,7 +66,9 @@ fn the_calls_of_a_batch_do_not_exceed_a_limit_together() {
         ask(host, &format!("call|ann|remind|{{}}|c|{number}|1"));
     }
     let second = String::from(host.agent.further_tasks("A", "ann").next().unwrap().id);
-    let timers = String::from_iter((0..MAX_PENDING).map(|name| format!("|timer|{name}|9|h|{{}}")));
+    let timers: String = (0..MAX_PENDING)
+        .map(|name| format!("|timer|{name}|9|h|{{}}"))
+        .collect();
     let effects = format!("return|ok|1{timers}|then|{second}|return|ok|2|timer|more|9|h|{{}}");
     assert_eq!(report(host, "done", &effects), "ok|1 ok");
     assert_eq!(host.agent.task("A", "ann").unwrap().id, second);

@@ -34,13 +34,16 @@ fn fire(host: &mut Alone<Entities>, today: u64, result: &str) -> Vec<u64> {
 fn dates_fire_in_order_in_steps_and_never_early() {
     let host = &mut Alone::default();
     let timers = (0..100).map(|name| format!("at|{name}|{}|ring|{{}}", 200 - name));
-    commit(host, &(Vec::from_iter(timers).join("|") + "|cancel|0"));
+    commit(
+        host,
+        &(timers.into_iter().collect::<Vec<_>>().join("|") + "|cancel|0"),
+    );
     assert!(!host.agent.has_delays());
     host.wait(HOUR);
     assert!(fire(host, 100, "ok|0").is_empty());
     assert_eq!(fire(host, 101, "ok|0"), [101]);
-    assert_eq!(fire(host, 900, "ok|0"), Vec::from_iter(102..166));
-    assert_eq!(fire(host, 900, "ok|0"), Vec::from_iter(166..200));
+    assert_eq!(fire(host, 900, "ok|0"), (102..166).collect::<Vec<_>>());
+    assert_eq!(fire(host, 900, "ok|0"), (166..200).collect::<Vec<_>>());
     assert_eq!(host.agent.used(), 0);
 }
 
@@ -80,7 +83,7 @@ fn a_schedule_follows_a_corrected_clock_but_repeats_no_run_after_a_small_step() 
 #[test]
 fn a_schedule_that_a_wrong_clock_has_set_follows_the_corrected_one() {
     let host = &mut Alone::default();
-    commit(host, &format!("every|s|@daily|UTC|{}|tick|{{}}", 900 * DAY));
+    commit(host, format!("every|s|@daily|UTC|{}|tick|{{}}", 900 * DAY));
     assert_eq!(plan(host, 900 * DAY, DAY), Some(901 * DAY));
     assert_eq!(plan(host, 5, DAY), Some(DAY));
     assert_eq!(fire(host, DAY, "ok|0"), [DAY]);

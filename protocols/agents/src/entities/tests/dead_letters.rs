@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 /// Puts the calls of `count` timers into the mailbox of `key`.
 fn ring(host: &mut Alone<Entities>, key: &str, count: usize) {
     ask(host, &format!("call|{key}|h|{{}}|{key}|0|0"));
-    let timers = String::from_iter((0..count).map(|name| format!("|timer|{name}|1|ring|[{name}]")));
+    let timers: String = (0..count)
+        .map(|name| format!("|timer|{name}|1|ring|[{name}]"))
+        .collect();
     report(host, "done", &format!("return|ok|0{timers}"));
     host.wait(HOUR.times(30));
 }
@@ -96,7 +98,7 @@ fn a_callback_gets_one_result_although_a_restored_receiver_replies_again() {
     let host = &mut Alone::<Entities>::default();
     ask(host, "call|ann|h|{}|c|1|1");
     report(host, "done", "return|ok|0|send|Mail|m|go|{}|mailed|{}");
-    assert_eq!(Vec::from_iter(host.agent.awaited_routes()), ["Mail"]);
+    assert_eq!(host.agent.awaited_routes().collect::<Vec<_>>(), ["Mail"]);
     let (port, _) = host.sent.remove(0);
     for _ in 0..2 {
         host.tell(&port, "ok\t1");

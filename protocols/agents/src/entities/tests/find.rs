@@ -27,7 +27,7 @@ fn page(shards: &[&[Bucket]], request: &str, after: &[u8]) -> (Result<Page, Fail
     let mut merged = crate::entities::Findings::default();
     let mut total = 0;
     for shard in shards {
-        let buckets = Vec::from_iter(shard.iter().map(|bucket| &bucket.agent));
+        let buckets: Vec<_> = shard.iter().map(|bucket| &bucket.agent).collect();
         let usage = Usage {
             used: buckets.iter().map(|bucket| bucket.used()).sum(),
             quota: Store::quota(&shard[0].attributes),
@@ -135,7 +135,7 @@ fn long_strings_meet_conditions_exactly() {
             ("gt", rank + 1..ends.len()),
             ("ge", rank..ends.len()),
         ] {
-            let keys = Vec::from_iter(keys.map(|key| key.to_string()));
+            let keys: Vec<_> = keys.map(|key| key.to_string()).collect();
             for order in ["", "s"] {
                 let request = format!("{order}|asc|2||s|{comparison}|{}", long(end));
                 assert_eq!(find(host, &request).unwrap(), keys, "{comparison} {end}");
@@ -153,7 +153,8 @@ fn orders(count: usize) -> [Bucket; 8] {
         }
     }
     for date in 0..count {
-        let (owner, open) = (date % (count / 60), date % 3 == 0);
+        let owner = date % (count / 60);
+        let open = date % 3 == 0;
         let state = format!(r#"{{"owner":{owner},"open":{open},"date":{date}}}"#);
         let key = (date * 7_919 % count).to_string();
         shard[date % 8].agent.set_state(&key, &state);
@@ -200,7 +201,10 @@ fn a_search_that_runs_out_of_work_ends_its_page_early_and_skips_nothing() {
     let first = page(&shards, request, &[]).0.unwrap();
     assert!(first.rows.is_empty() && first.end.is_some());
     let expected = (50..100).flat_map(|n| [format!("{n}-0"), format!("{n}-200000")]);
-    assert_eq!(find_in(&shards, request).unwrap(), Vec::from_iter(expected));
+    assert_eq!(
+        find_in(&shards, request).unwrap(),
+        expected.into_iter().collect::<Vec<_>>()
+    );
     // This page pauses among keys that do not match, of which its cursor must tell nothing.
     let first = page(&shards, "n|asc|60||m|eq|0", &[]).0.unwrap();
     let second = page(&shards, "n|asc|1000||m|eq|0", first.cursor().unwrap());
@@ -249,7 +253,7 @@ proptest! {
                 let text = state.map_or_else(String::new, |state: State| {
                     let members = FIELDS.iter().zip(state);
                     let members = members.filter_map(|(field, value)| Some(format!("\"{field}\":{}", VALUES[value?])));
-                    format!("{{{}}}", Vec::from_iter(members).join(","))
+                    format!("{{{}}}", members.into_iter().collect::<Vec<_>>().join(","))
                 });
                 buckets[crate::keys::hash(key.as_bytes()) as usize % 4].agent.set_state(key, &text);
                 model.insert(key.clone(), *state);
@@ -266,7 +270,7 @@ proptest! {
             bucket.wait(HOUR);
         }
         let states = model.into_iter().filter_map(|(key, state)| Some((key, state?)));
-        let mut expected = Vec::from_iter(states.filter(|(_, state)| meets(state, &conditions)));
+        let mut expected: Vec<_> = states.filter(|(_, state)| meets(state, &conditions)).collect();
         expected.sort_by_key(|(_, state)| order.map(|field| state[field].unwrap_or(DEFAULT)));
         if direction == "desc" {
             expected.reverse();
@@ -276,6 +280,6 @@ proptest! {
             request += &format!("|{}|{comparison}|{}", FIELDS[field], VALUES[value]);
         }
         let found = find_in(&[&buckets[..3], &buckets[3..]], &request).unwrap();
-        prop_assert_eq!(found, Vec::from_iter(expected.into_iter().map(|(key, _)| key)));
+        prop_assert_eq!(found, expected.into_iter().map(|(key, _)| key).collect::<Vec<_>>());
     }
 }

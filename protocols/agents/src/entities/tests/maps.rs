@@ -52,7 +52,7 @@ fn a_range_of_items_has_its_count_and_a_page_from_either_end() {
 #[test]
 fn a_cleared_map_is_empty_at_once_and_its_room_is_freed_in_steps() {
     let host = &mut Alone::default();
-    let puts = String::from_iter((0..5_000).map(|item| format!("put|m|{item}|0|")));
+    let puts: String = (0..5_000).map(|item| format!("put|m|{item}|0|")).collect();
     commit(host, "ann", &puts);
     let full = host.agent.used();
     commit(host, "ann", "clear|m|put|m|7|1|put|n|a|1");
@@ -94,10 +94,11 @@ fn a_full_shard_lets_items_be_replaced_and_removed() {
 #[test]
 fn an_entity_has_a_limited_number_of_maps() {
     let host = &mut Alone::default();
-    let puts = String::from_iter((0..256).map(|map| format!("put|{map}|a|0|")));
+    let puts: String = (0..256).map(|map| format!("put|{map}|a|0|")).collect();
     commit(host, "ann", &puts);
     let put = |map| {
-        let (key, value) = ("b", "0");
+        let key = "b";
+        let value = "0";
         host.agent
             .check_maps("ann", &[Effect::Put { map, key, value }])
     };

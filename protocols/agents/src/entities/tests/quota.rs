@@ -27,7 +27,8 @@ fn limit(host: &Alone<Entities>, effects: &str) -> Option<usize> {
 fn only_growth_has_a_limit() {
     let host = &mut full_shard();
     ask(host, "call|ann|h|{}|c|2|2");
-    let (same, larger) = (format!("state|{:500}", 1), format!("state|{:501}", 1));
+    let same = format!("state|{:500}", 1);
+    let larger = format!("state|{:501}", 1);
     for harmless in [
         "",
         &same,

@@ -83,7 +83,8 @@ impl<'a> Call<'a> {
     }
 
     pub(crate) fn read(mut from: &'a [u8]) -> Option<Self> {
-        let (tag, version) = (from.byte()?, from.number()?);
+        let tag = from.byte()?;
+        let version = from.number()?;
         Some(match tag {
             0 => Self::Locate { version },
             1 => Self::Pause { version },

@@ -204,7 +204,8 @@ impl Restore {
                 .filter(|(_, result)| *result == flags)
                 .count()
         };
-        let (complete, new) = (count([1, 0]), count([0, 1]));
+        let complete = count([1, 0]);
+        let new = count([0, 1]);
         match self.stage {
             Stage::Checking if complete == results.len() && resumes => {
                 return Ok(Some(DONE.into()));
@@ -224,7 +225,7 @@ impl Restore {
                 // For the same reason, a shard that has become empty since gets new streams to the
                 // agent's other shards.
                 self.mode.loads_own_streams &= complete == 0 || new == 0;
-                for group in Vec::from_iter(self.groups.keys().copied()) {
+                for group in self.groups.keys().copied().collect::<Vec<_>>() {
                     self.send_step(cx, groups, round, group, Action::Begin);
                 }
                 self.stage = Stage::Closing;
@@ -322,8 +323,8 @@ impl Restore {
         let may_wait = groups.format >= Format::V3 && !self.mode.is_isolated;
         let agents = self.manifest.agents.iter();
         let missing = agents.filter(|saved| may_wait && saved.is_missing());
-        let missing = BTreeSet::from_iter(missing.map(|saved| saved.id));
-        for group in Vec::from_iter(self.groups.keys().copied()) {
+        let missing: BTreeSet<_> = missing.map(|saved| saved.id).collect();
+        for group in self.groups.keys().copied().collect::<Vec<_>>() {
             let index = groups.directory.find_group(group);
             let agent = index.map(|index| groups.directory.agent_of(index).id);
             let action = if agent.is_some_and(|agent| missing.contains(&agent)) {
@@ -349,13 +350,12 @@ pub(super) fn restored_agent(groups: &Groups, name: &str) -> Result<usize, Failu
 }
 
 fn check_fit(groups: &Groups, index: usize, saved: &SavedAgent) -> Result<(), Failure> {
-    let (agent, entry) = (
-        &groups.directory.agents[index],
-        &groups.directory.table.agents[index],
-    );
+    let agent = &groups.directory.agents[index];
+    let entry = &groups.directory.table.agents[index];
     let name = &agent.name;
     if entry.spec.kind != saved.kind {
-        let (kind, expected) = (&entry.spec.kind, echo(saved.kind.as_bytes()));
+        let kind = &entry.spec.kind;
+        let expected = echo(saved.kind.as_bytes());
         return rejected(format!(
             "{name} has the type {kind:?}: expected {expected}, as in the backup"
         ));

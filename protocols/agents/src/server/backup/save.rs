@@ -139,7 +139,8 @@ impl Save {
     /// Chooses the newest copy of each key bucket, and queues the calls that read the chosen
     /// copies.
     fn plan(&mut self, results: &[(Source, Vec<u8>)], format: Format) -> Result<Manifest, Failure> {
-        let (directory, is_alone) = (&self.directory, self.stage == Stage::Salvaging);
+        let directory = &self.directory;
+        let is_alone = self.stage == Stage::Salvaging;
         let mut copies: BTreeMap<GroupId, Vec<(u32, Inventory)>> = BTreeMap::new();
         for ((group, server), bytes) in results {
             copies
@@ -153,7 +154,8 @@ impl Save {
         };
         let mut wanted: BTreeMap<Source, Vec<u16>> = BTreeMap::new();
         for index in directory.names().filter_map(|name| directory.find(name)) {
-            let (agent, entry) = (&directory.agents[index], &directory.table.agents[index]);
+            let agent = &directory.agents[index];
+            let entry = &directory.table.agents[index];
             let mut holdings: Vec<(Source, Holding)> = Vec::new();
             let mut has_data = false;
             for (shard, group) in entry.groups.iter().enumerate() {
@@ -182,13 +184,13 @@ impl Save {
             }
             // Of the two copies of a moving bucket, the map keeps the later one.
             holdings.sort_by_key(|(_, holding)| holding.rank);
-            let holdings = BTreeMap::from_iter(
-                holdings
-                    .into_iter()
-                    .map(|(source, holding)| (holding.bucket, (source, holding.used))),
-            );
+            let holdings: BTreeMap<_, _> = holdings
+                .into_iter()
+                .map(|(source, holding)| (holding.bucket, (source, holding.used)))
+                .collect();
             if let missing @ 1.. = entry.homes.len().saturating_sub(holdings.len()) {
-                let (name, all) = (&agent.name, entry.homes.len());
+                let name = &agent.name;
+                let all = entry.homes.len();
                 let share = if missing == all {
                     "all".into()
                 } else {

@@ -110,8 +110,9 @@ impl Clients<'_> {
     }
 
     fn start_messages(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        let (mut by_group, mut awaited, mut size) =
-            (BTreeMap::<_, Vec<_>>::new(), VecDeque::new(), 0);
+        let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        let mut awaited = VecDeque::new();
+        let mut size = 0;
         for read in &self.gateway.clients[&client].reads.queue {
             if size < MAX_BATCH_BYTES
                 && let ReadKind::Message {
@@ -186,7 +187,8 @@ impl Clients<'_> {
     }
 
     pub(crate) fn send_query(&mut self, cx: &mut Cx<'_>, group: usize, batch: u64, query: Query) {
-        let (id, directory) = (self.query_id(batch), Arc::clone(&self.groups.directory));
+        let id = self.query_id(batch);
+        let directory = Arc::clone(&self.groups.directory);
         let env = self.groups.env(cx, self.peers, &directory, group);
         if self.queries_locally(group)
             && let Some(replica) = &mut self.groups.replicas[group]
@@ -194,10 +196,8 @@ impl Clients<'_> {
             replica.handle_query(env, id, query, &mut self.groups.outputs);
             self.groups.dirty.insert(group);
         } else {
-            let (to, content) = (
-                Endpoint::Group(env.scope.group.id),
-                Content::Query { id, query },
-            );
+            let to = Endpoint::Group(env.scope.group.id);
+            let content = Content::Query { id, query };
             self.groups
                 .envelopes
                 .push_back((0, Envelope { to, content }));
@@ -248,7 +248,8 @@ impl Clients<'_> {
             None
         };
         batch.replies.push((group, replies));
-        let (mut in_order, mut is_declined) = (Vec::new(), false);
+        let mut in_order = Vec::new();
+        let mut is_declined = false;
         while let Some(next) = batch.awaited.front()
             && let Some((_, replies)) = batch.replies.iter_mut().find(|(group, _)| group == next)
         {
@@ -361,7 +362,8 @@ impl Clients<'_> {
                 ..
             } => watches::ended(),
             ReadKind::Watch { address, watch, .. } => {
-                let mut message = Vec::from_iter(cx.is_framed(client).then_some(FRAMED));
+                let mut message: Vec<_> =
+                    cx.is_framed(client).then_some(FRAMED).into_iter().collect();
                 message.extend(watch.to_query().bytes());
                 return self.log_message(cx, client, address, message, cx.now());
             }
@@ -403,10 +405,8 @@ impl Clients<'_> {
             self.gateway.backdate(address, arrived);
         }
         if trace::observes(cx) {
-            let (sender, agent) = (
-                self.gateway.sender(request),
-                Arc::clone(&self.groups.directory.agent_of(group).name),
-            );
+            let sender = self.gateway.sender(request);
+            let agent = Arc::clone(&self.groups.directory.agent_of(group).name);
             trace::emit(
                 cx,
                 AgentsEvent::Asked {

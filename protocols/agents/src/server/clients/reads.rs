@@ -27,10 +27,8 @@ impl Clients<'_> {
             return None;
         }
         let group = self.groups.group_of(Endpoint::Agent(address))?;
-        let (scope, state) = (
-            Scope::new(&directory, group),
-            &mut self.groups.replicas[group].as_mut()?.state,
-        );
+        let scope = Scope::new(&directory, group);
+        let state = &mut self.groups.replicas[group].as_mut()?.state;
         // During a reconfiguration, replies may come from the leader and be ahead of this replica.
         let is_steady = !scope.group.is_changing
             && state.assignment.version == scope.group.version
@@ -39,7 +37,8 @@ impl Clients<'_> {
             is_steady.then(|| state.peek(scope, address.bucket, message))??;
         let (request, replies) = self.gateway.answer(client, answer);
         if cx.observes() {
-            (observed.sender, observed.message) = (self.gateway.sender(request), message.into());
+            observed.sender = self.gateway.sender(request);
+            observed.message = message.into();
             let agent = Arc::clone(&agent.name);
             cx.emit(AgentsEvent::Read {
                 client,
@@ -69,7 +68,8 @@ mod tests {
 
     fn ask_of(types: Vec<AgentType>, local_reads: bool, lines: &[&str]) -> (String, u64) {
         let mut config = Config::new(0, 1);
-        (config.ephemeral, config.incarnation) = (true, 1);
+        config.ephemeral = true;
+        config.incarnation = 1;
         config.protocol = Composition {
             types,
             agents: [AgentSpec {

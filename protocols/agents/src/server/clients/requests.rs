@@ -36,7 +36,8 @@ impl Clients<'_> {
         input: &'a [u8],
     ) -> Result<Request<'a>, Refusal> {
         let agent = &self.groups.directory.agents[agent];
-        let (is_store, is_framed) = (agent.kind.is_store(), cx.is_framed(client));
+        let is_store = agent.kind.is_store();
+        let is_framed = cx.is_framed(client);
         let invalid = |why| (ErrorCode::Invalid, why);
         // A message that reached the agent unchecked could pose as the result of a handler.
         if agent.kind.is_entity() {
@@ -52,7 +53,8 @@ impl Clients<'_> {
             ));
         }
         let mut request = Request::parse(input, is_store).map_err(invalid)?;
-        let (command, in_session) = (request.message.clone(), request.header != Header::None);
+        let command = request.message.clone();
+        let in_session = request.header != Header::None;
         let is_escaped = is_framed && is_store && self.groups.format < Format::V2;
         if is_framed && is_store {
             let mut message = Vec::with_capacity(command.len() + framing::SPARE);
@@ -102,7 +104,8 @@ impl Clients<'_> {
 
     /// Checks the length and encoding of a frame that reaches the agent in the same way as a line.
     fn check_frame(&self, message: &[u8]) -> Result<(), Refusal> {
-        let (length, most) = (message.len(), self.groups.setup.max_message);
+        let length = message.len();
+        let most = self.groups.setup.max_message;
         if length > most {
             let why = format!("a message of {length} bytes: expected at most {most}");
             return Err((ErrorCode::TooLong, why));

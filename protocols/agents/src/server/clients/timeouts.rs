@@ -31,7 +31,8 @@ impl Clients<'_> {
     /// have left a request unanswered.
     pub(crate) fn tick_requests(&mut self, cx: &mut Cx<'_>) -> BTreeSet<u64> {
         self.gateway.relays.expire(cx.now());
-        let (mut envelopes, mut resharding) = (Vec::new(), BTreeMap::new());
+        let mut envelopes = Vec::new();
+        let mut resharding = BTreeMap::new();
         let timeout = self.groups.setup.request_timeout();
         for address in self.gateway.addresses() {
             // A key bucket that moves may be with any group of its agent, and needs the one that

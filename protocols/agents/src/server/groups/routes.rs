@@ -180,13 +180,11 @@ impl Groups {
             && self.directory.table.removed.contains(&address.agent)
             && let Some(Entry::Message(message)) = Entry::read(&mut &**entry)
         {
-            let (to, content) = (
-                message.from,
-                Content::Ack {
-                    by: envelope.to,
-                    at: message.at,
-                },
-            );
+            let to = message.from;
+            let content = Content::Ack {
+                by: envelope.to,
+                at: message.at,
+            };
             self.envelopes.push_back((0, Envelope { to, content }));
         }
     }

@@ -18,7 +18,8 @@ impl Flawed {
     /// Applies the injected bug to a chunk of a moving bucket, and returns it as an encoded log
     /// entry.
     pub(super) fn inject_chunk_bug(&mut self, mut chunk: BucketChunk<'_>) -> Vec<u8> {
-        let (directory, mut entry) = (Arc::clone(&self.agents.groups.directory), Vec::new());
+        let directory = Arc::clone(&self.agents.groups.directory);
+        let mut entry = Vec::new();
         let group = directory.find_group(chunk.from);
         let scope = group.map(|group| Scope::new(&directory, group));
         let packed = scope.and_then(|scope| Some((scope, Packed::read(scope, chunk.bytes)?)));
@@ -27,7 +28,8 @@ impl Flawed {
             |(scope, packed)| self.inject_move_bug(scope, packed),
         );
         if chunk.bytes.len() as u64 == chunk.length {
-            (chunk.length, chunk.checksum) = (bytes.len() as u64, hash(&bytes));
+            chunk.length = bytes.len() as u64;
+            chunk.checksum = hash(&bytes);
         }
         if self.has(Flaw::TakenTwice) {
             let counts = self
@@ -100,7 +102,8 @@ impl Flawed {
 
     /// Corrupts the reconfiguration state as the injected bug demands. Called before each flush.
     pub(super) fn inject_change_bug(&mut self, cx: &mut Cx<'_>) {
-        let (agents, bug) = (&mut self.agents, self.bug);
+        let agents = &mut self.agents;
+        let bug = self.bug;
         let directory = Arc::clone(&agents.groups.directory);
         for group in 0..agents.groups.replicas.len() {
             let scope = Scope::new(&directory, group);

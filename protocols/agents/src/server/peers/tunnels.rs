@@ -77,7 +77,9 @@ impl Peers {
     /// knows the peers behind tunnels.
     pub(crate) fn version_of(&self, cx: &Cx<'_>, peer: u32) -> u32 {
         let tunnel = self.tunnel(peer);
-        (tunnel.and_then(|tunnel| tunnel.version)).unwrap_or_else(|| cx.version_of(peer))
+        tunnel
+            .and_then(|tunnel| tunnel.version)
+            .unwrap_or_else(|| cx.version_of(peer))
     }
 
     /// Notes a new link, and returns whether a session begins with it.
@@ -171,7 +173,9 @@ impl Peers {
 
     fn best_relay(&self, peer: u32) -> Option<(u32, u32)> {
         let relays = self.ids();
-        (relays.filter_map(|relay| Some((self.hops_through(relay, peer)?, relay)))).min()
+        relays
+            .filter_map(|relay| Some((self.hops_through(relay, peer)?, relay)))
+            .min()
     }
 
     pub(crate) fn schedule_tunnel(&mut self, now: Instant, peer: u32) {
@@ -189,7 +193,7 @@ impl Peers {
     /// Asks for the tunnels that are due and still needed.
     pub(crate) fn open_tunnels(&mut self, cx: &mut Cx<'_>) {
         let due = self.tunnels.due.iter().filter(|(_, at)| **at <= cx.now());
-        for peer in Vec::from_iter(due.map(|(peer, _)| *peer)) {
+        for peer in due.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             self.tunnels.due.remove(&peer);
             if self.needs_tunnel(peer)
                 && let Some((hops, relay)) = self.best_relay(peer)

@@ -66,7 +66,8 @@ fn calls(tasks: &[String]) -> Vec<&str> {
 fn any_one_supervisor_serves_all_shards_and_a_slow_key_delays_no_other() {
     for server in 1..=3 {
         let mut grid = Grid::with_entities();
-        let (client, supervisor) = (grid.greet(0), grid.supervise(server));
+        let client = grid.greet(0);
+        let supervisor = grid.supervise(server);
         grid.exchange(client, "call|a|A|ann|slow|{}|c|1|1");
         grid.exchange(client, "call|b|A|bob|quick|{}|c|2|1");
         assert_eq!(
@@ -87,7 +88,8 @@ fn any_one_supervisor_serves_all_shards_and_a_slow_key_delays_no_other() {
 #[test]
 fn a_silent_supervisor_loses_its_task_and_its_late_result_is_ignored() {
     let mut grid = Grid::with_entities();
-    let (client, silent) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let silent = grid.supervise(1);
     grid.exchange(client, "call|a|A|ann|add|{}|c|1|1");
     let first = grid.news(silent);
     grid.run(11_000);
@@ -106,7 +108,8 @@ fn a_silent_supervisor_loses_its_task_and_its_late_result_is_ignored() {
 #[test]
 fn callbacks_get_the_replies_of_entities_and_agents() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     grid.exchange(client, "call|a|A|ann|start|{}|c|1|1");
     grid.news(supervisor);
     for (result, next) in [
@@ -134,9 +137,12 @@ fn callbacks_get_the_replies_of_entities_and_agents() {
 
 #[test]
 fn an_invalid_effect_voids_all_others() {
-    let timers = String::from_iter((0..=1_024).map(|name| format!("timer|{name}|9|h|{{}}|")));
+    let timers: String = (0..=1_024)
+        .map(|name| format!("timer|{name}|9|h|{{}}|"))
+        .collect();
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     for (task, (effect, reason)) in (1..).zip([
         ("send|B|bob|pay|{}", "route \"B\": expected an entity type"),
         ("ask|A|hello", "route \"A\": expected a route of agent.A"),
@@ -164,7 +170,8 @@ fn an_invalid_effect_voids_all_others() {
 #[test]
 fn a_timer_that_sends_to_an_unknown_type_waits_for_it() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
     grid.exchange(supervisor, "done|1|return|ok|1|timer|t|0|tick|{}");
     let again = grid.exchange(supervisor, "done|2|return|ok|1|send|B|bob|note|{}");
@@ -175,7 +182,8 @@ fn a_timer_that_sends_to_an_unknown_type_waits_for_it() {
 #[test]
 fn an_agents_error_without_a_callback_is_a_dead_letter_that_can_be_sent_again() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
     grid.exchange(
         supervisor,
@@ -198,7 +206,8 @@ fn an_agents_error_without_a_callback_is_a_dead_letter_that_can_be_sent_again() 
 #[test]
 fn a_goodbye_leaves_nothing_in_any_shard() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     for number in 1..=8 {
         grid.exchange(
             client,
@@ -219,7 +228,8 @@ fn a_goodbye_leaves_nothing_in_any_shard() {
 fn subscribers_get_an_event_at_servers_with_and_without_a_replica() {
     let mut grid = Grid::with_entities();
     let subscribers = [0, 0, 2].map(|server| grid.greet(server));
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     for subscriber in subscribers {
         assert_eq!(grid.exchange(subscriber, "events|e|A|ann|0"), [""; 0]);
     }
@@ -234,7 +244,8 @@ fn subscribers_get_an_event_at_servers_with_and_without_a_replica() {
 #[test]
 fn metrics_count_a_stuck_call() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
     grid.exchange(supervisor, "again|1|not now");
     let groups = &grid.nodes[&1].protocol().groups;
@@ -246,7 +257,7 @@ fn metrics_count_a_stuck_call() {
         )
     });
     assert_eq!(
-        Vec::from_iter(totals),
+        totals.into_iter().collect::<Vec<_>>(),
         [
             ("entity_keys", 0_u64),
             ("entity_calls", 1),
@@ -262,7 +273,8 @@ fn metrics_count_a_stuck_call() {
 #[test]
 fn a_client_can_not_forge_a_result() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(1), grid.supervise(1));
+    let client = grid.greet(1);
+    let supervisor = grid.supervise(1);
     grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
     assert_eq!(grid.news(supervisor).len(), 1);
     assert_eq!(grid.exchange(client, "done|1|return|ok|1"), [""; 0]);

@@ -52,7 +52,7 @@ fn floods_through_a_relay_with_a_slow_link_break_nothing() {
         assert!(grid.has_tunnel(0, 2));
     }
     assert_eq!(grid.read(flooding, 0), ["arrived"]);
-    let sizes = Vec::from_iter(grid.read(greedy, 0).iter().map(String::len));
+    let sizes: Vec<_> = grid.read(greedy, 0).iter().map(String::len).collect();
     assert_eq!(sizes, [200_000; 3]);
 }
 

@@ -60,7 +60,7 @@ impl Bucket {
     /// Keeps the streams that `step` loads, under the addresses of this grid. `saved` is the
     /// agent's id in the backup.
     pub(super) fn select_streams(&mut self, scope: Scope<'_>, step: Step<'_>, saved: u64) {
-        let former_ids = Vec::from_iter(self.former_ids().chain([saved]));
+        let former_ids: Vec<_> = self.former_ids().chain([saved]).collect();
         self.retain_streams(|other| step.mode.loads(saved, other));
         if !step.mode.loads_own_streams {
             return;

@@ -134,7 +134,8 @@ mod tests {
 
     /// Returns whether a shard applies a request.
     fn applies(shard: &mut Sessions, session: u64, number: u64) -> bool {
-        let (id, sender) = (RequestId { session, number }, Address::new(Origin::Timer));
+        let id = RequestId { session, number };
+        let sender = Address::new(Origin::Timer);
         let is_new = shard.admit(id, true).is_none();
         if is_new {
             shard.record(id, &sender, Some(b"ok"), false);

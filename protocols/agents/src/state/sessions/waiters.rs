@@ -55,7 +55,7 @@ impl Waiters {
     /// never answer.
     pub(super) fn limit(&mut self, most: usize) {
         if self.0.len() > most {
-            let mut times = Vec::from_iter(self.0.values().map(|waiter| waiter.since));
+            let mut times: Vec<_> = self.0.values().map(|waiter| waiter.since).collect();
             let (_, median, _) = times.select_nth_unstable(self.0.len() / 2);
             self.0.retain(|_, waiter| waiter.since > *median);
         }

@@ -211,7 +211,8 @@ impl Reference {
         if connected {
             let now = self.now;
             let link = self.links.get_mut(&conn).expect("open");
-            (link.role, link.since) = (Role::Dialled(peer), now);
+            link.role = Role::Dialled(peer);
+            link.since = now;
             self.send_line(conn, format!("ping {}", self.id));
         } else {
             self.end(conn, CloseReason::Refused);
@@ -280,7 +281,9 @@ impl Reference {
             let at = |m: &Client| m.waits.is_none().then(|| by(m.since, m.heard));
             without_slot.map(|(c, m)| (m.order, *c, at(m))).collect()
         } else {
-            let strangers = (self.links.iter())
+            let strangers = self
+                .links
+                .iter()
                 .filter(|l| matches!(l.1.role, Role::Unidentified | Role::Contender(_)));
             let at = |l: &Link| Some(by(l.since, l.heard));
             strangers.map(|(c, l)| (l.order, *c, at(l))).collect()
@@ -363,7 +366,8 @@ impl Reference {
     fn contend(&mut self, conn: Conn, peer: u32) {
         let now = self.now;
         let link = self.links.get_mut(&conn).expect("open");
-        (link.role, link.since) = (Role::Contender(peer), now);
+        link.role = Role::Contender(peer);
+        link.since = now;
         link.buffered = std::mem::take(&mut link.rest);
     }
 
@@ -459,7 +463,8 @@ impl Reference {
         assert_eq!(self.link_of(Role::Peer(peer)), None, "it contends");
         let now = self.now;
         let link = self.links.get_mut(&conn).expect("open");
-        (link.role, link.since) = (Role::Peer(peer), now);
+        link.role = Role::Peer(peer);
+        link.since = now;
         if role == Role::Unidentified {
             self.send_line(conn, format!("ping {}", self.id));
         }
@@ -561,7 +566,10 @@ impl Reference {
                         !std::mem::replace(&mut sent_heartbeat, away),
                         "one is enough"
                     );
-                    let peers = (self.links.iter()).filter(|l| matches!(l.1.role, Role::Peer(_)));
+                    let peers = self
+                        .links
+                        .iter()
+                        .filter(|l| matches!(l.1.role, Role::Peer(_)));
                     // A peer with queued lines, such as one that was just identified, needs no
                     // heartbeat.
                     let has_output =

@@ -62,7 +62,8 @@ fn new_commands_have_no_effect_until_the_rules_switch() {
 
 #[test]
 fn restores_raise_the_revisions_of_keys() {
-    let (mut original, mut restored) = (new_store(), new_store());
+    let mut original = new_store();
+    let mut restored = new_store();
     ask(&mut original, "put a 1");
     ask(&mut restored, "restore");
     for step in steps(&original) {
@@ -96,7 +97,8 @@ fn quota_counts_real_bytes_and_lets_a_store_shrink() {
 
 #[test]
 fn many_leases_need_one_alarm_and_leave_nothing() {
-    let (mut store, mut alarms) = (new_store(), Vec::new());
+    let mut store = new_store();
+    let mut alarms = Vec::new();
     for key in (0..=MAX_LEASES).chain([0; 9]) {
         assert_eq!(
             store.execute(&host(MAX_SIZE, 0), format!("ttl 500 {key} v").as_bytes()),
@@ -157,13 +159,15 @@ fn frames_say_what_lines_say() {
 
 #[test]
 fn snapshot_streams_and_damage_never_panics() {
-    let (mut store, mut bytes) = (new_store(), Vec::new());
+    let mut store = new_store();
+    let mut bytes = Vec::new();
     dialogue(
         &mut store,
         "revision => revision 0\nttl 100 a 1 => ok\nput b 2 => ok",
     );
     write_all(&store, &mut bytes);
-    let (mut copy, mut at) = (KeyValue::default(), 0);
+    let mut copy = KeyValue::default();
+    let mut at = 0;
     for end in 1..=bytes.len() {
         let (consumed, is_done) = copy.restore_blocks(&bytes[at..end]).expect("it is valid");
         at += consumed;

@@ -39,7 +39,8 @@ pub(super) fn code(reply: &str) -> Option<ErrorCode> {
 
 /// Returns the store that the smallest parts of its snapshot make.
 pub(super) fn through_snapshot(store: &KeyValue) -> KeyValue {
-    let (mut from, mut all) = (Vec::new(), Vec::new());
+    let mut from = Vec::new();
+    let mut all = Vec::new();
     while !store.write_snapshot(&mut from, all.len() + 8, &mut all) {}
     KeyValue::restore_bytes(&all).expect("it is one")
 }
@@ -178,7 +179,8 @@ fn watch_goes_on_from_a_revision() {
 
 #[test]
 fn pages_have_whole_revisions_and_old_ones_go() {
-    let (store, value) = (&mut KeyValue::default(), "v".repeat(25_000));
+    let store = &mut KeyValue::default();
+    let value = "v".repeat(25_000);
     ask(store, "revision");
     for _ in 0..100 {
         assert_eq!(ask(store, format!("txn put a {value} put b {value}")), "ok");
@@ -223,7 +225,8 @@ fn nobody_sees_half_a_restoration() {
     dialogue(backup, "lease 900 => lease 1\nhold 1 lock me => ok");
     assert_eq!(ask(backup, format!("put long {longest}")), "ok");
     (0..300).for_each(|i| assert_eq!(ask(backup, format!("put k{i} %00")), "ok"));
-    let (steps, store) = (steps(backup), &mut Sessions::<KeyValue>::default());
+    let steps = steps(backup);
+    let store = &mut Sessions::<KeyValue>::default();
     dialogue(store, "session => session 0\nrestore => restore 0");
     for step in &steps[..2] {
         assert_eq!(ask(store, step), "ok");
@@ -287,8 +290,10 @@ proptest! {
         lines in prop::collection::vec(any_line(), 1..40),
         switch_at in 0..40_usize,
     ) {
-        let (mut store, mut copy) = (KeyValue::default(), KeyValue::default());
-        let (mut seen, mut revision) = (BTreeMap::new(), "0".to_string());
+        let mut store = KeyValue::default();
+        let mut copy = KeyValue::default();
+        let mut seen = BTreeMap::new();
+        let mut revision = "0".to_string();
         for (index, line) in ["revision".into()].iter().chain(&lines).enumerate() {
             if index == switch_at {
                 store.set_rules_version(1);
@@ -320,7 +325,7 @@ proptest! {
         }
         prop_assert_eq!(restored.timers().count(), store.timers().count());
         let named = store.leases.iter().filter(|lease| !lease.is_private);
-        let revocations = Vec::from_iter(named.map(|lease| format!("revoke {}", lease.id)));
+        let revocations: Vec<_> = named.map(|lease| format!("revoke {}", lease.id)).collect();
         for line in revocations.iter().flat_map(|line| ["scan", line]).chain(["scan"]) {
             prop_assert_eq!(ask(&mut restored, line), ask(&mut store, line));
         }

@@ -12,7 +12,8 @@ use chatroom_sim::sometimes::Sometimes;
 pub(super) fn check(history: &History, counts: &mut Sometimes) -> Checked {
     for entity in history.entities.values() {
         // The latest call, and the latest that has changed the state.
-        let (mut latest, mut seen) = (None::<&Task>, None);
+        let mut latest = None::<&Task>;
+        let mut seen = None;
         for version in &entity.versions.0 {
             let Some(index) = version.made_by else {
                 continue;
@@ -66,7 +67,7 @@ pub(super) fn explains(
             && ahead.task.call == *call
             && ahead.run.answer.effects() == only_reply
     });
-    let seen = Vec::from_iter(runs.map(|ahead| &*ahead.run.state));
+    let seen: Vec<_> = runs.map(|ahead| &*ahead.run.state).collect();
     if seen.is_empty() {
         return Ok(false);
     }

@@ -29,7 +29,7 @@ pub(super) fn all(
         let RequestKind::BackgroundTask(policy) = begun.pending_request.kind else {
             return None;
         };
-        let mut attempts = Vec::from_iter(history.attempts_of(begun));
+        let mut attempts: Vec<_> = history.attempts_of(begun).collect();
         attempts.retain(|attempt| attempt.began_at.is_some());
         attempts.sort_by_key(|attempt| attempt.offer.number);
         attempts.sort_by_key(|attempt| attempt.began_at);
@@ -44,7 +44,7 @@ pub(super) fn all(
 }
 
 pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Sometimes) -> Checked {
-    let background_tasks = Vec::from_iter(all(history, tolerance));
+    let background_tasks: Vec<_> = all(history, tolerance).collect();
     for attempt in &history.attempts {
         let Some(background_task) = background_tasks
             .iter()
@@ -57,8 +57,9 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             continue;
         };
         let all = history.attempts.iter();
-        let running =
-            Vec::from_iter(all.filter(|other| background_task.span(other).contains(&began_at)));
+        let running: Vec<_> = all
+            .filter(|other| background_task.span(other).contains(&began_at))
+            .collect();
         if running
             .iter()
             .filter(|other| background_task.has(other))
@@ -68,7 +69,8 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             return violated("attempts", format!("{attempt} began while another ran"));
         }
         if running.len() as u64 > background_task.policy.concurrency {
-            let (count, limit) = (running.len(), background_task.policy.concurrency);
+            let count = running.len();
+            let limit = background_task.policy.concurrency;
             let text = format!("{attempt} was one of {count} that ran at once: expected {limit}");
             return violated("concurrency", text);
         }

@@ -14,13 +14,15 @@ pub(super) fn callback<'a>(
     begun: &Begun,
 ) -> Checked<Option<(&'a Delivery, &'a Reply)>> {
     let pending_request = &begun.pending_request;
-    let callbacks = Vec::from_iter(
-        begun
-            .callbacks
-            .iter()
-            .map(|index| &history.deliveries[*index]),
-    );
-    let origins = Vec::from_iter(callbacks.iter().map(|callback| &callback.task.origin));
+    let callbacks: Vec<_> = begun
+        .callbacks
+        .iter()
+        .map(|index| &history.deliveries[*index])
+        .collect();
+    let origins: Vec<_> = callbacks
+        .iter()
+        .map(|callback| &callback.task.origin)
+        .collect();
     match (&*callbacks, &*origins) {
         ([], _) if pending_request.callback.is_empty() => Ok(None),
         ([callback], [Origin::Callback(result)])
@@ -51,7 +53,9 @@ pub(super) fn check(history: &History, tolerance: Tolerance, counts: &mut Someti
             continue;
         };
         let call = &delivery.task.call;
-        if !(history.pending_requests.iter())
+        if !history
+            .pending_requests
+            .iter()
             .any(|begun| begun.tag == tag && begun.pending_request.call == *call)
         {
             return violated(
@@ -100,8 +104,12 @@ fn check_post(
     tolerance: Tolerance,
     counts: &mut Sometimes,
 ) -> Checked {
-    let (call, delay) = (&begun.pending_request.call, begun.pending_request.delay);
-    let arrival = (history.arrivals.get(&begun.tag)).map(|index| &history.deliveries[*index]);
+    let call = &begun.pending_request.call;
+    let delay = begun.pending_request.delay;
+    let arrival = history
+        .arrivals
+        .get(&begun.tag)
+        .map(|index| &history.deliveries[*index]);
     let leaves_at = tolerance.earliest(begun.due, delay);
     if let Some(arrival) = arrival {
         if arrival.at < leaves_at {

@@ -50,8 +50,9 @@ pub(super) fn states_between<'a>(
         })
     };
     let versions = &entity.versions.0;
-    let known =
-        (versions.iter()).rposition(|version| version.settled_at <= from || has_replied(version));
+    let known = versions
+        .iter()
+        .rposition(|version| version.settled_at <= from || has_replied(version));
     let possible = versions[known.unwrap_or(0)..].iter();
     let possible = possible.filter(|version| maker(version).is_none_or(|maker| maker.at <= to));
     possible.map(|version| &*version.state).collect()
@@ -68,7 +69,11 @@ fn check_query(history: &History, request: &Request, counts: &mut Sometimes) -> 
         let text = format!("{call} got {reply}, which is the digest of none of {states:?}");
         return violated("linearizable", text);
     }
-    if !(history.deliveries.iter()).any(|delivery| delivery.task.call == *call) {
+    if !history
+        .deliveries
+        .iter()
+        .any(|delivery| delivery.task.call == *call)
+    {
         counts.hit("answered a query without the log");
     }
     Ok(())
@@ -92,7 +97,8 @@ fn check_reading(history: &History, reading: &Reading, retains_all: bool) -> Che
         versions.any(|version| version.state == task.state && agrees(version))
     };
     if !is_right {
-        let (call, state) = (&task.call, &task.state);
+        let call = &task.call;
+        let state = &task.state;
         let text = format!("{call} got {data:?} for {read:?}, which does not belong to `{state}`");
         return violated("snapshot", text);
     }
@@ -111,11 +117,11 @@ fn has_events(
     let (Ok(last), Ok(first)) = (last.parse::<usize>(), first.parse::<usize>()) else {
         return false;
     };
-    let page = Vec::from_iter(page.split_terminator('\t'));
+    let page: Vec<_> = page.split_terminator('\t').collect();
     // Only the subscriber knows where the events of background tasks are among the entity's own.
-    let mut stream = Vec::from_iter(entity.received.values());
+    let mut stream: Vec<_> = entity.received.values().collect();
     if !stream.iter().any(|event| is_progress(event)) {
-        stream = Vec::from_iter(&entity.events);
+        stream = entity.events.iter().collect::<Vec<_>>();
     }
     let own_among = |count| {
         let events = stream.iter().take(count);
@@ -141,11 +147,13 @@ fn check_progress_precedes(history: &History, owner: &Entity, reading: &Reading)
         return Ok(());
     };
     let [last, _] = fields(data);
-    let background_tasks =
-        (history.pending_requests.iter()).filter(|begun| Some(begun.tag) == task.pending_request);
+    let background_tasks = history
+        .pending_requests
+        .iter()
+        .filter(|begun| Some(begun.tag) == task.pending_request);
     let attempts =
         background_tasks.flat_map(|background_task| history.attempts_of(background_task));
-    let events = BTreeSet::from_iter(attempts.flat_map(|attempt| &attempt.events));
+    let events: BTreeSet<_> = attempts.flat_map(|attempt| &attempt.events).collect();
     let mut later = owner.received.range(last.parse().unwrap_or(0) + 1..);
     match later.find(|(_, event)| events.contains(event)) {
         Some((_, event)) => violated("no-gap", format!("{event} came after {}", task.call)),
@@ -158,13 +166,16 @@ fn check_progress_precedes(history: &History, owner: &Entity, reading: &Reading)
 fn check_search(history: &History, search: &Search, counts: &mut Sometimes) -> Checked {
     let Search { find, pages, .. } = search;
     let found = pages.concat();
-    let entities = (history.entities.keys()).filter(|entity| entity.kind == find.kind);
+    let entities = history
+        .entities
+        .keys()
+        .filter(|entity| entity.kind == find.kind);
     let mut steady = Vec::new();
     let mut possible = BTreeSet::new();
     for entity in entities {
         let end = search.ended_at.unwrap_or(u64::MAX);
         let states = states_between(history, entity, search.began_at, end);
-        let places = BTreeSet::from_iter(states.iter().map(|state| found_at(find, state)));
+        let places: BTreeSet<_> = states.iter().map(|state| found_at(find, state)).collect();
         if let Some(Some(place)) = places.last() {
             possible.insert(&entity.key);
             steady.extend((places.len() == 1).then_some((*place, &entity.key)));
@@ -174,8 +185,11 @@ fn check_search(history: &History, search: &Search, counts: &mut Sometimes) -> C
     if find.is_descending {
         steady.reverse();
     }
-    let steady = Vec::from_iter(steady.into_iter().map(|(_, key)| key));
-    let has_order = (found.iter().filter(|key| steady.contains(key))).eq(steady.iter().copied());
+    let steady: Vec<_> = steady.into_iter().map(|(_, key)| key).collect();
+    let has_order = found
+        .iter()
+        .filter(|key| steady.contains(key))
+        .eq(steady.iter().copied());
     if !has_order
         || !found.iter().all(|key| possible.contains(key))
         || pages.iter().any(|page| page.len() > find.limit)

@@ -13,7 +13,8 @@ pub(super) struct Tolerance {
 
 impl Tolerance {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (mut jumps, mut drift) = (0, 0);
+        let mut jumps = 0;
+        let mut drift = 0;
         for event in &plan.events {
             if let Change::Jump(_, by) = event.change {
                 jumps += by.as_micros();

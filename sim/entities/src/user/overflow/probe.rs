@@ -146,7 +146,9 @@ impl Candidate {
     }
 
     fn steps_of_type<'a>(&self, steps: &'a [Step]) -> impl Iterator<Item = &'a Step> {
-        (steps.iter()).filter(|step| step.task.entity().kind == self.index.kind)
+        steps
+            .iter()
+            .filter(|step| step.task.entity().kind == self.index.kind)
     }
 
     /// Returns whether the entity's own timers remove items.
@@ -174,7 +176,7 @@ impl Candidate {
         let is_chosen = self.calls.iter().any(|made| {
             let arguments = parse(&made.call.arguments);
             let own = [&*made.call.target.entity.key, &made.lineage.caller];
-            (strings(&arguments).chain(own)).any(|text| {
+            strings(&arguments).chain(own).any(|text| {
                 text == self.index.key || (text.len() > 2 && self.index.key.contains(text))
             })
         });
@@ -234,7 +236,8 @@ impl Candidate {
     }
 
     fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Result<Verdict, Aborted> {
-        let (mut bytes, mut small_limit) = (0, None);
+        let mut bytes = 0;
+        let mut small_limit = None;
         let mut handlers = BTreeSet::new();
         let mut stops = MAX_STOPS;
         loop {

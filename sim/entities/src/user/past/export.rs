@@ -151,7 +151,8 @@ fn waiter(waiter: Waiter<'_>) -> (&str, String) {
         return ("", String::new());
     };
     let timeout = optional(callback.timeout);
-    let (invocation, name) = (callback.invocation, callback.name);
+    let invocation = callback.invocation;
+    let name = callback.name;
     let fields = format!("\t{kind}\t{key}\t{invocation}\t{name}\t{timeout}");
     (callback.lineage.caller, fields)
 }
@@ -174,5 +175,10 @@ pub(super) fn parties<'a>(work: &Work<'a>) -> impl Iterator<Item = (&'a str, &'a
         };
         Some((kind, key))
     });
-    Vec::from_iter(work.awaits.iter().copied().chain(waiters)).into_iter()
+    work.awaits
+        .iter()
+        .copied()
+        .chain(waiters)
+        .collect::<Vec<_>>()
+        .into_iter()
 }

@@ -79,17 +79,19 @@ pub(super) fn saved(past: &Past, entity: &Address, reason: &str) -> Phrase {
     };
     let mut pending = saved.pending(past.date());
     let named = pending.by_ref().take(MAX_NAMED).enumerate();
-    let mut work = Vec::from_iter(named.map(|(index, piece)| {
-        Detail::new(
-            "",
-            &piece,
-            if index == 0 {
-                Rank::Essential
-            } else {
-                Rank::Argument
-            },
-        )
-    }));
+    let mut work: Vec<_> = named
+        .map(|(index, piece)| {
+            Detail::new(
+                "",
+                &piece,
+                if index == 0 {
+                    Rank::Essential
+                } else {
+                    Rank::Argument
+                },
+            )
+        })
+        .collect();
     if let more @ 1.. = pending.count() {
         work.push(Detail::new("", &format!("{more} more"), Rank::Field));
     }
@@ -128,9 +130,10 @@ fn subject(task: &Task) -> Phrase {
 
 fn with_arguments(name: &str, call: &Call, rank: Rank) -> Part {
     let details = match members(&call.arguments) {
-        Some(named) => Vec::from_iter(
-            (named.iter()).map(|(name, value)| Detail::new(format!("{name}="), value, rank)),
-        ),
+        Some(named) => named
+            .iter()
+            .map(|(name, value)| Detail::new(format!("{name}="), value, rank))
+            .collect::<Vec<_>>(),
         None => vec![Detail::new("", &call.arguments, rank)],
     };
     Part::list(format!("{name}("), details, ", ", ")")
@@ -138,7 +141,8 @@ fn with_arguments(name: &str, call: &Call, rank: Rank) -> Part {
 
 /// Names a call that has a line of its own if it runs.
 fn mention(verb: &str, call: &Call) -> Part {
-    let (entity, handler) = (&call.target.entity, &call.target.handler);
+    let entity = &call.target.entity;
+    let handler = &call.target.handler;
     let name = if entity.kind.starts_with(BACKGROUND_TASK_TYPE) {
         format!("{verb} {handler}")
     } else {
@@ -260,14 +264,16 @@ fn state(before: &str, after: &str, arguments: &str, reason: &str) -> Part {
         _ => Rank::Field,
     };
     // The values are slices of the state, so this is the order in which the application has them.
-    let mut fields = Vec::from_iter(fields);
+    let mut fields: Vec<_> = fields.into_iter().collect();
     fields.sort_by_key(|(_, value)| value.as_ptr());
-    let mut details = Vec::from_iter(
-        (fields.iter())
-            .map(|(name, value)| Detail::new(format!("{name:?}:"), value, rank(name, value))),
-    );
+    let mut details: Vec<_> = fields
+        .iter()
+        .map(|(name, value)| Detail::new(format!("{name:?}:"), value, rank(name, value)))
+        .collect();
     let most_telling = details.iter_mut().max_by(|one, other| {
-        (one.rank.cmp(&other.rank)).then_with(|| other.width().cmp(&one.width()))
+        one.rank
+            .cmp(&other.rank)
+            .then_with(|| other.width().cmp(&one.width()))
     });
     if let Some(detail) = most_telling {
         detail.rank = Rank::Essential;

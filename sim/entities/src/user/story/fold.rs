@@ -38,7 +38,10 @@ struct GroupKey<'h> {
 /// Returns the passages for the entries at the positions `told` of the timeline.
 pub(super) fn passages(history: &History, told: &[usize]) -> Vec<Passage> {
     let entry = |index: usize| &history.timeline[told[index]].1;
-    let entries = Vec::from_iter(told.iter().map(|position| group_key(history, *position)));
+    let entries: Vec<_> = told
+        .iter()
+        .map(|position| group_key(history, *position))
+        .collect();
     let odd = odd_ones(&entries, |index| change(history, entry(index)));
     let mut is_hidden = vec![false; entries.len()];
     // First what repeats for one entity, and then what repeats for many.
@@ -58,7 +61,9 @@ pub(super) fn passages(history: &History, told: &[usize]) -> Vec<Passage> {
         is_hidden[index] = false;
     }
     if fold(&entries, &is_hidden).len() > MAX_LINES {
-        let shown = Vec::from_iter((0..entries.len()).filter(|position| !is_hidden[*position]));
+        let shown: Vec<_> = (0..entries.len())
+            .filter(|position| !is_hidden[*position])
+            .collect();
         for &position in shown.iter().rev().skip(TARGET / 2).rev().skip(TARGET / 2) {
             is_hidden[position] = !is_rollout(entry(position));
         }

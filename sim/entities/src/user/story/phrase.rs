@@ -87,7 +87,7 @@ impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let details = self.details.iter();
         let details = details.map(|detail| format!("{}{}", detail.label, detail.value));
-        let details = Vec::from_iter(details.chain(self.is_partial.then(|| "…".into())));
+        let details: Vec<_> = details.chain(self.is_partial.then(|| "…".into())).collect();
         let details = details.join(self.separator);
         write!(f, "{}{details}{}", self.open, self.close)
     }
@@ -263,7 +263,7 @@ fn shorten_strings(text: &str, columns: usize) -> String {
             piece.into()
         }
     });
-    Vec::from_iter(pieces).join("\"")
+    pieces.into_iter().collect::<Vec<_>>().join("\"")
 }
 
 #[cfg(test)]

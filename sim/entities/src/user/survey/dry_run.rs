@@ -377,8 +377,9 @@ impl Surveyor<'_> {
         let background_task_type;
         if let Origin::Job(_) = trial.origin {
             background_task_type = [JOB_TYPE_PREFIX, trial.invocation.handler].concat();
-            (task.entity_type, task.key, task.state) =
-                (&background_task_type, trial.invocation.handler, "");
+            task.entity_type = &background_task_type;
+            task.key = trial.invocation.handler;
+            task.state = "";
         }
         let line = Assignment {
             id: TaskId(TASK),
@@ -386,7 +387,11 @@ impl Surveyor<'_> {
         }
         .to_string();
         let task = Task::parse(&line).expect("servers send such tasks");
-        let date = (self.backup.date().saturating_add(delay_millis)).saturating_mul(MS);
+        let date = self
+            .backup
+            .date()
+            .saturating_add(delay_millis)
+            .saturating_mul(MS);
         let stored = LazyCell::new(|| {
             let events = entity
                 .into_iter()
@@ -394,7 +399,7 @@ impl Surveyor<'_> {
                 .map(String::from);
             (
                 entity.map(version_of).unwrap_or_default().maps,
-                Vec::from_iter(events),
+                events.into_iter().collect::<Vec<_>>(),
             )
         });
         let read = |read: &Read| read.data(&stored.0, &stored.1);

@@ -147,7 +147,8 @@ impl Surveyor<'_> {
         let Some(added) = own.new_fields.iter().find(is_added) else {
             return;
         };
-        let (before, after) = (members(Some(entity.state)), members(ending.state()));
+        let before = members(Some(entity.state));
+        let after = members(ending.state());
         if before.get(VERSION_FIELD) != after.get(VERSION_FIELD) {
             return;
         }

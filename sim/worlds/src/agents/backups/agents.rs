@@ -19,7 +19,7 @@ impl Agent for Tally {
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         let message = String::from_utf8_lossy(message);
-        let words = Vec::from_iter(message.split(' '));
+        let words: Vec<_> = message.split(' ').collect();
         let [verb, key, rest @ ..] = &*words else {
             return turn.reply("error expected VERB KEY");
         };
@@ -88,7 +88,8 @@ pub(super) fn is_sink_on_one_server(variant: u64) -> bool {
 /// and `layout` their numbers of shards and voters.
 pub(super) fn composition(variant: u64, hosts: u16, layout: u64) -> Composition {
     let spec = |(name, kind): (&str, &str)| {
-        let (choice, mut spec) = (Choice::seed(variant).on(name), AgentSpec::new(name, kind));
+        let choice = Choice::seed(variant).on(name);
+        let mut spec = AgentSpec::new(name, kind);
         let placement = choice.at(layout);
         spec.shards = choice
             .on("is sharded")

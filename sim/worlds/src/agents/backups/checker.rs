@@ -89,7 +89,7 @@ fn probes(history: &[Exchange]) -> [String; 2] {
     }
     first += "agent store\n";
     for Exchange { request, .. } in history {
-        if let ["commit" | "ttl", _, key, _] = *Vec::from_iter(request.split(' ')) {
+        if let ["commit" | "ttl", _, key, _] = *request.split(' ').collect::<Vec<_>>() {
             first += &format!("get {key}\n{request}\n");
         }
     }
@@ -281,9 +281,13 @@ impl Restored {
     }
 
     fn check_instant(&self, asked_at: Instant, history: &[Exchange]) -> Result<(), Violation> {
-        let (mut earliest, mut absent) = ((asked_at, "@grid backup"), Vec::new());
+        let mut earliest = (asked_at, "@grid backup");
+        let mut absent = Vec::new();
         for write in history {
-            let is_present = match (&*Vec::from_iter(write.request.split(' ')), write.number()) {
+            let is_present = match (
+                &*write.request.split(' ').collect::<Vec<_>>(),
+                write.number(),
+            ) {
                 (["send", key], Some(count)) => {
                     count <= self.number(&format!("count {key} send"), 0)?
                 }
@@ -352,7 +356,8 @@ impl Restored {
     fn check_new_messages(&self) -> Result<(), Violation> {
         let mut requests = (0..KEYS).flat_map(|key| [PASS.count(key), TAKE.count(key)]);
         requests.try_for_each(|request| {
-            let (before, after) = (self.number(&request, 0)?, self.number(&request, 1)?);
+            let before = self.number(&request, 0)?;
+            let after = self.number(&request, 1)?;
             require(after == before + 1, RESTORED_ONCE, || {
                 format!("a new message took `{request}` from {before} to {after}")
             })

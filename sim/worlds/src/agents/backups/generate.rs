@@ -52,8 +52,12 @@ fn survives_one_failure(plan: &Plan) -> bool {
 /// Returns whether the servers that are running just before [`LOSS`] are certain to be a majority
 /// of every group: none is down, or one is and every agent has three voters.
 pub(super) fn keeps_quorums(plan: &Plan) -> bool {
-    let mut down = BTreeSet::from_iter((0..plan.hosts).map(Host));
-    let mut events = Vec::from_iter(plan.events.iter().filter(|event| event.at < at(LOSS)));
+    let mut down: BTreeSet<_> = (0..plan.hosts).map(Host).collect();
+    let mut events: Vec<_> = plan
+        .events
+        .iter()
+        .filter(|event| event.at < at(LOSS))
+        .collect();
     events.sort_by_key(|event| event.at);
     for event in events {
         if let Change::Start(host) | Change::Resume(host) = &event.change {
@@ -81,8 +85,9 @@ fn new_plan(seed: u64, choice: Choice, end: u64) -> Plan {
         .pick(&[1, 2, 3, 3, 3, 4, 5])
         .expect("not empty");
     let mut plan = Plan::new(seed, hosts, at(end));
-    (plan.phases.warm_up, plan.phases.trouble, plan.phases.heal) =
-        (at(WARM_UP), at(HEAL), at(HEAL));
+    plan.phases.warm_up = at(WARM_UP);
+    plan.phases.trouble = at(HEAL);
+    plan.phases.heal = at(HEAL);
     for host in 0..hosts {
         start(&mut plan, Host(host), 0);
     }
@@ -139,7 +144,8 @@ fn add_fault(plan: &mut Plan, choice: Choice, time: u64) {
 }
 
 fn add_request(plan: &mut Plan, choice: Choice, time: u64) {
-    let (key, unique) = (choice.on("key").below(KEYS), plan.events.len());
+    let key = choice.on("key").below(KEYS);
+    let unique = plan.events.len();
     let request = match choice.on("kind").below(10) {
         0 => format!("agent locks\nlock k{key} 1\n"),
         1 => format!("agent store\nttl 1500 t{unique} x\n"),
@@ -154,7 +160,9 @@ fn add_request(plan: &mut Plan, choice: Choice, time: u64) {
 
 /// Returns requests that make each key of the source send once.
 pub(super) fn sends() -> String {
-    String::from_iter((0..KEYS).map(|key| format!("agent source\nsend k{key}\n")))
+    (0..KEYS)
+        .map(|key| format!("agent source\nsend k{key}\n"))
+        .collect()
 }
 
 pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
@@ -178,7 +186,8 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
         .concat()
     };
     for round in 0..ROUNDS {
-        let (choice, time) = (choice.at(round), WARM_UP + 500 + round * 1_200);
+        let choice = choice.at(round);
+        let time = WARM_UP + 500 + round * 1_200;
         let command = if choice.on("alone").chance(200) {
             "@grid backup alone"
         } else {
@@ -285,7 +294,8 @@ pub(super) fn restore(
     }
     let script = restore_script(backup);
     for round in 0..2 {
-        let (choice, time) = (choice.at(round), WARM_UP + 500 + round * 1_500);
+        let choice = choice.at(round);
+        let time = WARM_UP + 500 + round * 1_500;
         let operator = connect(&mut plan, choice, OPERATOR, time, script.clone());
         plan.push(
             at(time + choice.on("leaves").below(25 * backup.len() as u64)),

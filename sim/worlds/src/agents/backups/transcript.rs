@@ -31,7 +31,8 @@ impl Messages {
         loop {
             let separator = if is_framed { b'-' } else { b'\n' };
             let at = self.rest.iter().position(|byte| *byte == separator)?;
-            let (mut message, mut end) = (&self.rest[..at], at + 1);
+            let mut message = &self.rest[..at];
+            let mut end = at + 1;
             if is_framed {
                 message = self.rest[end..].get(..str::from_utf8(message).ok()?.parse().ok()?)?;
                 end += message.len();
@@ -81,14 +82,14 @@ impl Transcript {
             .0
             .range(..(1, 0))
             .flat_map(|(_, connection)| connection.sent.whole.iter().zip(&connection.read.whole));
-        Vec::from_iter(
-            pairs.map(|((sent_at, request), (read_at, reply))| Exchange {
+        pairs
+            .map(|((sent_at, request), (read_at, reply))| Exchange {
                 request: String::from_utf8_lossy(request).into(),
                 reply: String::from_utf8_lossy(reply).into(),
                 sent_at: *sent_at,
                 read_at: *read_at,
-            }),
-        )
+            })
+            .collect()
     }
 }
 

@@ -38,7 +38,8 @@ impl Agent for Tally {
         let text = String::from_utf8_lossy(message);
         let (verb, key) = text.split_once(' ').unwrap_or_default();
         if turn.port() == Turn::TIMER {
-            let (client, reply) = (verb.parse().expect("it was printed"), key);
+            let client = verb.parse().expect("it was printed");
+            let reply = key;
             return turn.answer(&client, reply);
         }
         if verb.starts_with("add") {

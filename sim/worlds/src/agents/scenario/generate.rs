@@ -179,7 +179,8 @@ impl Script {
 
     /// Draws faults that begin together, each paired with the change that repairs it.
     fn draw_fault(&self, families: Families, choice: Choice) -> Vec<(Change, Change)> {
-        let (host, all) = (self.host(choice), (0..self.plan.hosts).map(Host));
+        let host = self.host(choice);
+        let all = (0..self.plan.hosts).map(Host);
         let kill = |host| (Change::Kill(host, CrashMode::Fin), Change::Start(host));
         let cut = |to| {
             let link = Direction {
@@ -269,7 +270,8 @@ impl Script {
         let lag = choice.on("lag").between(64 << 10, 128 << 10);
         self.note(LAG, lag);
         // Tiny reads would make the run slow, and tiny buffers the replies.
-        (self.plan.net.read, self.plan.net.buffer) = (16 << 10, 64 << 10);
+        self.plan.net.read = 16 << 10;
+        self.plan.net.buffer = 64 << 10;
         let value = "x".repeat(MAX_MESSAGE - 100);
         let count = 2 * lag as usize / value.len();
         self.say(WARM_UP / 2, choice, "store", &format!("cas big - {value}"));
@@ -278,8 +280,10 @@ impl Script {
             let reads = vec!["get big"; if number < 3 { count } else { 1 }];
             self.say(self.moment(choice), choice, "store", &reads.join("\n"));
         }
-        let writes =
-            Vec::from_iter((0..count).map(|key| format!("cas {key} - {value}"))).join("\n");
+        let writes = (0..count)
+            .map(|key| format!("cas {key} - {value}"))
+            .collect::<Vec<_>>()
+            .join("\n");
         let choice = choice.on("writes");
         let at = choice.between(WARM_UP, self.plan.phases.heal.as_micros());
         if families.crash && choice.on("down").chance(600) {

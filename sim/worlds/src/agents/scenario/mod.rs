@@ -268,7 +268,8 @@ pub(super) fn limits(plan: &Plan) -> Result<Limits, PlanError> {
         ..Limits::default()
     };
     if let Some(lag) = number(plan, LAG, 16 << 10..=1 << 30)? {
-        (limits.lag, limits.text) = (lag as usize, MAX_MESSAGE);
+        limits.lag = lag as usize;
+        limits.text = MAX_MESSAGE;
         limits.replies = limits.lag / 8;
         // These plans have large states, and each chunk of a snapshot takes a sync.
         limits.high_water = limits.lag / 32;

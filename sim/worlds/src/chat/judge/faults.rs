@@ -69,7 +69,8 @@ impl Faults {
         set: impl Fn(&mut DirectionFaults),
     ) {
         let hosts = self.hosts.len();
-        let (from, to) = (direction.from.index(), direction.to.index());
+        let from = direction.from.index();
+        let to = direction.to.index();
         for (index, meant) in [
             (from * hosts + to, true),
             (to * hosts + from, direction.both),
@@ -173,7 +174,8 @@ impl Faults {
             state.last_pause = Some((since, now));
             // Connections that broke during the pause, or so shortly before it that the loss was
             // not detected yet, are detected by a silence that begins only now.
-            let (hosts, at) = (self.hosts.len(), host.index());
+            let hosts = self.hosts.len();
+            let at = host.index();
             for (index, direction) in self.directions.iter_mut().enumerate() {
                 let touches = index / hosts == at || index % hosts == at;
                 let severed = |moment| moment + DETECTION_TIME > since;
@@ -254,7 +256,8 @@ impl Faults {
     }
 
     fn pair(&self, one: Host, other: Host) -> usize {
-        let (low, high) = (one.min(other), one.max(other));
+        let low = one.min(other);
+        let high = one.max(other);
         low.index() * self.hosts.len() + high.index()
     }
 
@@ -271,10 +274,8 @@ impl Faults {
 
     fn directions_between(&self, one: Host, other: Host, now: Instant) -> Instant {
         let hosts = self.hosts.len();
-        let (there, back) = (
-            &self.directions[one.index() * hosts + other.index()],
-            &self.directions[other.index() * hosts + one.index()],
-        );
+        let there = &self.directions[one.index() * hosts + other.index()];
+        let back = &self.directions[other.index() * hosts + one.index()];
         let until = |direction: &DirectionFaults| {
             if direction.active() {
                 now.max(direction.last)
@@ -316,7 +317,8 @@ mod tests {
     }
 
     const fn direction(from: u16, to: u16, both: bool) -> Direction {
-        let (from, to) = (Host(from), Host(to));
+        let from = Host(from);
+        let to = Host(to);
         Direction { from, to, both }
     }
 

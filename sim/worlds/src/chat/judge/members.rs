@@ -94,7 +94,8 @@ impl Judge {
         let Some(state) = self.running(host).filter(|state| !state.shutting_down) else {
             return Ok(());
         };
-        let (who, since) = (state.who, state.started_at.max(state.resumed_at));
+        let who = state.who;
+        let since = state.started_at.max(state.resumed_at);
         let (target, at) = self.members.target[host];
         let (reported, from) = self.members.reported[host];
         let late = past(at.max(since), DETECTION_LIMIT, now) && !self.faults.is_paused(who.host);

@@ -288,7 +288,8 @@ impl Judge {
         who: Incarnation,
         event: &NodeEvent,
     ) -> CheckResult {
-        let (now, step) = (context.now, context.step);
+        let now = context.now;
+        let step = context.step;
         match event {
             NodeEvent::Protocol(ChatEvent::Delivered {
                 sender: _,
@@ -377,7 +378,8 @@ impl Judge {
 
 impl<M: Chat> Observer<M> for Judge {
     fn observe(&mut self, context: &Context<'_, M>, event: &Event<'_, NodeEvent>) -> CheckResult {
-        let (now, step) = (context.now, context.step);
+        let now = context.now;
+        let step = context.step;
         if !self.unchecked.is_empty()
             && (now != self.unchecked_at
                 || matches!(

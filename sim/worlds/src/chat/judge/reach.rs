@@ -331,7 +331,8 @@ impl Judge {
         if one.shutting_down || other.shutting_down {
             return Ok(());
         }
-        let (a, b) = (one.who, other.who);
+        let a = one.who;
+        let b = other.who;
         let able = one.started_at.max(other.started_at);
         let able = able.max(self.faults.last_fault_between(a.host, b.host, now));
         let able = able.max(
@@ -426,7 +427,8 @@ impl Judge {
         let Some(machine) = context.machine(host) else {
             return Ok(());
         };
-        let (gauges, log) = (machine.gauges(), (machine.log_bytes(), self.log_limit));
+        let gauges = machine.gauges();
+        let log = (machine.log_bytes(), self.log_limit);
         if let Some((name, value, most)) = excess(&gauges, log, &self.limits, self.hosts) {
             let text = format!("server {host} has {value} {name}, more than {most}");
             return violated(BOUNDS, text, &[context.step]);

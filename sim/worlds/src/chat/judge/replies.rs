@@ -673,7 +673,8 @@ mod tests {
     #[test]
     fn completed_broadcasts_are_removed() {
         let second = |n| Instant::ZERO + Duration::from_millis(1000).times(n);
-        let (host, number) = (Host(0), 0);
+        let host = Host(0);
+        let number = 0;
         let client = Client { host, number };
         let mut plan = Plan::new(1, 1, second(200));
         plan.push(Instant::ZERO, Change::Start(host));
@@ -696,7 +697,8 @@ mod tests {
         let second = |n| Instant::ZERO + Duration::from_millis(1000).times(n);
         let [zero, one] = [0, 1].map(Host);
         let client = |host, number| Client { host, number };
-        let (speaker, watcher) = (client(zero, 0), client(one, 1));
+        let speaker = client(zero, 0);
+        let watcher = client(one, 1);
         let mut plan = Plan::new(1, 2, second(12));
         plan.push(Instant::ZERO, Change::Start(zero));
         plan.push(Instant::ZERO, Change::Start(one));

@@ -158,10 +158,13 @@ impl Judge {
     /// session's start.
     fn next_number(&self, link: usize, ours: usize, first: u64) -> u64 {
         let sides = &self.links[link].sides;
-        let announced = (sides[ours].who.zip(sides[1 - ours].who)).and_then(|(who, from)| {
-            let position = self.state(who).positions[from.host.index()].as_ref()?;
-            (position.incarnation == from.number).then_some(position.number)
-        });
+        let announced = sides[ours]
+            .who
+            .zip(sides[1 - ours].who)
+            .and_then(|(who, from)| {
+                let position = self.state(who).positions[from.host.index()].as_ref()?;
+                (position.incarnation == from.number).then_some(position.number)
+            });
         announced.unwrap_or(first + sides[ours].delivered)
     }
 
@@ -262,7 +265,8 @@ impl Judge {
     ) -> CheckResult {
         let Delivery { from, text, .. } = *delivery;
         let broadcasts = &self.state(from).broadcasts;
-        let (first, number) = (first as usize, number as usize);
+        let first = first as usize;
+        let number = number as usize;
         let expected = broadcasts.get(number);
         let due = expected.map_or_else(String::new, |expected| {
             format!(": expected broadcast {number} ({})", shown(&expected.text))

@@ -6,7 +6,8 @@ use chatroom_machine::{Action, Conn};
 
 impl Broken {
     pub(super) fn link_bytes(&mut self, conn: Conn, bytes: &[u8]) {
-        let (now, fault) = (self.now, self.fault);
+        let now = self.now;
+        let fault = self.fault;
         let longest = b"msg 1024 ".len() + self.config.limits.text;
         let suspicion = self.config.times.suspicion;
         let Some(link) = self.at_mut(conn) else {
@@ -110,7 +111,8 @@ impl Broken {
         let Some(link) = self.at_mut(conn) else {
             return Ok(());
         };
-        let (number, inbound) = (link.number, link.role == Role::Inbound);
+        let number = link.number;
+        let inbound = link.role == Role::Inbound;
         if let Some(present) = self.peers[peer as usize].link {
             if self
                 .at(present)

@@ -76,7 +76,8 @@ impl Machine for Broken {
         match outcome {
             Dialled::Failed => self.end(conn, CloseReason::Refused, true),
             Dialled::Connected => {
-                let (ping, now) = (self.ping(), self.now);
+                let ping = self.ping();
+                let now = self.now;
                 if let Some(link) = self.at_mut(conn) {
                     link.role = Role::Outbound(peer);
                     link.since = now;
@@ -109,7 +110,8 @@ impl Machine for Broken {
 
     fn handle_sent(&mut self, now: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {
         self.set_now(now);
-        let (now, fault) = (self.now, self.fault);
+        let now = self.now;
+        let fault = self.fault;
         let replies = self.config.limits.replies;
         let link = self.at_mut(conn).ok_or(ApiMisuse::Stale)?;
         if count > link.out.len() || (fault == Fault::ShortWriteIsMisuse && count < link.out.len())

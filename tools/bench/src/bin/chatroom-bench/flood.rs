@@ -51,7 +51,8 @@ pub(crate) fn measure(
     // On a connection of its own, which a server that does not know the command may close.
     let can_count = matches!(count_texts(&mut grid.connect(0)?), Ok(Some(_)));
     warm_memory(count * case.n * (case.bytes + 1));
-    let (used, begin) = (cpu.used()?, Instant::now());
+    let used = cpu.used()?;
+    let begin = Instant::now();
     let (end, used_at_end) = std::thread::scope(|scope| -> Res<_> {
         let writers: Vec<_> = said
             .iter_mut()
@@ -94,7 +95,8 @@ fn until_delivered(grid: &mut MeasuredGrid, cpu: &Cpu, count: usize) -> Res<(Ins
 /// this is too early.
 fn until_idle(cpu: &Cpu, is_said: impl Fn() -> bool) -> Res<(Instant, Duration)> {
     let begin = (Instant::now(), cpu.used()?);
-    let (mut last, mut busy) = (begin, begin);
+    let mut last = begin;
+    let mut busy = begin;
     while !is_said() || last.0 - busy.0 <= QUIET {
         std::thread::sleep(POLL_INTERVAL);
         let now = (Instant::now(), cpu.used()?);

@@ -59,13 +59,15 @@ pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize, client: bool) ->
     let rounds = count.div_ceil(lines);
     let pairs: Vec<_> = (0..peers).map(|_| pair()).collect::<Res<_>>()?;
     let (mut near, far): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
-    let (mut own, count) = (Sink::default(), rounds * lines);
+    let mut own = Sink::default();
+    let count = rounds * lines;
     let deliveries = count * (peers + 1);
     let burst = batch.repeat(if client { rounds } else { 0 });
     let (mut sending, mut receiving) = pair()?;
     warm_memory(deliveries * (bytes + 1));
     std::thread::scope(|scope| {
-        let (own, burst) = (&mut own, &burst);
+        let own = &mut own;
+        let burst = &burst;
         deliver(&Cpu::own(), far, b'\n', count, deliveries, move || {
             // If this fails, so does reading.
             scope.spawn(move || sending.write_all(burst));
@@ -93,7 +95,8 @@ pub(crate) fn deliver(
     deliveries: usize,
     send: impl FnOnce() -> Res<()>,
 ) -> Res<FanOut> {
-    let (used, begin) = (cpu.used()?, Instant::now());
+    let used = cpu.used()?;
+    let begin = Instant::now();
     // Freeing them is not measured.
     let _sinks = std::thread::scope(|scope| -> Res<Vec<Sink>> {
         let receive = |socket| scope.spawn(move || Sink::receive(socket, mark, count));
@@ -164,7 +167,8 @@ pub(crate) fn heartbeats(n: usize, period: Duration, span: Duration) -> Res<f64>
         .collect();
     std::thread::sleep(period * 2);
     let cpu = Cpu::own();
-    let (used, begin) = (cpu.used()?, Instant::now());
+    let used = cpu.used()?;
+    let begin = Instant::now();
     std::thread::sleep(span);
     let share = (cpu.used()? - used).as_secs_f64() / begin.elapsed().as_secs_f64();
     over.store(true, Ordering::Relaxed);

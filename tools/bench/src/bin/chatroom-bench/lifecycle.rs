@@ -51,7 +51,8 @@ pub(crate) fn rest(results: &mut Results, subject: &Subject, n: usize, span: Dur
     let wakes = || -> Res<u64> { pids.iter().map(|&pid| probe::wakes(pid)).sum() };
     let cpu = Cpu::of(&pids)?;
     let woken = wakes()?;
-    let (used, begin) = (cpu.used()?, Instant::now());
+    let used = cpu.used()?;
+    let begin = Instant::now();
     std::thread::sleep(span);
     let seconds = begin.elapsed().as_secs_f64();
     let used = (cpu.used()? - used).as_secs_f64() / seconds;

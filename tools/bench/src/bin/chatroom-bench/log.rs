@@ -24,7 +24,8 @@ pub(crate) fn measure(results: &mut Results, subject: &Subject, count: usize) ->
     let grown = (probe::resident(pid)?.saturating_sub(before)) as f64 / count as f64;
     let mut other = grid.connect(1)?;
     let over = AtomicBool::new(false);
-    let (used, begin) = (cpu.used()?, Instant::now());
+    let used = cpu.used()?;
+    let begin = Instant::now();
     let (took, reply, waited) = std::thread::scope(|scope| -> Res<_> {
         let waiting = scope.spawn(|| -> Res<Duration> {
             let mut longest = Duration::ZERO;

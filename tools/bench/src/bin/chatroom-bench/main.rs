@@ -162,7 +162,11 @@ fn publish(options: &Options, results: &Results, ours: &[String]) -> Res<()> {
         let table = if section == "processor time" {
             let subjects = results.subjects(section).into_iter();
             let etcd = subjects.filter(|name| name.starts_with("etcd"));
-            table::table(results, section, &Vec::from_iter(etcd.map(String::from)))
+            table::table(
+                results,
+                section,
+                &etcd.map(String::from).collect::<Vec<_>>(),
+            )
         } else {
             table::table(results, section, ours)
         };

@@ -41,7 +41,9 @@ impl Sink {
     /// Keeps what arrives until there were `count` messages, each of which has one `mark`.
     pub(crate) fn receive(mut socket: TcpStream, mark: u8, count: usize) -> Res<Self> {
         socket.set_read_timeout(Some(crate::grid::TIMEOUT))?;
-        let (mut sink, mut buffer, mut found) = (Self::default(), vec![0; BATCH], 0);
+        let mut sink = Self::default();
+        let mut buffer = vec![0; BATCH];
+        let mut found = 0;
         while found < count {
             let length = socket.read(&mut buffer)?;
             if length == 0 {
@@ -58,7 +60,8 @@ impl Sink {
 /// A virtual machine returns memory that stays free to its host, and then pays many times as much
 /// for the first touch: a figure would depend on what ran before.
 pub(crate) fn warm_memory(bytes: usize) {
-    let (mut sink, batch) = (Sink::default(), vec![1; BATCH]);
+    let mut sink = Sink::default();
+    let batch = vec![1; BATCH];
     for _ in 0..(bytes + bytes / 4) / BATCH {
         sink.keep(&batch);
     }

@@ -18,7 +18,8 @@ enum How {
 
 impl Subject {
     pub(crate) fn ours(binary: PathBuf, runtime: &str) -> Self {
-        let (name, runtime) = (runtime.to_owned(), runtime.to_owned());
+        let name = runtime.to_owned();
+        let runtime = runtime.to_owned();
         let how = How::Ours { binary, runtime };
         Self { name, how }
     }

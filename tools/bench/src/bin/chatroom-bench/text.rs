@@ -28,7 +28,8 @@ pub(crate) fn broadcasts(speaker: usize, first: usize, count: usize, bytes: usiz
 /// Checks that a reply to `get` has exactly `per[speaker]` messages of each sender, whole and in
 /// order.
 pub(crate) fn check(reply: &[u8], per: &[usize], bytes: usize) -> Res<()> {
-    let (mut next, padding) = (vec![0; per.len()], vec![b'x'; 2 * bytes]);
+    let mut next = vec![0; per.len()];
+    let padding = vec![b'x'; 2 * bytes];
     let mut rest = reply.strip_prefix(b"messages ").ok_or("no answer to get")?;
     while !rest.is_empty() {
         let end = memchr::memchr(b',', rest).unwrap_or(rest.len());
@@ -38,7 +39,8 @@ pub(crate) fn check(reply: &[u8], per: &[usize], bytes: usize) -> Res<()> {
         let (speaker, number) = head
             .split_once('.')
             .ok_or("a text without a valid sender")?;
-        let (speaker, number): (usize, usize) = (speaker.parse()?, number.parse()?);
+        let speaker: usize = speaker.parse()?;
+        let number: usize = number.parse()?;
         let expected = length(number, bytes);
         if text[SHORTEST..] != padding[SHORTEST..expected] {
             return Err(format!(

@@ -82,7 +82,8 @@ impl Hold {
     /// found held (zero if it was not), or the violation.
     pub(super) fn check(&mut self, rival: &Call) -> Result<Duration, String> {
         self.extend(rival, RIVAL_TTL);
-        let (ttl, age) = (self.ttl, rival.received - self.asked);
+        let ttl = self.ttl;
+        let age = rival.received - self.asked;
         match rival.outcome {
             Outcome::Granted if age + ROUNDING < ttl => Err(format!(
                 "two holders: the first got it for {ttl:?}, and the second had it {age:.3?} after the first asked"

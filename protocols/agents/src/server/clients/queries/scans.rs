@@ -68,10 +68,8 @@ impl Clients<'_> {
             .keys()
             .map(|group| self.groups.directory.group(*group).id)
             .collect();
-        let (scan, deadline) = (
-            state.scan.clone(),
-            self.batch_deadline(cx.now(), reads.failing_since),
-        );
+        let scan = state.scan.clone();
+        let deadline = self.batch_deadline(cx.now(), reads.failing_since);
         let batch = self.gateway.begin_batch(client, awaited, deadline);
         for (group, buckets) in by_group {
             self.send_query(

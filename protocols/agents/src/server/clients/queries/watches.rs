@@ -72,7 +72,8 @@ impl Clients<'_> {
     }
 
     pub(super) fn start_watch(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        let (now, reads) = (cx.now(), &self.gateway.clients[&client].reads);
+        let now = cx.now();
+        let reads = &self.gateway.clients[&client].reads;
         let ReadKind::Watch {
             address,
             watch,
@@ -185,7 +186,8 @@ impl Clients<'_> {
         } = &mut reads.queue[0].kind
             && subscription.advance(watch, &page)
         {
-            (*arrived, *deadline) = (cx.now(), cx.now() + subscription.wait());
+            *arrived = cx.now();
+            *deadline = cx.now() + subscription.wait();
             reads.failing_since = None;
             self.gateway.end_batch(client);
             let replies = self.gateway.complete_read(client, Reply::text(page));
@@ -232,7 +234,14 @@ impl Clients<'_> {
 
     /// Sends all watches again, since the replicas at which they wait may be gone.
     pub(super) fn restart_watches(&mut self) {
-        for client in Vec::from_iter(self.gateway.readers.by_batch.values().copied()) {
+        for client in self
+            .gateway
+            .readers
+            .by_batch
+            .values()
+            .copied()
+            .collect::<Vec<_>>()
+        {
             if let Some(ReadKind::Watch { .. }) = self.gateway.first_read(client) {
                 self.cancel_batch(client);
             }

@@ -41,7 +41,7 @@ struct Sent {
 
 impl Sent {
     fn parse(message: &str) -> Self {
-        let [_, number, task] = *Vec::from_iter(message.splitn(3, '|')) else {
+        let [_, number, task] = *message.splitn(3, '|').collect::<Vec<_>>() else {
             panic!("{message}");
         };
         let task = task.replace('|', "\t");
@@ -51,14 +51,18 @@ impl Sent {
             number: number.into(),
             is_early: batch.is_early,
             state: batch.first.state.into(),
-            calls: Vec::from_iter(
-                calls.map(|call| (call.id.into(), call.invocation.handler.into())),
-            ),
+            calls: calls
+                .map(|call| (call.id.into(), call.invocation.handler.into()))
+                .collect(),
         }
     }
 
     fn handlers(&self) -> String {
-        Vec::from_iter(self.calls.iter().map(|(_, handler)| &**handler)).join(" ")
+        self.calls
+            .iter()
+            .map(|(_, handler)| &**handler)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn done(&self, effects: &[&str]) -> String {
@@ -74,7 +78,8 @@ impl Pair {
     fn new(io: u8) -> Self {
         let mut grid = Grid::with_entities();
         let other = grid.greet(2);
-        let (client, supervisor) = (grid.greet(1), grid.supervise(1));
+        let client = grid.greet(1);
+        let supervisor = grid.supervise(1);
         grid.tell(supervisor, &format!("declare|w|A||{io}"));
         let mut pair = Self {
             grid,
@@ -162,7 +167,8 @@ fn a_single_call_is_logged_with_its_effects_and_keeps_the_id_that_its_handler_sa
 #[test]
 fn of_two_servers_that_run_early_on_one_state_only_the_first_commits() {
     let mut pair = Pair::new(0);
-    let (client, supervisor) = (pair.other, pair.grid.supervise(2));
+    let client = pair.other;
+    let supervisor = pair.grid.supervise(2);
     pair.grid.tell(supervisor, "declare|w|A||0");
     pair.grid.tell(client, "call|late|A|ann|add|{}|d|1|1");
     let late = Sent::parse(&pair.grid.hear(supervisor)[0]);

@@ -50,7 +50,7 @@ fn find_pages_through_all_shards_and_refuses_what_it_can_not_answer() {
         grid.commit(client, supervisor, key, &format!("state|{{\"n\":{n}}}"));
     }
     let first = grid.exchange(client, "find|f|A|n|desc|2||n|lt|5").concat();
-    let ["f", "ok", cursor, "a", "e"] = *Vec::from_iter(first.split('|')) else {
+    let ["f", "ok", cursor, "a", "e"] = *first.split('|').collect::<Vec<_>>() else {
         panic!("{first}");
     };
     let second = grid.exchange(client, &format!("find|f|A|n|desc|2|{cursor}|n|lt|5"));
@@ -80,7 +80,8 @@ fn find_pages_through_all_shards_and_refuses_what_it_can_not_answer() {
 #[test]
 fn an_index_is_added_to_old_states_and_dropped_ten_minutes_after_its_declaration() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.declare(2, ""));
+    let client = grid.greet(0);
+    let supervisor = grid.declare(2, "");
     grid.commit(client, supervisor, "ann", "state|{\"n\":1}");
     let find = |grid: &mut Grid| grid.exchange(client, "find|f|A||asc|9||n|eq|1").concat();
     assert!(find(&mut grid).starts_with("f|invalid|"));
@@ -161,7 +162,8 @@ fn an_accepted_field_can_become_invalid_unless_the_shards_describe_it() {
 #[test]
 fn a_call_reads_while_its_ticket_is_valid() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     grid.commit(client, supervisor, "ann", "put|m|a|1|event|7");
     grid.begin(client, supervisor, "ann|h");
     let items = "read|2|items|m|||asc|9";
@@ -177,7 +179,8 @@ fn a_call_reads_while_its_ticket_is_valid() {
 fn a_query_writes_no_log_passes_a_slow_call_and_reads_one_snapshot() {
     for server in 1..=3 {
         let mut grid = Grid::with_entities();
-        let (client, supervisor) = (grid.greet(server), grid.declare(server, ""));
+        let client = grid.greet(server);
+        let supervisor = grid.declare(server, "");
         grid.commit(client, supervisor, "ann", "state|{\"n\":1}|put|m|a|1");
         grid.begin(client, supervisor, "ann|slow");
         let before = grid.handled(server);
@@ -195,7 +198,8 @@ fn a_query_writes_no_log_passes_a_slow_call_and_reads_one_snapshot() {
 #[test]
 fn a_query_that_does_not_just_return_ends_at_once() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
+    let client = grid.greet(1);
+    let supervisor = grid.declare(1, "");
     for (verb, rest, reply) in [
         ("again", "later", "a|unavailable|later"),
         ("crashed", "boom", "a|failed|boom"),
@@ -306,7 +310,8 @@ fn a_read_that_finds_no_leader_is_refused_at_once() {
 #[test]
 fn queries_leave_half_of_the_window_to_logged_calls() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
+    let client = grid.greet(1);
+    let supervisor = grid.declare(1, "");
     for number in 1..=9 {
         grid.say(
             client,
@@ -321,7 +326,9 @@ fn queries_leave_half_of_the_window_to_logged_calls() {
 #[test]
 fn without_a_replica_only_a_query_that_reads_is_logged() {
     let mut grid = Grid::with_entities();
-    let (client, near, far) = (grid.greet(0), grid.declare(0, ""), grid.declare(1, ""));
+    let client = grid.greet(0);
+    let near = grid.declare(0, "");
+    let far = grid.declare(1, "");
     grid.commit(client, far, "ann", "state|{\"n\":1}|put|m|a|1");
     grid.exchange(client, "call|q|A|ann|get|{}|d|1|1");
     assert!(calls(&grid.news(near))[0].starts_with("0|query|get|{}|{\"n\":1}"));
@@ -335,7 +342,8 @@ fn without_a_replica_only_a_query_that_reads_is_logged() {
 #[test]
 fn the_retry_of_a_logged_call_gets_its_result_although_its_handler_has_become_a_query() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(1), grid.supervise(1));
+    let client = grid.greet(1);
+    let supervisor = grid.supervise(1);
     let attempts = ["call|a|A|ann|get|{}|c|1|1", "call|a|A|ann|get|{}|key|0|0"];
     for (task, call) in (1..).zip(attempts) {
         grid.exchange(client, call);
@@ -353,7 +361,8 @@ fn the_retry_of_a_logged_call_gets_its_result_although_its_handler_has_become_a_
 #[test]
 fn recent_runs_are_listed_by_key_and_by_trace() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(1), grid.declare(1, ""));
+    let client = grid.greet(1);
+    let supervisor = grid.declare(1, "");
     grid.exchange(supervisor, "ping|w|1000000");
     let task = grid.begin(client, supervisor, "ann|pay");
     grid.exchange(
@@ -395,14 +404,20 @@ fn recent_runs_are_listed_by_key_and_by_trace() {
 #[test]
 fn alarms_that_are_due_together_fire_one_step_of_timers() {
     let mut grid = Grid::with_entities();
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     grid.commit(client, supervisor, "ann", "state|{}");
     // Each call sets its timers a millisecond before the last one's, and so a further alarm.
     let due = grid.now.as_micros() / 1_000 + 9_000;
     for call in 1..=3 {
         let delay = due - call - grid.now.as_micros() / 1_000;
         let timers = (0..40).map(|name| format!("timer|{call}-{name}|{delay}|ring|{{}}"));
-        grid.commit(client, supervisor, "ann", &Vec::from_iter(timers).join("|"));
+        grid.commit(
+            client,
+            supervisor,
+            "ann",
+            &timers.into_iter().collect::<Vec<_>>().join("|"),
+        );
     }
     let mut fired = (0..1_000).map(|_| {
         grid.run(10);

@@ -19,7 +19,9 @@ impl Worker {
         let supervisor = grid.supervise(1);
         grid.exchange(client, "call|a|A|root|spread|{}|c|1|1");
         grid.news(supervisor);
-        let sends = String::from_iter((0..BURST).map(|key| format!("|send|A|{key}|ring|{{}}||")));
+        let sends: String = (0..BURST)
+            .map(|key| format!("|send|A|{key}|ring|{{}}||"))
+            .collect();
         let tasks = grid.exchange(supervisor, &format!("done|1|return|ok|1{sends}"));
         grid.run(2_000);
         let tasks = tasks.into();
@@ -30,7 +32,7 @@ impl Worker {
     fn run(&mut self, grid: &mut Grid, count: usize) -> Vec<String> {
         let mut run_one = || {
             let task = self.tasks.pop_front().unwrap();
-            let fields = Vec::from_iter(task.split('|'));
+            let fields: Vec<_> = task.split('|').collect();
             let report = format!("done|{}|return|ok|1", fields[1]);
             self.tasks.extend(grid.exchange(self.supervisor, &report));
             fields[7..9].join(" ")

@@ -33,7 +33,8 @@ fn effects(task: &Task<'_>) -> String {
         "begin" => format!("timer|t{token}|40|call|{next}"),
         "call" => format!("send|B|{other}|defer|{next}|post|[{token},{}]", step + 3),
         "defer" => {
-            let (id, step) = (task.id, step + 1);
+            let id = task.id;
+            let step = step + 1;
             return format!("defer|timer|t{token}|30|reply|[{token},{step},{id}]");
         }
         "reply" => {
@@ -72,7 +73,8 @@ impl Relay {
             spec("store", "kv", &[2]),
         ];
         let mut grid = Grid::new(3, &agents);
-        let (client, supervisor) = (grid.greet(0), grid.greet(1));
+        let client = grid.greet(0);
+        let supervisor = grid.greet(1);
         for token in 0..TOKENS {
             let call = format!("submit\ts\tA\tk{token}\tbegin\t[{token},1]\tid\t0\t0\n");
             grid.say(client, &call);
@@ -91,7 +93,7 @@ impl Relay {
         self.grid.run(10);
         let read = &mut self.grid.clients.get_mut(&self.supervisor).unwrap().read;
         let whole = read.rfind('\n').map_or(0, |end| end + 1);
-        let lines = String::from_iter(read.drain(..whole));
+        let lines: String = read.drain(..whole).collect();
         let mut answers = String::from("ping|p\n");
         for line in lines.lines() {
             let Some(Assignment { id, task }) = Assignment::parse(line) else {
@@ -201,7 +203,7 @@ fn find_tokens(saved: &SavedEntities, seen: &mut BTreeSet<String>) -> Vec<Vec<u6
         }
         let own = work.calls.iter().map(|call| call.invocation);
         let own = own.chain(work.timers.iter().map(|timer| timer.invocation));
-        let replies = Vec::from_iter(own.filter(|own| own.handler == "reply"));
+        let replies: Vec<_> = own.filter(|own| own.handler == "reply").collect();
         assert_eq!(replies.len(), work.deferred.len());
         for deferred in &work.deferred {
             let id = format!(",{}]", deferred.id);
@@ -340,7 +342,10 @@ fn a_bucket_may_be_cut_into_records_anywhere() {
     let mut small = Vec::new();
     for mut part in parts.iter().map(Vec::as_slice) {
         while let Some(record) = Record::read(&mut part) {
-            for bytes in (record.bytes.chunks(1)).chain(record.bytes.is_empty().then_some(&[][..]))
+            for bytes in record
+                .bytes
+                .chunks(1)
+                .chain(record.bytes.is_empty().then_some(&[][..]))
             {
                 Record { bytes, ..record }.write(&mut small);
             }
@@ -348,11 +353,10 @@ fn a_bucket_may_be_cut_into_records_anywhere() {
     }
     let [whole, cut] = [parts, vec![small]].map(|parts| {
         let saved = SavedEntities::read(&manifest, parts).unwrap();
-        Vec::from_iter(
-            saved
-                .iter()
-                .map(|entity| format!("{entity:?} {} {:?}", entity.state, entity.work())),
-        )
+        saved
+            .iter()
+            .map(|entity| format!("{entity:?} {} {:?}", entity.state, entity.work()))
+            .collect::<Vec<_>>()
     });
     assert_eq!(whole, cut);
 }

@@ -13,7 +13,8 @@ fn with_background_tasks() -> (Grid, End, End) {
         ..spec("A", "entity", &[1, 2, 3])
     };
     let mut grid = Grid::new(4, &[entities, spec("task-f", "entity", &[1, 2, 3])]);
-    let (client, supervisor) = (grid.greet(0), grid.greet(1));
+    let client = grid.greet(0);
+    let supervisor = grid.greet(1);
     grid.exchange(supervisor, "work|w|8|A|task-f");
     (grid, client, supervisor)
 }
@@ -164,7 +165,8 @@ fn callers_and_new_effects_wait_until_all_servers_have_them() {
     grid.outdated = Some(0);
     (0..4).for_each(|id| grid.start(id));
     grid.run(2_000);
-    let (client, supervisor) = (grid.greet(2), grid.supervise(1));
+    let client = grid.greet(2);
+    let supervisor = grid.supervise(1);
     let refusal = grid.exchange(client, "call|a|A|ann|h|{}|c|1|1|bob");
     assert!(refusal[0].starts_with("a|unavailable|"));
     grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
@@ -189,7 +191,8 @@ fn callers_and_new_effects_wait_until_all_servers_have_them() {
 fn a_background_task_whose_type_loses_its_state_calls_back() {
     let owners = spec("A", "entity", &[1]);
     let mut grid = Grid::new(3, &[owners, spec("task-f", "entity", &[2])]);
-    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    let client = grid.greet(0);
+    let supervisor = grid.supervise(1);
     commit(
         &mut grid,
         client,
@@ -222,7 +225,8 @@ fn a_shard_that_its_background_tasks_have_overdrawn_takes_their_results() {
             ..spec("A", "entity", &[1])
         };
         let mut grid = Grid::new(3, &[owners, spec("task-f", "entity", &[1])]);
-        let (client, supervisor) = (grid.greet(0), grid.greet(1));
+        let client = grid.greet(0);
+        let supervisor = grid.greet(1);
         grid.exchange(supervisor, "work|w|8|A|task-f");
         let start = format!("start||0|1|9|0|1|f|{large}");
         let offer = commit(&mut grid, client, supervisor, &start).remove(0);

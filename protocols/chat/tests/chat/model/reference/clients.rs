@@ -33,7 +33,8 @@ impl Reference {
         };
         let client = self.clients.get_mut(&conn);
         if let Some(client) = client.filter(|client| client.waits.is_some()) {
-            (client.waits, client.finished) = (None, true);
+            client.waits = None;
+            client.finished = true;
             let unprocessed = std::mem::take(&mut client.unprocessed);
             self.client_lines(conn, &unprocessed);
         }
@@ -61,7 +62,8 @@ impl Reference {
         match client.waits {
             Some(_) => client.unprocessed.extend(bytes),
             None => {
-                (client.heard, client.busy) = (now, now);
+                client.heard = now;
+                client.busy = now;
                 self.client_lines(conn, bytes);
             }
         }
@@ -78,7 +80,8 @@ impl Reference {
             let client = self.clients.get_mut(&conn).expect("open");
             if valid && !client.has_slot && !client.finished {
                 if slots < self.limits.masters {
-                    (client.has_slot, client.busy) = (true, now);
+                    client.has_slot = true;
+                    client.busy = now;
                 } else {
                     for line in [line].into_iter().chain(lines) {
                         client.unprocessed.extend([&line[..], b"\n"].concat());
@@ -110,7 +113,9 @@ impl Reference {
         self.output.entry(conn).or_default().push(Output::Error);
         self.closing.insert(conn, reason);
         let client = self.clients.get_mut(&conn).expect("open");
-        (client.has_slot, client.waits, client.dismissed) = (false, None, true);
+        client.has_slot = false;
+        client.waits = None;
+        client.dismissed = true;
         self.schedule_slots(self.now + PLACE_TIMEOUT);
     }
 
@@ -122,7 +127,9 @@ impl Reference {
 
     /// Returns the clients that wait for a connection slot, in order of arrival.
     fn waiting(&self) -> Vec<Conn> {
-        let mut all: Vec<_> = (self.clients.iter())
+        let mut all: Vec<_> = self
+            .clients
+            .iter()
             .filter_map(|(c, m)| m.waits.map(|w| (w.0, *c)))
             .collect();
         all.sort_unstable();
@@ -147,10 +154,13 @@ impl Reference {
                 self.dismiss(longest_idle, CloseReason::Idle);
             }
             let client = self.clients.get_mut(&conn).expect("open");
-            (client.has_slot, client.busy) = (true, now);
+            client.has_slot = true;
+            client.busy = now;
         }
         let next = self.clients.values().filter(|m| !m.has_slot);
-        let dismissed = (self.closing.values())
+        let dismissed = self
+            .closing
+            .values()
             .any(|reason| matches!(reason, CloseReason::Full | CloseReason::Idle))
             .then_some(self.now + PLACE_TIMEOUT);
         self.slot_at = next
@@ -170,7 +180,9 @@ impl Reference {
             if self.crashed || (!client.has_slot && slots >= self.limits.masters) {
                 continue;
             }
-            (client.has_slot, client.waits, client.busy) = (true, None, now);
+            client.has_slot = true;
+            client.waits = None;
+            client.busy = now;
             let unprocessed = std::mem::take(&mut client.unprocessed);
             self.client_lines(conn, &unprocessed);
         }

@@ -70,7 +70,7 @@ impl Script {
     /// Draws cuts of one, some or all of the links outside a random spanning tree, each with its
     /// repair.
     fn draw_partition(&self, choice: Choice) -> Vec<(Change, Change)> {
-        let mut hosts = Vec::from_iter((0..self.plan.hosts).map(Host));
+        let mut hosts: Vec<_> = (0..self.plan.hosts).map(Host).collect();
         hosts.sort_by_key(|host| choice.on("order").at(host.0.into()).below(1_000));
         let share = [0, 500, 1_000][choice.on("share").below(3) as usize];
         let mut faults = Vec::new();

@@ -19,7 +19,8 @@ impl Script {
     /// Returns the time of that change.
     pub(super) fn add_reads(&mut self, mut goal: Composition, choice: Choice) -> u64 {
         // Over tiny buffers, deadlines are lenient.
-        (self.plan.net.read, self.plan.net.buffer) = (16 << 10, 64 << 10);
+        self.plan.net.read = 16 << 10;
+        self.plan.net.buffer = 64 << 10;
         let split_at = choice
             .on("split")
             .between(WARM_UP, self.plan.phases.heal.as_micros());
@@ -55,7 +56,8 @@ impl Script {
         }
         for watcher in 1..=WATCHERS {
             let choice = choice.on("watcher").at(watcher.into());
-            let (at, wait) = (self.moment(choice), choice.on("wait").below(20_000));
+            let at = self.moment(choice);
+            let wait = choice.on("wait").below(20_000);
             let lines = format!("agent watched\nrevision\nwait {wait} watch 0 {watcher}/\n");
             self.say_as(OPERATOR + watcher, at, choice, lines);
             for key in 0..choice.on("count").below(4) {

@@ -61,10 +61,13 @@ impl Script {
     /// next request, as if they had been delayed.
     fn add_session_requests(&mut self, opener: Client, agent: &'static str, choice: Choice) {
         let count = choice.on("count").between(2, 8);
-        let mut times = Vec::from_iter((1..=count).map(|number| self.moment(choice.at(number))));
+        let mut times: Vec<_> = (1..=count)
+            .map(|number| self.moment(choice.at(number)))
+            .collect();
         times.sort_unstable();
         for (number, first) in (1..).zip(times) {
-            let (choice, key) = (choice.at(number), format!("k{}-{number}", opener.number));
+            let choice = choice.at(number);
+            let key = format!("k{}-{number}", opener.number);
             let message = match (agent, choice.on("kind").below(4)) {
                 ("store", _) => format!("cas {key} - 1"),
                 (_, 0) => format!("add-slowly {key}"),

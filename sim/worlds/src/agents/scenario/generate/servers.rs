@@ -23,11 +23,13 @@ impl Script {
     /// Replaces the plan's events. Its last host joins the grid, and then any host leaves it.
     pub(super) fn add_server_changes(&mut self, families: Families, choice: Choice) {
         let hosts = self.plan.hosts;
-        let (newcomer, leaver) = (Host(hosts - 1), self.host(choice.on("leaver")));
+        let newcomer = Host(hosts - 1);
+        let leaver = self.host(choice.on("leaver"));
         let [gateway, other] = [1, 2].map(|step| Host((leaver.0 + step) % hosts));
         self.plan.events.clear();
         // Over tiny buffers a change is exempt from deadlines.
-        (self.plan.net.read, self.plan.net.buffer) = (16 << 10, 64 << 10);
+        self.plan.net.read = 16 << 10;
+        self.plan.net.buffer = 64 << 10;
         self.note(INITIAL_SERVERS, newcomer.0);
         let mut goal = Scenario::Servers.composition(&self.plan);
 

@@ -32,7 +32,8 @@ impl Etcd {
 impl Client for Etcd {
     fn submit(&mut self, count: usize) -> Res<()> {
         for _ in 0..count {
-            let (mut connection, key) = (self.connection.clone(), self.key.clone());
+            let mut connection = self.connection.clone();
+            let key = self.key.clone();
             let put = async move { connection.put(&key, &[b'v'; BYTES]).await };
             self.open.spawn_on(put, self.runtime.handle());
         }

@@ -36,7 +36,9 @@ const TURN: usize = 200;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 fn at<'a>(section: &'static str, subject: &'a str) -> Entry<'a> {
-    let (n, bytes, all) = (SERVERS, BYTES, true);
+    let n = SERVERS;
+    let bytes = BYTES;
+    let all = true;
     let case = Case { n, bytes, all };
     Entry {
         section,
@@ -171,7 +173,8 @@ pub(crate) fn measure(
 /// `span`, after a warm-up of a fifth of that time.
 fn flood(mut client: Box<dyn client::Client>, span: Duration) -> Res<f64> {
     let mut begin = Instant::now();
-    let (mut decided, mut warm) = (0, false);
+    let mut decided = 0;
+    let mut warm = false;
     client.submit(OPEN / SERVERS)?;
     loop {
         let count = client.wait_for_decisions(TIMEOUT)?;
@@ -180,7 +183,9 @@ fn flood(mut client: Box<dyn client::Client>, span: Duration) -> Res<f64> {
         }
         decided += count;
         if !warm && begin.elapsed() > span / 5 {
-            (begin, decided, warm) = (Instant::now(), 0, true);
+            begin = Instant::now();
+            decided = 0;
+            warm = true;
         }
         if begin.elapsed() > span {
             return Ok(decided as f64 / begin.elapsed().as_secs_f64());

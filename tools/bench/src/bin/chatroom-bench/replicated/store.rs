@@ -170,7 +170,8 @@ impl Store {
             }
             Kind::Agent { subject, voters } => {
                 let server = |id| {
-                    let (link, port) = (self.link(id), self.port(id));
+                    let link = self.link(id);
+                    let port = self.port(id);
                     format!(
                         "[[server]]\nid = {id}\nlisten = {link:?}\nmasters = \"127.0.0.1:{port}\"\n"
                     )
@@ -190,10 +191,8 @@ impl Store {
                 command
             }
             Kind::Etcd => {
-                let (links, at) = (
-                    all("http://"),
-                    format!("http://127.0.0.1:{}", self.port(id)),
-                );
+                let links = all("http://");
+                let at = format!("http://127.0.0.1:{}", self.port(id));
                 let members = (0..).zip(&links).map(|(id, link)| format!("{id}={link}"));
                 let members = members.collect::<Vec<_>>().join(",");
                 let mut command = Command::new("etcd");
@@ -330,7 +329,7 @@ impl<'a> Group<'a> {
     }
 
     pub(super) fn cpu(&self) -> Res<Cpu> {
-        Cpu::of(&Vec::from_iter(self.servers.iter().map(pid)))
+        Cpu::of(&self.servers.iter().map(pid).collect::<Vec<_>>())
     }
 
     pub(super) fn signal(&self, id: usize, signal: Signal) -> Res<()> {

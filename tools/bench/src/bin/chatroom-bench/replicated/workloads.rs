@@ -164,7 +164,8 @@ fn measure_all<C: Connection>(
     span: Duration,
     filter: &str,
 ) -> Res<()> {
-    let (load, cpu) = (Rc::new(Load::new()), group.cpu()?);
+    let load = Rc::new(Load::new());
+    let cpu = group.cpu()?;
     let subject = &format!("{}{}", store.name, store.how);
     let at = |section| Entry {
         section,
@@ -198,7 +199,8 @@ async fn fill<C: Connection>(port: u16, load: &Rc<Load>) -> Res<()> {
     const WRITERS: usize = 50;
     let mut writers = JoinSet::new();
     for first in 0..WRITERS {
-        let (mut connection, load) = (C::open(port).await?, load.clone());
+        let mut connection = C::open(port).await?;
+        let load = load.clone();
         writers.spawn_local(async move {
             for rank in (first..KEYS).step_by(WRITERS) {
                 connection.put(&key(rank), load.random_value()).await?;
@@ -283,9 +285,11 @@ async fn sample(
 ) -> Res<(f64, Duration)> {
     sleep(span / 5).await;
     load.operations.set(0);
-    let (begin, used_before) = (Instant::now(), cpu.used()?);
+    let begin = Instant::now();
+    let used_before = cpu.used()?;
     sleep(span).await;
-    let (took, used) = (begin.elapsed(), cpu.used()? - used_before);
+    let took = begin.elapsed();
+    let used = cpu.used()? - used_before;
     if let Some(failed) = tasks.try_join_next() {
         failed??;
     }
