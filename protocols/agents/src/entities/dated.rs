@@ -81,3 +81,12 @@ impl<'a> Dated<'a> {
 pub(super) fn index_key(kind: Kind, date: u64, number: u64) -> Vec<u8> {
     kind.with("", [date, number].map(u64::to_be_bytes).as_flattened())
 }
+
+/// Returns the key of the record that marks a schedule as stuck, and holds the key of its timer. It
+/// sorts after the numbered marks of background tasks.
+pub(super) fn stuck_mark(key: &str, name: &str) -> Vec<u8> {
+    let mut mark = Kind::Stuck.numbered(key, u64::MAX);
+    mark.push(0);
+    mark.extend_from_slice(name.as_bytes());
+    mark
+}

@@ -4,7 +4,7 @@
 //! next, as its supervisors tell it. The present date is not stored, so a clock that was wrong
 //! leaves no trace, except in the plans that were made by it. Those are made again.
 
-use super::dated::{Dated, ScheduleState, index_key};
+use super::dated::{Dated, ScheduleState, index_key, stuck_mark};
 use super::records::{Kind, NO_DEADLINE, name_of, number_of, owner_of};
 use super::timers::due_at_a_time;
 use super::timers::{MINUTE, Timer};
@@ -32,15 +32,6 @@ pub(crate) struct Unplanned<'a> {
     pub(crate) name: &'a str,
     pub(crate) schedule: Schedule<'a>,
     pub(crate) after: u64,
-}
-
-/// Returns the key of the record that marks a schedule as stuck, and holds the key of its timer. It
-/// sorts after the numbered marks of background tasks.
-pub(super) fn stuck_mark(key: &str, name: &str) -> Vec<u8> {
-    let mut mark = Kind::Stuck.numbered(key, u64::MAX);
-    mark.push(0);
-    mark.extend_from_slice(name.as_bytes());
-    mark
 }
 
 /// What happens to a schedule. Dates are in milliseconds since 1970.

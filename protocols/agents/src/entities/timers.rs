@@ -2,8 +2,7 @@
 //!
 //! The timers of an agent can't be cancelled, so only the earliest deadline gets one, the *alarm*.
 
-use super::dated::Dated;
-use super::dates::stuck_mark;
+use super::dated::{Dated, stuck_mark};
 use super::mailbox::{Caller, Details, read_invocation, write_invocation};
 use super::records::{Kind, name_of, number_of, owner_of};
 use super::traces::{read_lineage, write_lineage};
