@@ -41,6 +41,8 @@ pub(crate) const USUAL_ROUNDS: u32 = 50;
 pub(crate) const HORIZON: Note = Note::new("horizon", 0..=10 * 366 * 86_400, 0);
 /// Whether the servers' check has the [feed](crate::feed).
 pub(crate) const HAS_FEED: Note = Note::new("feed", 0..=1, 0);
+/// Whether the servers of that check rewrite their files unasked, as real ones do.
+pub(crate) const SCRUBS: Note = Note::new("scrubs", 0..=1, 0);
 
 impl Note {
     pub(crate) const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
@@ -87,6 +89,7 @@ pub(crate) struct Grid {
     pub(crate) feed: Option<AgentSpec>,
     /// An injected bug of the servers, below the entities.
     pub(crate) defect: Option<Defect>,
+    pub(crate) scrubs: bool,
     high_water: usize,
 }
 
@@ -151,6 +154,7 @@ impl Grid {
             kinds: kinds.into(),
             feed: None,
             defect: None,
+            scrubs: false,
             high_water: HIGH_WATER.get(plan)? as usize,
         })
     }
@@ -203,9 +207,13 @@ impl World for Grid {
     type Machine = Node<Agents>;
 
     fn spawn(&self, args: &Spawn) -> Node<Agents> {
-        Node::new(self.config(args, self.composition.clone()))
-            .expect("the configuration has been checked")
-            .with_injected_bug(Agents::scrub_only_on_request)
+        let node = Node::new(self.config(args, self.composition.clone()))
+            .expect("the configuration has been checked");
+        if self.scrubs {
+            node
+        } else {
+            node.with_injected_bug(Agents::scrub_only_on_request)
+        }
     }
 }
 

@@ -58,7 +58,7 @@ mod plans;
 mod quota;
 
 use crate::directive::Directive;
-use crate::grid::{Grid, HAS_FEED};
+use crate::grid::{Grid, HAS_FEED, SCRUBS};
 use crate::simulation::{Detail, Outcome, simulate};
 use chatroom_agents::flaws::{Defect, ENTITY_BUGS};
 use chatroom_agents::{AgentSpec, Composition, entity_type, types};
@@ -151,6 +151,7 @@ impl EntityServers {
         };
         let mut grid = Grid::new(plan, &base, entity_type, &exerciser::kinds(plan)?)?;
         grid.defect = self.bug_among(&DEFECTS);
+        grid.scrubs = SCRUBS.get(plan)? == 1 && self.bug.is_none();
         if HAS_FEED.get(plan)? == 1 {
             let mut steps = Directive::all(plan);
             let first = steps.find(|step| matches!(step, Directive::Add | Directive::Remove));

@@ -23,7 +23,7 @@ use super::features::add_features;
 use crate::directive::Directive;
 use crate::feed;
 use crate::generate::{add, add_workload, any_host, dense_faults};
-use crate::grid::{HAS_FEED, HIGH_WATER, HISTORY, QUOTA, TIMEOUT};
+use crate::grid::{HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, TIMEOUT};
 use crate::{MS, SECOND};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::generate::Profile;
@@ -41,6 +41,9 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
         if choice.chance(chance) {
             note.set(&mut plan, choice.on("bytes").between(low, high));
         }
+    }
+    if choice.on(SCRUBS.name).chance(500) {
+        SCRUBS.set(&mut plan, 1);
     }
     let has_cuts = matches!(profile, Profile::Chaos | Profile::Swarm);
     let has_partition = has_cuts && choice.on("partition").chance(70);
