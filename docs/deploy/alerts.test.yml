@@ -239,7 +239,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: The HTTPS certificate of a expires in 1d 0h 0m 0s
-              description: Replace the files of --http-cert and --http-key.
+              description: Replace the files of --http-cert and --http-key, or for port 443 those of nginx.
       - {eval_time: 2m, alertname: ChatroomGatewayCertificateEnds, exp_alerts: []}
   - name: A supervisor is down, one gateway fails calls, and another only its probes
     interval: 1m

@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The HTTPS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: Replace the files of --http-cert and --http-key.
+          description: Replace the files of --http-cert and --http-key, or for port 443 those of nginx.
       # A server that no longer serves the backups does not learn of a renewal.
       - alert: ChatroomBackupCertificateEnds
         expr: >-

@@ -220,7 +220,9 @@ class Recipe:
 
     def check_monitoring_and_backups(self):
         eventually(lambda: [it["health"] for it in prometheus("targets")["activeTargets"]] == ["up"] * 6, "scrapes")
-        assert prometheus("rules")["groups"]
+        assert len(prometheus("rules")["groups"]) > 1
+        expiries = "query?query=chatroom_gateway_certificate_not_after_seconds%3Etime()"
+        eventually(lambda: len(prometheus(expiries)["result"]) == 4, "the gateways' and the site's dates are known")
         self.network.ssh(ALPHA, "ls /var/lib/chatroom-backup/*.backup && systemctl is-active chatroom-backup.timer")
 
     def run(self):

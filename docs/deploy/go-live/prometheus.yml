@@ -5,6 +5,7 @@ global:
 
 rule_files:
   - /usr/share/chatroom/alerts.yml
+  - site.yml
 
 alerting:
   alertmanagers:
