@@ -89,7 +89,7 @@ STEPS = [
     Step("containers", RELEASE, MAIN, f"{PROGRAM} .ci/with-container-tools {PYTHON} tests/deploy/containers.py",
          needs="build python", packages="iproute2 openssl python3"),
     Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
-    Step("go-live", RELEASE, MAIN, "tests/packages/go_live.py",
+    Step("go-live", RELEASE, MAIN, "tests/deploy/go_live.py",
          needs="build", packages="systemd nginx prometheus iproute2 openssl curl"),
     Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
     Step("pythons", RELEASE, MAIN, f"{PROGRAM} .ci/pythons", needs="build"),
@@ -132,7 +132,7 @@ STEPS = [
     Step("instructions", RELEASE, BUILDS, f"{BESIDE} python3 tools/bench/instructions.py", packages="valgrind"),
     Step("platforms-build", RELEASE, BUILDS, f"{BESIDE} .ci/platforms build"),
     # It cleans target/outside, which the steps before cargo-deb use.
-    Step("install", RELEASE, MAIN, "python3 tests/packages/install.py",
+    Step("install", RELEASE, MAIN, "python3 tests/deploy/install.py",
          needs="build cargo-deb", packages="dpkg-dev iproute2 xz-utils"),
     Step("platforms", RELEASE, MAIN, f"{BESIDE} .ci/platforms", needs="platforms-build"),
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Installs the program in each way that the manual names, and does the lab and runs entities with it.
 
-    python3 tests/packages/install.py [-k WORD]
+    python3 tests/deploy/install.py [-k WORD]
 
 Each test has an empty folder and an empty home. What is installed runs in Linux namespaces without a network,
 cargo and this checkout. The ways through git install the last commit. Needs ./build to have run, and cargo-deb.
