@@ -38,7 +38,7 @@ MAX_DELAY = 100 * 365 * 86_400_000
 MIN_BACKOFF = 100
 MAX_BACKOFF = 10_000
 # The longest pause between two attempts of a background task.
-MAX_BACKGROUND_TASK_BACKOFF = 600_000
+MAX_JOB_BACKOFF = 600_000
 # In seconds: the default of `--call-timeout`, and how long a worker may be blocked before its supervisor kills it.
 CALL_TIMEOUT = 30
 BLOCKED_TIMEOUT = 3

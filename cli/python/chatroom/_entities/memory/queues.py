@@ -68,7 +68,7 @@ class Queue:
             task.listener(code, text)
         elif task.attempt < int(task.start.attempts):
             first = int(task.start.backoff)
-            pause = min(first << (task.attempt - 1), max(first, protocol.MAX_BACKGROUND_TASK_BACKOFF))
+            pause = min(first << (task.attempt - 1), max(first, protocol.MAX_JOB_BACKOFF))
             task.attempt += 1
             self._wait(task, pause)
         else:
