@@ -263,7 +263,7 @@ mod tests {
             prop_assert_eq!(run.taken(), expected.len() as u64);
             let relayed = expected.iter().filter(|_| is_client);
             let relayed = relayed.flat_map(|body| [b"to ", *body, b"\n"].concat());
-            prop_assert_eq!(run.relayed(), relayed.into_iter().collect::<Vec<_>>());
+            prop_assert_eq!(run.relayed(), relayed.collect::<Vec<_>>());
         }
 
         #[test]

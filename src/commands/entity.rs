@@ -444,7 +444,7 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
         .map(|(name, count)| format!("{count} in {name}"));
     let rows = [
         ("state:", summary.state.as_deref().unwrap_or("none")),
-        ("items:", &maps.into_iter().collect::<Vec<_>>().join(", ")),
+        ("items:", &maps.collect::<Vec<_>>().join(", ")),
         ("status:", &summary.status),
         ("pending calls:", &summary.calls.to_string()),
         ("timers:", &summary.timers.to_string()),

@@ -154,7 +154,7 @@ fn parse(
         .map(|(field, values)| format!("{}:{}", json!(field), values[0]));
     Ok((
         find,
-        format!("{{{}}}", members.into_iter().collect::<Vec<_>>().join(",")),
+        format!("{{{}}}", members.collect::<Vec<_>>().join(",")),
     ))
 }
 

@@ -213,8 +213,8 @@ fn show(clients: &Clients, parameters: &Parameters) -> Answer {
         "arguments": summary.arguments,
         "reason": summary.reason,
         "maps": summary.maps,
-        "pending": pending.into_iter().collect::<Value>(),
-        "letters": letters.into_iter().collect::<Value>(),
+        "pending": pending.collect::<Value>(),
+        "letters": letters.collect::<Value>(),
     }))
 }
 

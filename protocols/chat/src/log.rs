@@ -232,7 +232,7 @@ mod tests {
                 .iter()
                 .map(|payload| [b"msg 1 ", &payload[..], b"\n"].concat());
             server
-                .handle_bytes(now, link, &lines.into_iter().collect::<Vec<_>>().concat())
+                .handle_bytes(now, link, &lines.collect::<Vec<_>>().concat())
                 .unwrap();
         }
         assert_eq!(server.counters().deliveries, payloads.len() as u64);

@@ -137,7 +137,7 @@ fn an_old_disk_that_is_refused_exempts_only_its_server() {
         ("exempt: a server started with older files", 1),
         ("exempt: refused files that were replaced or shortened", 1),
     ];
-    assert_eq!(exemptions.into_iter().collect::<Vec<_>>(), expected);
+    assert_eq!(exemptions.collect::<Vec<_>>(), expected);
     assert!(
         verdict.sometimes.get("aborted") > 0,
         "the others are still checked"

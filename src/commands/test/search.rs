@@ -64,7 +64,7 @@ impl Search<'_> {
                     .join()
                     .unwrap_or_else(|panic| panic::resume_unwind(panic))
             });
-            (own, helped.into_iter().collect::<Vec<_>>())
+            (own, helped.collect::<Vec<_>>())
         });
         match own {
             Ok(None) => {}

@@ -178,8 +178,7 @@ fn play_on_worker(worker: &mut Worker, lines: &[Line]) {
                 check(
                     &found,
                     &fields(
-                        &(expected.into_iter().collect::<Vec<_>>().join("|")
-                            + &further.replace(", ", "|")),
+                        &(expected.collect::<Vec<_>>().join("|") + &further.replace(", ", "|")),
                     ),
                 );
                 rest.split(", ")

@@ -118,7 +118,7 @@ impl AgentsState {
             })
         });
         json!({
-            "version": table.version(), "zones": wanted.zones, "agents": agents.into_iter().collect::<Value>(),
+            "version": table.version(), "zones": wanted.zones, "agents": agents.collect::<Value>(),
             "traced": self.tables.keys().collect::<Vec<_>>(),
             "omitted": table.placements().count().saturating_sub(MAX_SHOWN),
         })

@@ -98,7 +98,6 @@ impl SavedBucket {
         let states = states.map(|record| (owner_of(record.key), text(record.value)));
         states.chain(
             stateless
-                .into_iter()
                 .collect::<BTreeSet<_>>()
                 .into_iter()
                 .map(|key| (key, "")),

@@ -275,7 +275,7 @@ impl State {
         let batches = self.audit.unconfirmed.iter_mut().chain([current]);
         let held =
             batches.flat_map(|batch| batch.outgoing.extract_if(.., |(from, ..)| *from == id));
-        for (from, to, outgoing) in held.into_iter().collect::<Vec<_>>() {
+        for (from, to, outgoing) in held.collect::<Vec<_>>() {
             self.enqueue(from, to, outgoing);
         }
     }

@@ -124,5 +124,5 @@ fn object<'a>(members: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let members = members
         .into_iter()
         .map(|(name, json)| format!("{}:{json}", string(name)));
-    format!("{{{}}}", members.into_iter().collect::<Vec<_>>().join(","))
+    format!("{{{}}}", members.collect::<Vec<_>>().join(","))
 }

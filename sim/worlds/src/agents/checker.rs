@@ -119,7 +119,7 @@ impl Connection {
                     let expected = texts.iter().map(|text| String::from_utf8_lossy(text));
                     return Err(format!(
                         "expected one of {:?}",
-                        expected.into_iter().collect::<Vec<_>>()
+                        expected.collect::<Vec<_>>()
                     ));
                 } else if !rests.iter().any(Vec::is_empty) {
                     *texts = rests;

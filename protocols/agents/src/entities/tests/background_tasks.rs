@@ -475,7 +475,7 @@ fn pending_work_is_small() {
     let size = |effect: &str| {
         let mut grid = Loop::default();
         let effects = (1_000..1_100).map(|name| effect.replace('#', &format!("{name}")));
-        grid.commit(effects.into_iter().collect::<Vec<_>>().join("|"));
+        grid.commit(effects.collect::<Vec<_>>().join("|"));
         (grid.0.agent.used() / 100).next_multiple_of(50)
     };
     let effects = [

@@ -34,10 +34,7 @@ fn fire(host: &mut Alone<Entities>, today: u64, result: &str) -> Vec<u64> {
 fn dates_fire_in_order_in_steps_and_never_early() {
     let host = &mut Alone::default();
     let timers = (0..100).map(|name| format!("at|{name}|{}|ring|{{}}", 200 - name));
-    commit(
-        host,
-        &(timers.into_iter().collect::<Vec<_>>().join("|") + "|cancel|0"),
-    );
+    commit(host, &(timers.collect::<Vec<_>>().join("|") + "|cancel|0"));
     assert!(!host.agent.has_delays());
     host.wait(HOUR);
     assert!(fire(host, 100, "ok|0").is_empty());
@@ -147,8 +144,8 @@ fn an_operator_cancels_a_schedule_at_any_stage() {
     for count in 0..=stages.len() {
         let host = &mut Alone::default();
         commit(host, "every|s|1000|UTC|0|tick|{}");
-        for state in &stages[..count] {
-            state(host);
+        for stage in &stages[..count] {
+            stage(host);
         }
         let ticket = host.agent.ticket_of("ann").unwrap_or(1);
         ask(host, "call|ann|next|{}|c|1|1");

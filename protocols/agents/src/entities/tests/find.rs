@@ -203,7 +203,7 @@ fn a_search_that_runs_out_of_work_ends_its_page_early_and_skips_nothing() {
     let expected = (50..100).flat_map(|n| [format!("{n}-0"), format!("{n}-200000")]);
     assert_eq!(
         find_in(&shards, request).unwrap(),
-        expected.into_iter().collect::<Vec<_>>()
+        expected.collect::<Vec<_>>()
     );
     // This page pauses among keys that do not match, of which its cursor must tell nothing.
     let first = page(&shards, "n|asc|60||m|eq|0", &[]).0.unwrap();
@@ -253,7 +253,7 @@ proptest! {
                 let text = state.map_or_else(String::new, |state: State| {
                     let members = FIELDS.iter().zip(state);
                     let members = members.filter_map(|(field, value)| Some(format!("\"{field}\":{}", VALUES[value?])));
-                    format!("{{{}}}", members.into_iter().collect::<Vec<_>>().join(","))
+                    format!("{{{}}}", members.collect::<Vec<_>>().join(","))
                 });
                 buckets[crate::keys::hash(key.as_bytes()) as usize % 4].agent.set_state(key, &text);
                 model.insert(key.clone(), *state);

@@ -263,7 +263,7 @@ fn shorten_strings(text: &str, columns: usize) -> String {
             piece.into()
         }
     });
-    pieces.into_iter().collect::<Vec<_>>().join("\"")
+    pieces.collect::<Vec<_>>().join("\"")
 }
 
 #[cfg(test)]

@@ -399,7 +399,7 @@ impl Surveyor<'_> {
                 .map(String::from);
             (
                 entity.map(version_of).unwrap_or_default().maps,
-                events.into_iter().collect::<Vec<_>>(),
+                events.collect::<Vec<_>>(),
             )
         });
         let read = |read: &Read| read.data(&stored.0, &stored.1);

@@ -416,7 +416,7 @@ fn alarms_that_are_due_together_fire_one_step_of_timers() {
             client,
             supervisor,
             "ann",
-            &timers.into_iter().collect::<Vec<_>>().join("|"),
+            &timers.collect::<Vec<_>>().join("|"),
         );
     }
     let mut fired = (0..1_000).map(|_| {
