@@ -106,7 +106,7 @@ fn a_late_plan_is_ignored_and_one_without_a_date_is_asked_for_again() {
 fn a_schedule_without_a_next_date_is_stuck_until_it_gets_one_or_ends() {
     let remedies: [fn(&mut Alone<Entities>); 6] = [
         |host| assert_eq!(plan(host, 0, 7), Some(7)),
-        |host| drop(ask(host, "purge|ann|0|0|s")),
+        |host| assert_eq!(ask(host, "abort|ann|s"), "ok"),
         |host| commit(host, "cancel|s"),
         |host| commit(host, "every|s|@daily|UTC|0|tick|{}"),
         |host| commit(host, "at|s|5|tick|{}"),
