@@ -34,8 +34,6 @@ ENVIRONMENT = {
     # Where .ci/tool installs.
     "PATH": f"{os.environ['PATH']}:{ROOT}/target/tools/bin",
 }
-# With one unit the optimiser inlines across modules, and the slow tests run faster.
-RELEASE_ENVIRONMENT = {**ENVIRONMENT, "CARGO_PROFILE_DEV_CODEGEN_UNITS": "1"}
 
 
 def with_needs(steps: list[Step], names: set[str]) -> list[Step]:
@@ -53,7 +51,7 @@ def job(step: Step) -> Job:
         # Where Linux schedules each session as a group, only the group's niceness counts.
         lower = f'{{ echo {niceness} >/proc/self/autogroup; }} 2>/dev/null; exec nice -n {niceness} "$@"'
         command = ["sh", "-c", lower, "-", *command]
-    return Job(step.name, command, ROOT, RELEASE_ENVIRONMENT if step.tier is Tier.RELEASE else ENVIRONMENT)
+    return Job(step.name, command, ROOT, ENVIRONMENT)
 
 
 def next_steps(unfinished: list[Step]) -> list[Step]:
