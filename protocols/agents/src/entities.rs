@@ -147,6 +147,7 @@ impl Entities {
                             self.cancel_for_operator(turn, key, name)?
                         }
                         AdminCommand::Erase { key } => self.erase(turn, key),
+                        _ => unreachable!("the protocol's crate has the same version"),
                     }
                     return Ok(());
                 }

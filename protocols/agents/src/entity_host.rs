@@ -299,13 +299,14 @@ impl EntityHost {
             }
             // Clients need not tell this from the answer of the older server itself.
             IndexRequest::Indexes(_) if server.format() < Format::V4 => {
-                let reason = "`indexes` needs a version after 0.1.2 on all servers";
+                let reason = "`indexes` needs version 0.1.2 or later on all servers";
                 return Err(Failure::new(Code::Invalid, reason));
             }
             IndexRequest::Indexes(name) => match server.directory().find_entity(name) {
                 Some(agent) => self.listings.indexes(cx, server, waiter, agent)?,
                 None => return Ok(Some(unknown_type(server.directory(), waiter, name))),
             },
+            _ => unreachable!("the protocol's crate has the same version"),
         }
         Ok(None)
     }

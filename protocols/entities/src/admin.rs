@@ -15,6 +15,7 @@ const SCRUB: &str = "scrub";
 
 /// What the log of a shard does for an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum AdminCommand<'a> {
     /// Cancels a timer, send or background task.
     Abort {
@@ -32,6 +33,13 @@ pub enum AdminCommand<'a> {
 }
 
 impl<'a> AdminCommand<'a> {
+    /// Returns the key of its entity.
+    #[must_use]
+    pub const fn key(&self) -> &'a str {
+        let (Self::Abort { key, .. } | Self::Erase { key }) = *self;
+        key
+    }
+
     /// Returns `None` for any other message of a log.
     #[must_use]
     pub fn parse(message: &'a [u8]) -> Option<Self> {
@@ -64,6 +72,7 @@ impl fmt::Display for AdminCommand<'_> {
 
 /// An operator's request, without its tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum AdminRequest<'a> {
     /// A command for an entity of this type.
     Entity(&'a str, AdminCommand<'a>),

@@ -74,6 +74,7 @@ impl fmt::Display for Description {
 
 /// A request about descriptions, without its tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum IndexRequest<'a> {
     /// Describes the indexes of a supervisor's next declaration.
     Describe(Vec<Description>),

@@ -5,7 +5,7 @@ use super::{EntityHost, Server, UnknownType, Waiter, unknown_type};
 use crate::event::Cx;
 use crate::format::Format;
 use alloc::string::ToString;
-use chatroom_entity_protocol::admin::{AdminCommand, AdminRequest, ScrubProgress};
+use chatroom_entity_protocol::admin::{AdminRequest, ScrubProgress};
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::{Code, Failure, Operation};
 use chatroom_machine::Role;
@@ -38,16 +38,16 @@ impl EntityHost {
                 let Some(agent) = server.directory().find_entity(name) else {
                     return Ok(Some(unknown_type(server.directory(), waiter, name)));
                 };
-                let (AdminCommand::Abort { key, .. } | AdminCommand::Erase { key }) = command;
                 let request = EntityRequest {
                     agent,
-                    key,
+                    key: command.key(),
                     // Only the command is logged, and the host treats all repairs alike.
                     operation: Operation::Skip,
                     command: command.to_string(),
                 };
                 self.submit(cx, server, waiter, &request)?;
             }
+            _ => unreachable!("the protocol's crate has the same version"),
         }
         Ok(None)
     }
