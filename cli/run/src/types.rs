@@ -251,14 +251,14 @@ mod tests {
         let config = Config::new([listener.local_addr().unwrap()]).unwrap();
         thread::spawn(move || -> std::io::Result<()> {
             let (mut socket, _) = listener.accept()?;
-            socket.write_all(b"5-codes8-entities")?;
             let mut input = Input::default();
             while input.fill(&socket)? {
                 while let Some(frame) = input.frame()? {
                     let reply = match *frame.split('\t').collect::<Vec<_>>() {
                         ["indexes", tag, _] => format!("{tag}\t{}", indexes.replace('|', "\t")),
                         [_, tag, ..] => format!("{tag}\tok"),
-                        _ => continue,
+                        // A server repeats each word of the greeting.
+                        _ => frame.to_string(),
                     };
                     write!(socket, "{}-{reply}", reply.len())?;
                 }
