@@ -257,8 +257,9 @@ mod tests {
                     let reply = match *frame.split('\t').collect::<Vec<_>>() {
                         ["indexes", tag, _] => format!("{tag}\t{}", indexes.replace('|', "\t")),
                         [_, tag, ..] => format!("{tag}\tok"),
-                        // A server repeats each word of the greeting.
-                        _ => frame.to_string(),
+                        ["codes"] => "codes".into(),
+                        ["@grid entities"] => "entities".into(),
+                        _ => continue,
                     };
                     write!(socket, "{}-{reply}", reply.len())?;
                 }
