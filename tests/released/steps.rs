@@ -22,6 +22,7 @@ use crate::server::{
     text, wait_for,
 };
 use crate::{metrics_port, reply, wait_until_ready};
+use chatroom_kit::retry;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -133,13 +134,17 @@ impl Sample {
             }
             "table" => {
                 let mut status = self.command(&format!("status --json --grid {}", word(&step[1])));
-                let oldest = || {
+                let is_reached = || {
                     let grid: Value =
                         serde_json::from_slice(&status.output().unwrap().stdout).unwrap();
                     let version = |id| word(&grid["servers"][id]["table"]).parse::<u64>().ok();
-                    (context, (0..servers.len()).map(version).min().flatten())
+                    match (0..servers.len()).map(version).min().flatten() {
+                        oldest if oldest >= step[2].as_u64() => Ok(()),
+                        _ => Err(grid.to_string()),
+                    }
                 };
-                wait_for(oldest, |(_, version)| *version >= step[2].as_u64());
+                // This awaits a whole split of shards, and not one reply.
+                retry(4 * TIMEOUT, is_reached).expect(context);
             }
             "kill" => {
                 let mut server = servers.remove(&number(&step[1])).unwrap();
