@@ -82,13 +82,13 @@ class DeadLetter:
 class Attempt:
     """An attempt of a task that a `Harness` holds. The test may end it once, unless it is cancelled or times out."""
 
-    def __init__(self, agenda: Agenda, queue: Queue, started: BackgroundTask, arguments: dict[str, Any]) -> None:
-        self.id = started.id
-        self.attempt = started.attempt
-        self.key = started.request.cause.key
+    def __init__(self, agenda: Agenda, queue: Queue, job: BackgroundTask, arguments: dict[str, Any]) -> None:
+        self.id = job.id
+        self.attempt = job.attempt
+        self.key = job.request.cause.key
         self.arguments = arguments
         """Every argument by name, as the function would get it."""
-        self._agenda, self._queue, self._started, self._token = agenda, queue, started, queue.running[started]
+        self._agenda, self._queue, self._started, self._token = agenda, queue, job, queue.running[job]
 
     def __repr__(self) -> str:
         return f"<attempt {self.attempt} of {self._started.start.function}({self.arguments}) for {self.key!r}>"
