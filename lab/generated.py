@@ -9,7 +9,7 @@ import grading
 import installed
 import pacing
 from checks import header
-from checks.scenarios import generate
+from checks.generators import generate
 from checks.shrink import Shrinker
 from stalls import now
 from texts import label, shown

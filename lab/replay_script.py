@@ -2,7 +2,7 @@
 import os
 
 import texts
-from checks.masters import Checked, decoded
+from checks.masters.base import Checked, decoded
 from checks.model import Step
 from master import BLANKS, FAULTS, Command, LabError, Master
 

@@ -7,7 +7,7 @@ from bench import ROOT
 
 from checks import LABS, chain, chat, commit, paxos
 from checks.model import Step, Violation
-from checks.scenarios import generate
+from checks.generators import generate
 from checks.shrink import CHECKERS, Shrinker
 
 THREE = "0 start 3 1; 1 start 3 2; 2 start 3 3; "

@@ -1,0 +1,62 @@
+"""The master of a checked script in the Paxos lab."""
+from master import Command, LabError, Server, Signals, now
+from paxos_lab import ACK_LIMIT, Paxos
+
+from checks.masters.base import Checked, decoded
+from checks.model import Step
+from checks.paxos import PaxosChecker
+
+MYPY = False
+if MYPY:
+    from argparse import Namespace
+
+
+class CheckedPaxos(Checked, Paxos):
+    def __init__(self, options, signals):   # type: (Namespace, Signals) -> None
+        self.paxos = PaxosChecker()
+        Checked.__init__(self, options, signals, self.paxos)
+        options.bare_log = False
+
+    def handle_line(self, server, line):    # type: (Server, bytes) -> None
+        known = set(self.acknowledged)
+        Paxos.handle_line(self, server, line)
+        for number in self.acknowledged - known:
+            self.paxos.acknowledge(server.pid, decoded(number))
+
+    def await_turn(self, step):     # type: (Step) -> None
+        if step.verb != "waitForAck":
+            self.idle(self.quiet_at - now())
+        self.receive()      # an acknowledgement is judged by the links that it was made with
+
+    def awaited_reply(self):    # type: () -> str
+        return "an `ack`, although a majority is connected" if self.step.verb == "waitForAck" else "a reply"
+
+    def sleep(self, command):   # type: (Command) -> None
+        self.idle(command.ms / 1000.0)
+
+    def wait_for_ack(self, command):    # type: (Command) -> None
+        self.quiet_at = now() + ACK_LIMIT
+        Paxos.wait_for_ack(self, command)
+        self.await_acks()
+
+    def chat_log(self, command):    # type: (Command) -> None
+        self.read(super(CheckedPaxos, self).chat_log, command)
+
+    def msg(self, command):     # type: (Command) -> None
+        number = command.text.split()[1]
+        self.sent[number] = command.text + b"\n"
+        self.acknowledged.discard(number)   # a repeat must be acknowledged again
+        try:
+            Paxos.msg(self, command)
+        except LabError:
+            if command.pid not in self.checker.armed:
+                raise
+
+    def crash(self, command):   # type: (Command) -> None
+        server = self.servers.get(command.pid)
+        if server and server.armed:     # it may be dead, or dying
+            server.kill()
+            self.receive()
+            self.forget(server)
+        elif server:
+            Paxos.crash(self, command)
