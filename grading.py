@@ -449,6 +449,14 @@ def seeds(text):
     return range(first, end)
 
 
+def fault_kinds(text):
+    kinds = [kind.strip() for kind in text.split(",")]
+    for kind in kinds:
+        if kind not in checks.FAULTS:
+            raise argparse.ArgumentTypeError("%r: expected some of %s" % (kind, ",".join(checks.FAULTS)))
+    return kinds
+
+
 def arguments(argv):
     parser = installed.Parser(
         prog=installed.reworded("grading.py"), description="Runs every script of a folder through master.py.",
@@ -470,6 +478,9 @@ def arguments(argv):
     parser.add_argument("--seeds", type=seeds, metavar="N|A..B",
                         help="run scripts that are generated from the seeds 0 to N-1, or A to B-1, instead of the"
                              " written cases; needs --lab")
+    parser.add_argument("--faults", type=fault_kinds, metavar="LIST",
+                        help="the faults in generated scripts, some of %s (default: all that the lab's assignment"
+                             " allows; the courses' handouts have only crash)" % ",".join(checks.FAULTS))
     parser.add_argument("--no-shrink", action="store_true", help="do not shrink generated scripts that fail")
     parser.add_argument("--case", action="append", metavar="NAME",
                         help="only this case; may be given several times")
@@ -518,6 +529,8 @@ def arguments(argv):
         parser.error("--seeds needs --lab with one of %s" % ", ".join(checks.LABS))
     if options.seeds and options.dir:
         parser.error("%s: --seeds runs generated scripts, so it takes no folder of cases" % options.dir)
+    if options.faults and not options.seeds:
+        parser.error("--faults needs --seeds")
     if options.resume and not options.submission:
         parser.error("--resume needs --submission")
     if options.fail_fast or not (options.submission or options.seeds):

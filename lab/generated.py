@@ -8,7 +8,7 @@ import threading
 import grading
 import installed
 import pacing
-from checks import header
+from checks import FAULTS, header
 from checks.generators import generate
 from checks.shrink import Shrinker
 from stalls import now
@@ -42,8 +42,9 @@ def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     grading.make_folder(options.dir)
     names = ["seed-%d" % seed for seed in options.seeds]
     vote = options.vote or os.environ.get("CHATROOM_VOTE")
+    faults = options.faults or FAULTS
     for name, seed in zip(names, options.seeds):
-        write_lines(os.path.join(options.dir, name + ".input"), generate(options.lab, seed, vote))
+        write_lines(os.path.join(options.dir, name + ".input"), generate(options.lab, seed, vote, faults))
     return names
 
 

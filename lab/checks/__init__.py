@@ -10,6 +10,8 @@ cannot watch a server that only replies. These check the part of each property t
 import re
 
 LABS = ("chain", "chat", "commit", "paxos")
+# The kinds of faults. Each is the beginning of its commands' names, so `crash` includes the crash points.
+FAULTS = ("crash", "kill", "pause", "cut", "hold")
 
 
 def header(lab):    # type: (str) -> str

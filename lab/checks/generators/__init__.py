@@ -1,5 +1,5 @@
 """Generates a script from a seed, for each lab."""
-from checks import header
+from checks import FAULTS, header
 from checks.generators.base import Script
 from checks.generators.chain import ChainScript
 from checks.generators.chat import ChatScript
@@ -8,15 +8,16 @@ from checks.generators.paxos import PaxosScript
 
 MYPY = False
 if MYPY:
-    from typing import Callable
+    from typing import Callable, Iterable
 
 SCRIPTS = {"chain": ChainScript, "chat": ChatScript, "commit": CommitScript,
            "paxos": PaxosScript}    # type: dict[str, Callable[[int], Script]]
 
 
-def generate(lab, seed, vote=None):     # type: (str, int, str | None) -> list[str]
+def generate(lab, seed, vote=None, faults=FAULTS):      # type: (str, int, str | None, Iterable[str]) -> list[str]
     """Returns the lines of a script, which depend on nothing else."""
     script = SCRIPTS[lab](seed)
+    script.faults = frozenset(faults)
     if lab == "commit" and vote == "length":
         script.do("vote length")
     return [header(lab)] + script.write()

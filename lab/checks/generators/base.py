@@ -1,11 +1,13 @@
-"""Generates a script from a seed, as a few *scenarios*: a fault, work around it, its repair, and reads.
+"""Generates a script from a seed, as a weighted random walk over a lab's *moves*: faults, requests and reads.
 
-Real servers take seconds for a step, so a script cannot wait for luck as the simulator does. The seed's
-remainder picks the first scenario, and any ten seeds in a row therefore have them all. The other
-scenarios, the servers' roles and the texts are random. A step that the checker does not allow is left out.
+A move writes a few steps. Those that the checker does not allow now, and faults that were not chosen, are left
+out, so moves compose in any order. Real servers take seconds for a step, and a script has room for few moves.
+Each seed therefore has its own weights, as in swarm testing: it omits some moves, and makes others often.
 """
+import bisect
 import random
 
+from checks import FAULTS
 from checks.model import Checker, Step
 
 MYPY = False
@@ -15,6 +17,8 @@ if MYPY:
 
 FIRST_PORT = 10000
 WORDS = ("amber", "birch", "cedar", "dune", "ember", "fjord", "grove", "heath", "iris", "jade", "kelp", "lark")
+SWARM = (0, 1, 1, 3)    # a seed multiplies the weight of each move by one of these
+MOST_MOVES = 1000       # ends a walk whose moves write nothing
 
 
 class Script(object):
@@ -27,6 +31,31 @@ class Script(object):
         self.lines = []     # type: list[str]
         self.size = 3
         self.count = 0      # makes texts unique
+        self.faults = frozenset(FAULTS)
+        self.seconds = 0.0      # how long the lines take to run, by `duration`
+
+    def duration(self, step):   # type: (Step) -> float
+        """Estimates the seconds that a step takes on correct servers, before the checker has applied it."""
+        if step.verb == "sleep":
+            return int(step.text) / 1000.0
+        return 3.0 if step.verb == "start" else 0.0
+
+    def swarm(self, moves):     # type: (Sequence[tuple[float, T]]) -> list[tuple[float, T]]
+        """Returns this seed's weights. The moves take turns at the highest factor, so none is neglected for long."""
+        favourite = self.in_turn(range(len(moves)))
+        return [(weight * (max(SWARM) if at == favourite else self.pick(SWARM)), move)
+                for at, (weight, move) in enumerate(moves)]
+
+    def walk(self, moves, until):   # type: (Sequence[tuple[float, Callable[[], object]]], float) -> None
+        """Makes moves, drawn by their weights, until the script takes so many seconds."""
+        for _ in range(MOST_MOVES):
+            if self.seconds >= until:
+                return
+            self.weighted(moves)()
+
+    def in_turn(self, items):   # type: (Sequence[T]) -> T
+        """Picks by the seed's remainder, so that seeds in a row have all the items."""
+        return items[self.seed % len(items)]
 
     def scenarios(self):    # type: () -> list[Callable[[], None]]
         raise NotImplementedError
@@ -58,6 +87,15 @@ class Script(object):
     def pick(self, items):      # type: (Sequence[T]) -> T
         return items[int(self.random.random() * len(items))]
 
+    def chance(self, probability):      # type: (float) -> bool
+        return self.random.random() < probability
+
+    def weighted(self, choices):    # type: (Sequence[tuple[float, T]]) -> T
+        bounds = [0.0]
+        for weight, _ in choices:   # `sum` rounds differently from Python 3.12 on
+            bounds.append(bounds[-1] + weight)
+        return choices[bisect.bisect(bounds, self.random.random() * bounds[-1]) - 1][1]
+
     def shuffled(self, items):  # type: (Iterable[T]) -> list[T]
         return sorted(items, key=lambda _: self.random.random())
 
@@ -69,10 +107,15 @@ class Script(object):
         self.count += 1
         return "%s%d" % (self.pick(WORDS), self.count)
 
-    def do(self, *words):   # type: (*object) -> None
-        line = " ".join(map(str, words))
-        if self.checker.take(Step(line)):
-            self.lines.append(line)
+    def do(self, *words):   # type: (*object) -> bool
+        """Writes a step if it is allowed, and returns whether it was."""
+        step = Step(" ".join(map(str, words)))
+        if step.verb.startswith(tuple(set(FAULTS) - self.faults)) or not self.checker.allows(step):
+            return False
+        self.seconds += self.duration(step)
+        self.checker.apply(step)
+        self.lines.append(step.line)
+        return True
 
     def each(self, servers, *words):    # type: (Iterable[int], *object) -> None
         for server in servers:
