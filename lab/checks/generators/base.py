@@ -42,7 +42,7 @@ class Script(object):
 
     def swarm(self, moves):     # type: (Sequence[tuple[float, T]]) -> list[tuple[float, T]]
         """Returns this seed's weights. The moves take turns at the highest factor, so none is neglected for long."""
-        favourite = self.in_turn(range(len(moves)))
+        favourite = self.in_turn([at for at, (weight, _) in enumerate(moves) if weight] or [0])
         return [(weight * (max(SWARM) if at == favourite else self.pick(SWARM)), move)
                 for at, (weight, move) in enumerate(moves)]
 
