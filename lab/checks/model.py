@@ -4,6 +4,9 @@ import re
 # The handout's commands, replies and crash points. No simulated server can break these.
 CONFORMANCE = "conformance"
 
+FAULT_KINDS = ("crash", "kill", "pause", "cut", "hold")
+REPAIRS = {"resume": "pause", "heal": "cut", "release": "hold"}
+
 
 class Violation(Exception):
     """A broken property. With `grace`, a server is merely late so far, and has so many more seconds."""
@@ -27,6 +30,9 @@ class Step(object):
         self.text = parts.group(3)
         self.words = self.text.split()
         self.is_read = self.verb in ("get", "alive", "snapshot")
+        # The kind of fault that it makes or repairs, and after how many messages that strikes.
+        self.fault = next((kind for kind in FAULT_KINDS if self.verb.startswith(kind)), REPAIRS.get(self.verb))
+        self.after = int(self.words[-1]) if self.fault and "after" in self.words else 0
 
 
 class Checker(object):
@@ -39,25 +45,36 @@ class Checker(object):
         self.up = set()         # type: set[int]
         self.paused = set()     # type: set[int]
         self.cuts = set()       # type: set[frozenset[int]]
+        self.holds = set()      # type: set[tuple[int, int]]  # (from, to)
+        # The servers under `kill after`. They count as up until a `kill`, but may die at any moment.
+        self.doomed = set()     # type: set[int]
         # The servers that are to crash at a step of the protocol, each with that command.
         self.armed = {}         # type: dict[int, Step]
         self.starts = []        # type: list[int]
         self.previous = Step("begin")
+        self.now = 0.0      # when the master took this step, or last repeated it
+        self.attempt = 0    # how often it has repeated this read
 
     def allows(self, step):     # type: (Step) -> bool
         """Whether every correct server copes with this step now. That never depends on replies."""
         if step.verb == "start":
             return step.server not in self.up and self.size in (0, int(step.words[0]))
         if step.verb == "crash":
+            return step.server in self.up - self.doomed
+        if step.verb == "kill" and not step.after:
             return step.server in self.up
-        if step.verb == "pause":
-            return step.server in self.awake()
+        if step.verb in ("pause", "kill"):
+            return step.server in self.awake() - self.doomed
         if step.verb == "resume":
             return step.server in self.paused
         if step.verb == "cut":
             return len(step.words) == 1 and link_of(step) <= self.up and link_of(step) not in self.cuts
         if step.verb == "heal":
             return len(step.words) == 1 and link_of(step) in self.cuts
+        if step.verb == "hold":
+            return len(link_of(step) & self.up) == 2 and direction_of(step) not in self.holds
+        if step.verb == "release":
+            return direction_of(step) in self.holds
         return step.verb == "sleep"
 
     def apply(self, step):      # type: (Step) -> None
@@ -67,7 +84,9 @@ class Checker(object):
             self.size = int(step.words[0])
             self.up.add(step.server)
             self.starts.append(step.server)
-        elif step.verb == "crash":
+        elif step.verb == "kill" and step.after:
+            self.doomed.add(step.server)
+        elif step.verb in ("crash", "kill"):
             self.remove(step.server)
         elif step.verb == "pause":
             self.paused.add(step.server)
@@ -77,6 +96,10 @@ class Checker(object):
             self.cuts.add(link_of(step))
         elif step.verb == "heal":
             self.cuts.remove(link_of(step))
+        elif step.verb == "hold":
+            self.holds.add(direction_of(step))
+        elif step.verb == "release":
+            self.holds.remove(direction_of(step))
 
     def take(self, step):       # type: (Step) -> bool
         """Applies a step if it is allowed, and returns whether it was."""
@@ -92,6 +115,7 @@ class Checker(object):
     def remove(self, server):   # type: (int) -> None
         self.up.remove(server)
         self.paused.discard(server)
+        self.doomed.discard(server)
         self.armed.pop(server, None)
 
     def awake(self):    # type: () -> set[int]
@@ -99,18 +123,26 @@ class Checker(object):
 
     def neighbours(self, server):   # type: (int) -> set[int]
         """Returns a server, and those with which it has a working link."""
+        return {other for other in self.linked(server) if self.holds.isdisjoint([(server, other), (other, server)])}
+
+    def linked(self, server):   # type: (int) -> set[int]
+        """Returns a server's neighbours, and those with which its link is held: that may still carry something."""
         if server not in self.awake():
             return {server}
         return {other for other in self.awake() if frozenset((server, other)) not in self.cuts}
 
     def reachable(self, servers):   # type: (set[int]) -> set[int]
         """Returns these servers, and all that can hear of them, even if only through others."""
-        wider = servers.union(*map(self.neighbours, servers))
+        wider = servers.union(*map(self.linked, servers))
         return servers if wider == servers else self.reachable(wider)
 
 
 def link_of(step):      # type: (Step) -> frozenset[int]
     return frozenset((step.server, int(step.words[0])))
+
+
+def direction_of(step):     # type: (Step) -> tuple[int, int]
+    return step.server, int(step.words[0])
 
 
 def entries(reply):     # type: (str) -> list[str]
