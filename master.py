@@ -14,6 +14,7 @@ import binascii
 import collections
 import errno
 import fcntl
+import itertools
 import os
 import re
 import select
@@ -57,19 +58,26 @@ DISOBEYED = 3           # the exit status after a server did not end when a comm
 RAISE_AGAIN = 1.0       # signals this soon after the last one count as the same one
 WRITE_BYTES = 4096      # a writable pipe takes this many without blocking
 MARK = "LAB_MASTER"     # names, in the environment of a server, the master that started it
+OPTIONAL = "optional"   # as the option `cuts`: the script uses relays, but can do without
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 now = getattr(time, "monotonic", time.time)
 
 # Every lab has these; faults.py implements them.
-FAULTS = (b"pause", b"resume", b"cut", b"heal", b"stranger", b"flood")
+FAULTS = (b"pause", b"resume", b"cut", b"heal", b"stranger", b"flood", b"kill", b"hold", b"release")
+REQUESTS = ("start", "add_replica", "broadcast", "msg", "change", "update")     # they set servers to work
 FAULT_COMMANDS = """\
   ID pause            stop server ID (SIGSTOP): its connections stay open, but it sends nothing
   ID resume           resume it (SIGCONT)
   ID cut ID           block all traffic between two servers; `ID cut ID one-way` blocks only that
                       from the first to the second
   ID heal ID          undo a cut, with `one-way` only in that direction
+  ID kill             kill server ID without warning (SIGKILL); `ID kill after N` does so as it sends
+                      its Nth message from the next request on, or else at a later `ID kill`
+  ID hold ID          keep back what the first server sends to the second; `ID hold ID after N` lets
+                      N messages pass first, from the next request on
+  ID release ID       end a hold, and deliver what was kept back
   ID stranger TEXT    connect to server ID's link ports, send the line TEXT, and disconnect
   ID flood            open 200 connections to server ID's link ports, which stay open and send
                       nothing
@@ -230,8 +238,8 @@ class Signals(object):
             self.interrupt()
 
 
-Command = collections.namedtuple("Command", "verb pid text n port ms")
-Command.__new__.__defaults__ = (None,) * 5
+Command = collections.namedtuple("Command", "verb pid text n port ms after")
+Command.__new__.__defaults__ = (None,) * 6
 
 
 def number(field, low, high):
@@ -265,6 +273,8 @@ def parse(line, least_port=10000):
         return Command(verb.decode("ascii"), pid)
     if verb in (b"broadcast", b"stranger") and text:
         return Command(verb.decode("ascii"), pid, text=text)
+    if verb in (b"kill", b"hold", b"release"):
+        return parse_strike(pid, verb.decode("ascii"), (text or b"").split(), wrong)
     fields = re.split(br"\s+", text.strip(BLANKS)) if text and verb in (b"start", b"cut", b"heal") else []
     if verb in (b"cut", b"heal") and fields[1:] in ([], [b"one-way"]):
         other = number(fields[0], 0, 10 ** 9) if fields else None
@@ -282,6 +292,19 @@ def parse(line, least_port=10000):
     if port is None:
         raise LabError(b"Invalid port: " + fields[1], "a master port is a number from %d to 65535" % least_port)
     return Command("start", pid, n=n, port=port)
+
+
+def parse_strike(pid, verb, fields, wrong):
+    after = 0
+    if verb != "release" and fields[-2:-1] == [b"after"]:
+        after = number(fields[-1], 1, 10 ** 9)
+        if after is None:
+            raise LabError(b"Invalid count: " + fields[-1], "`after` takes a number of messages from 1")
+        fields = fields[:-2]
+    others = [number(field, 0, 10 ** 9) for field in fields]
+    if None in others or len(others) != (0 if verb == "kill" else 1):
+        raise wrong
+    return Command(verb, pid, n=others[0] if others else None, after=after)
 
 
 def retry_on_eintr(call, *arguments):
@@ -462,6 +485,7 @@ class Connection(object):
         self.ended = None
         self.broadcasts = []    # the script's lines of those sent since the last reply: each may still be refused
         self.probed = False     # the next `alive` answers the master's own question, not the script's
+        self.on_send = self.on_line = lambda data: None
         self.socket = dial(host, port, until)
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -479,12 +503,16 @@ class Connection(object):
                 self.ended = Disconnected(os.strerror(error.errno), self.lines.take_partial())
             return
         if data:
+            known = len(self.lines.complete)
             self.lines.feed(data)
+            for line in itertools.islice(self.lines.complete, known, None):
+                self.on_line(line)
         else:
             self.ended = Disconnected("it closed the connection", self.lines.take_partial())
 
     def send(self, data, until):
         """Sends all of `data`. Reads meanwhile, so that no server waits for us."""
+        self.on_send(data)
         data = memoryview(data)
         while len(data):
             if self.ended:
@@ -559,6 +587,7 @@ class Server(object):
         self.probe = None
         self.replies = Replies()    # those of the latest `command`, even after it was dropped
         self.armed = False      # a command told it to end at a later moment
+        self.on_send = self.on_line = lambda data: None     # they see the traffic of `command`
 
     def connection(self, kind, until):
         """Returns the open connection of that kind, or a new one if there is none."""
@@ -569,6 +598,7 @@ class Server(object):
             setattr(self, kind, held)
             if kind == "command":
                 self.replies = held.lines
+                held.on_send, held.on_line = self.on_send, self.on_line
         return held
 
     def drop(self, kind):
@@ -736,6 +766,7 @@ class Master(object):
     identifying_verbs = ("alive", "broadcast")  # a script that uses one is of this lab
     lists_peers = True              # `alive` lists the servers that a server is linked with
     connect_after = CONNECT_AFTER
+    without_relays = ""             # ends the error of a machine that allows none
 
     def __init__(self, options, signals):
         self.host = os.environ.get("CHATROOM_HOST") or "127.0.0.1"
@@ -863,9 +894,16 @@ class Master(object):
             import relays
             self.relays = relays.Relays(self.host)
         except (OSError, IOError) as error:
-            self.journal.record(journal.FAILURE, "links cannot be cut here: %s" % error)
-            self.fail("links cannot be cut here: %s" % error,
-                      "this needs Linux, and root or unprivileged user namespaces")
+            if self.options.cuts is OPTIONAL:
+                return
+            why = "links cannot be cut here: %s" % error
+            self.journal.record(journal.FAILURE, why + self.without_relays)
+            self.fail(why, "this needs Linux, and root or unprivileged user namespaces" + self.without_relays)
+
+    def note_request(self):
+        if self.relays:
+            with self.signals:
+                self.relays.note_request()
 
     def base_port(self):
         """Returns the link port of server 0."""
@@ -926,6 +964,8 @@ class Master(object):
                 if self.relays:
                     import faults
                     faults.check_links(self)
+                if command.verb in REQUESTS:
+                    self.note_request()
                 if command.verb.encode("ascii") in FAULTS:
                     import faults
                     getattr(faults, command.verb)(self, command)
@@ -1002,7 +1042,7 @@ class Master(object):
 
     def connected(self, pid):
         """Returns the ids of server `pid` and of those that it can exchange messages with."""
-        cuts = self.relays.cuts if self.relays else ()
+        cuts = self.relays.blocked() if self.relays else ()
         return set(s.pid for s in self.awake()
                    if s.pid == pid or not ((pid, s.pid) in cuts or (s.pid, pid) in cuts))
 
@@ -1258,6 +1298,9 @@ class Master(object):
     def kill(self, server):
         server.kill()
 
+    def killed(self, server):
+        """Handles the last lines of a server that the command `kill` has ended."""
+
     def crash(self, command):
         server = self.server(command.pid, awake=False)
         began = now()
@@ -1291,7 +1334,7 @@ class Master(object):
     def finish(self):
         """Finds servers that ended by themselves, and broadcasts that were refused since the last
         reply."""
-        for pid in sorted(self.servers):
+        for pid in sorted(pid for pid in self.servers if not self.servers[pid].armed):
             try:
                 server = self.server(pid, awake=False)
                 if server.command is not None and server.command.broadcasts and not server.paused:
@@ -1438,8 +1481,8 @@ def arguments(argv):
     parser.add_argument("--server-output", action="store_true",
                         help="copy the servers' standard output to standard error")
     parser.add_argument("--cuts", action="store_true",
-                        help="give each server a separate network, which `cut` needs; other programs cannot"
-                             " connect to the servers then (default: if the script has a `cut`)")
+                        help="give each server a separate network, which `cut`, `hold` and `kill after` need; other"
+                             " programs cannot connect to the servers then (default: if the script has one)")
     parser.add_argument("--fail-fast", action="store_true",
                         help="end the run if a server does not accept connections or takes more"
                              " than %g s to reply" % REPLY_LIMIT)
@@ -1502,7 +1545,7 @@ def main(argv):
         labs = labs_module()
         script = texts.Utf8()
         ahead = (b"", False) if os.isatty(0) else labs.read_ahead(script)
-        options.cuts = options.cuts or "cut" in labs.verbs(ahead[0])
+        options.cuts = options.cuts or labs.needs_relays(ahead[0])
         lab = labs.choose(options, ahead[0])
         if options.servers == HERE and not ensure_built(lab):
             return 1

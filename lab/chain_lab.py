@@ -228,6 +228,10 @@ class Chain(Master):
                 break
             self.show(histories)
 
+    def killed(self, server):
+        self.receive()
+        self.armed.pop(server.pid, None)
+
     def crash(self, command):
         server = self.replica(command.n)
         self.send(server, command.text)

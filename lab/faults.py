@@ -41,7 +41,7 @@ def check_links(master):
         raise not_applied(master, relays.failure)
     with master.signals:
         relays.refresh()
-    if relays.cuts and not relays.used:
+    if relays.blocked() and not relays.used:
         for server in master.running():
             link_addresses(master, server)
 
@@ -50,7 +50,7 @@ def is_right(master, pid, view):
     """Whether a server lists those that it is connected with. Others' servers may also list one that they
     still hear over a link that is cut one way."""
     connected = master.connected(pid)
-    if view is None or not (master.foreign and master.relays):
+    if view is None or not (master.relays and (master.foreign or master.relays.strikes.holds)):
         return view == connected
     return connected <= view <= set(s.pid for s in master.awake() if (s.pid, pid) not in master.relays.cuts)
 
@@ -75,9 +75,38 @@ def await_views(master, seconds, after):
                         % (pid, lists, seconds, after, names(master.connected(pid)), master.partial_replies([pid])))
 
 
+def processes(master, server):
+    return server.tree if master.foreign else process_tree.ProcessTree(server.process.pid, master.mark)
+
+
+def kill(master, command):
+    """Drops nothing that the server has sent. It may have stored or acknowledged what followed a message, so a
+    run without that message could be one that reliable links rule out."""
+    server = master.servers.get(command.pid)
+    if server is None and command.pid in master.lost:
+        return
+    if server is None or not server.armed:      # one that is armed may have died
+        server = master.server(command.pid, awake=False)
+    server.armed = True
+    if not command.after:
+        with master.signals:
+            if not server.ended():
+                server.kill()
+        master.killed(server)
+        master.forget(server)
+        if master.probes:
+            await_views(master, SILENCE_LIMIT, "%d kill" % command.pid)
+    elif master.relays:
+        with master.signals:
+            master.relays.doom(server.pid, command.after, server.address[1], processes(master, server).groups())
+    else:
+        master.print_stderr("warning: server %d runs until `%d kill`: counting its messages needs --cuts, Linux, and"
+                            " root or unprivileged user namespaces" % (server.pid, server.pid))
+
+
 def pause(master, command):
     server = master.server(command.pid)
-    tree = server.tree if master.foreign else process_tree.ProcessTree(server.process.pid, master.mark)
+    tree = processes(master, server)
 
     def stopped():
         server.signal(signal.SIGSTOP)   # again each time, for processes that were forked meanwhile
@@ -128,6 +157,24 @@ def heal(master, command):
     with master.signals:
         master.relays.heal(links)
     await_views(master, master.options.start_limit, "%d heal %d" % (command.pid, command.n))
+
+
+def hold(master, command):
+    pair = directions(master, command)[0]
+    if pair in master.relays.strikes.holds:
+        raise LabError(b"Master or testcase error!", "the link from %d to %d is held already" % pair)
+    with master.signals:
+        master.relays.hold(pair, command.after)
+    check_links(master)
+
+
+def release(master, command):
+    pair = directions(master, command)[0]
+    if pair not in master.relays.strikes.holds:
+        raise LabError(b"Master or testcase error!", "the link from %d to %d is not held" % pair)
+    with master.signals:
+        master.relays.release(pair)
+    await_views(master, master.options.start_limit, "%d release %d" % pair)
 
 
 def link_addresses(master, server):

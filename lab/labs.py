@@ -249,6 +249,7 @@ class Commit(Master):
     def change(self, command):
         self.await_acks()
         server = self.target(command.pid)
+        self.note_request()     # again, since the waits above may have been long
         self.send(server, command.text)
         self.awaits_ack = True
         self.settle(SETTLE)
@@ -287,6 +288,11 @@ class Commit(Master):
             self.fail("server %d does not end within %g s after `crash`" % (server.pid, DIE_LIMIT), status=DISOBEYED)
             server.kill()
 
+    def killed(self, server):
+        self.receive(now())
+        self.awaits_ack = self.awaits_ack and server.pid != self.coordinator
+        self.settle(SETTLE)
+
     def crash(self, command):
         self.await_acks()
         server = self.target(command.pid)
@@ -314,6 +320,12 @@ def verbs(script):
             found.update(words[:2])
             found.add(" ".join(words[1:]))      # `get chatLog` is of another lab than `get`
     return found
+
+
+def needs_relays(script):
+    """Returns the option `cuts` for a script. A `kill after` may never strike, so it can do without."""
+    found = verbs(script)
+    return bool(found & {"cut", "hold"}) or "kill after" in found and master.OPTIONAL
 
 
 def lab_of(script):

@@ -246,6 +246,9 @@ class Paxos(Master):
             raise TimedOut()
         return self.logs[pid]
 
+    def killed(self, server):
+        self.receive()
+
     def crash(self, command):
         server = self.server(command.pid)
         self.send(command.pid, b"crash")

@@ -29,6 +29,12 @@ class ProcessTree(object):
                   for pid in self.scan() for thread in entries(pid, "task")]
         return b"R" not in states and b"S" not in states
 
+    def groups(self):   # type: () -> set[int]
+        """Returns the process groups."""
+        if not has_proc():
+            return {self.leader}
+        return {int(group) for pid in self.scan() for group in read(pid, "stat").rpartition(b")")[2].split()[2:3]}
+
     def sockets(self):  # type: () -> set[int]
         """Returns the inodes of the sockets that the processes hold."""
         inodes = set()

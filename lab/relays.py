@@ -1,7 +1,7 @@
 """The links of a grid in which each server has a separate network namespace. Linux only. Python 2.7 and 3.
 
 Servers find each other as on one machine, whatever their ports: mirrors.py shows each server's ports to the
-others, and streams.py and datagrams.py carry the traffic, unless the link is cut.
+others, and streams.py and datagrams.py carry the traffic, unless the link is cut, or held by strikes.py.
 
 Linux does not announce that a port was opened or closed. So a server's ports are scanned after something was read
 from it and before that is passed on: who hears of a port can dial it, and who hears of a death is refused. The
@@ -18,6 +18,8 @@ import mirrors
 import namespaces
 import socket_table
 import streams
+import strikes
+import tripwire
 from socket_table import TCP, UDP
 from stalls import now
 
@@ -25,6 +27,7 @@ FIRST_INTERVAL = 0.005  # seconds between two scans after a change, which others
 LAST_INTERVAL = 0.1     # each further interval is half as long again, up to this
 END_DELAY = 0.002       # lets a server that dies close its listeners too, before its peers notice and dial again
 CLASH_LIMIT = 1.0       # how long the port for a mirror may be taken, in seconds
+HELD_DATAGRAMS = 1024   # so many wait on a held link; further ones are lost
 DESCRIPTORS = 1 << 14   # each connection between servers takes two; the relays fail if none is left
 
 
@@ -52,7 +55,9 @@ class Relays(object):
         self.epoll = select.epoll()
         namespaces.close_on_exec(self.epoll.fileno())
         self.cuts = set()   # type: set[tuple[int, int]]  # (from, to)
-        self.streams = streams.Streams(self.epoll, self.cuts)
+        self.strikes = strikes.Strikes(now)
+        self.streams = streams.Streams(self.epoll, self.cuts, self.strikes)
+        self.late = {}      # type: dict[tuple[int, int], list[datagrams.Datagram]]  # for each link with a hold
         self.nodes = {}     # type: dict[int, mirrors.Node]
         self.taps = {}      # type: dict[mirrors.Node, datagrams.Tap]
         self.sources = {}   # type: dict[int, mirrors.Node | mirrors.Mirror]  # by the descriptor of tap or listener
@@ -77,6 +82,7 @@ class Relays(object):
 
     def network(self, pid):     # type: (int) -> mirrors.Node
         """Returns the network for a server that is about to start. It is created at the first call."""
+        self.spare(pid)
         if pid not in self.nodes:
             # Without the lock: this waits for all who create or remove a network on the machine.
             node = mirrors.Node(pid, self.home, self.host)
@@ -112,6 +118,41 @@ class Relays(object):
         self.update_mirrors()
         for direction in self.streams.directions.values():
             self.streams.watch(direction)
+
+    def hold(self, pair, after):    # type: (tuple[int, int], int) -> None
+        with self.lock:
+            self.relay(self.epoll.poll(0))  # what was sent before the hold
+            self.strikes.holds[pair] = strikes.Countdown(after)
+            self.late[pair] = []
+
+    def release(self, pair):    # type: (tuple[int, int]) -> None
+        with self.lock:
+            del self.strikes.holds[pair]
+            self.streams.release(pair)
+            self.hurry()    # the calls that have waited may fill a backlog
+            for datagram in self.late.pop(pair):
+                if pair not in self.cuts:
+                    self.taps[self.nodes[pair[1]]].deliver(datagram)
+
+    def blocked(self):  # type: () -> set[tuple[int, int]]
+        """Returns the directions that carry nothing now. Any thread may ask, without the lock."""
+        return self.cuts | {pair for pair, countdown in self.strikes.holds.copy().items() if not countdown.left}
+
+    def doom(self, pid, after, master_port, groups):    # type: (int, int, int, set[int]) -> None
+        """Has a server's process groups killed when it has sent so many messages."""
+        self.spare(pid)
+        with self.lock:
+            self.strikes.kills[pid] = strikes.Countdown(after), tripwire.Tripwire(self.nodes[pid], master_port, groups)
+
+    def spare(self, pid):   # type: (int) -> None
+        with self.lock:
+            kill = self.strikes.kills.pop(pid, None)
+        if kill:
+            kill[1].close()     # without the lock, since it takes milliseconds
+
+    def note_request(self):     # type: () -> None
+        with self.lock:
+            self.strikes.note_request()
 
     # Traffic
 
@@ -183,9 +224,17 @@ class Relays(object):
         owners = [node for node in self.taps if any(port.number == datagram.port for port in node.ports[UDP])]
         # Any server may have opened an unknown port since its last scan.
         for node in owners or self.taps:
-            if node is not sender and (sender.pid, node.pid) not in self.cuts:
-                self.used = self.used or bool(owners)
+            pair = (sender.pid, node.pid)
+            if node is sender or pair in self.cuts:
+                continue
+            is_held = self.strikes.is_held(pair)
+            if owners:
+                self.used = True
+                self.strikes.note_message(pair, datagram.size)
+            if not is_held:
                 self.taps[node].deliver(datagram)
+            elif owners and len(self.late[pair]) < HELD_DATAGRAMS:
+                self.late[pair].append(datagram)
 
     # Ports
 
@@ -209,7 +258,7 @@ class Relays(object):
             self.update_mirrors()
         for (pid, port), since in self.clashes.items():
             if now() > since + CLASH_LIMIT:
-                self.failure = ("server %d and another both got TCP port %d, since `cut` gives them separate networks"
+                self.failure = ("server %d and another both got TCP port %d, since faults give them separate networks"
                                 % (pid, port.number))
 
     def hurry(self):    # type: () -> None

@@ -40,7 +40,7 @@ def run(options, script):   # type: (Namespace, bytes) -> int
     if not os.read(0, 1):
         return 1
     lines = script.split(b"\n")
-    options.cuts = "cut" in labs.verbs(script)
+    options.cuts = labs.needs_relays(script)
     options.timeout += replay_master.PACE * len(lines)
     lab = replay_master.watched(labs.choose(options, script))
     state = tempfile.mkdtemp(prefix="chatroom-up-")

@@ -113,7 +113,7 @@ class Watched(Master):
         self.page.update()
         self.page.record(b"step", (), step)
         self.print_line(step)
-        if command.verb == "cut" and not self.relays:
+        if command.verb in ("cut", "hold") and not self.relays:
             self.aborted = True     # the rest would show another run than the script's
             raise master.LabError(b"links cannot be cut here", "see the warning at the start")
 

@@ -67,7 +67,7 @@ class Page(object):
             for pid, server in self.servers.items():
                 if server.paused or server.command:
                     self.set_status(pid, b"stopped" if server.paused else b"up")
-            cuts = set(self.master.relays.cuts if self.master.relays else ())
+            cuts = self.master.relays.blocked() if self.master.relays else set()
             for pair in cuts ^ self.cuts:
                 self.record(b"cut" if pair in cuts else b"heal", pair)
             self.cuts = cuts

@@ -79,7 +79,7 @@ def check(master, script):      # type: (Master, bytes) -> int
     for at, command in numbered:
         if command.verb in ("start", "add_replica"):
             started.add(command.pid if command.verb == "start" else len(started))
-        elif command.verb in ("cut", "heal"):
+        elif command.verb in ("cut", "heal", "hold", "release"):
             if command.pid == command.n or max(command.pid, command.n) >= size:
                 raise Invalid(at, "there is no link from %d to %d" % (command.pid, command.n),
                               "expected two different ids from 0 to %d" % (size - 1))

@@ -2,7 +2,7 @@
 
 For each connection that a mirror accepts, a second one is made to the server behind it, and bytes are copied
 between the two. A direction that is cut is neither read nor written: its bytes wait in the sockets, as they do
-while a cable is unplugged.
+while a cable is unplugged. One that is held keeps its first message in its buffer, and the rest waits likewise.
 """
 import collections
 import errno
@@ -12,6 +12,9 @@ import struct
 
 import mirrors
 import namespaces
+import packet_filter
+import strikes
+from socket_table import TCP
 
 BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
 ESTABLISHING = 2    # TCP_SYN_SENT in the system header tcp_states.h
@@ -68,12 +71,15 @@ class Direction(object):
 
     def __init__(self, source, sender, receiver):   # type: (socket.socket, mirrors.Node, mirrors.Node) -> None
         source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        packet_filter.mark_as_relay(source)
         self.source = source
         self.sender = sender
         self.pair = (sender.pid, receiver.pid)
         self.reverse = self     # its source is the sink of this one
         self.events = 0         # what the source is polled for
         self.buffer = b""       # read but not yet passed on
+        self.is_held = False    # the buffer waits for a release
+        self.is_new = False     # the sender has dialled, and has sent nothing yet
         self.reading = True     # neither the source nor the sink has ended
         self.broken = False     # the source or the sink has ended with a reset
         self.ended = False      # nothing more is passed on, not even the end
@@ -83,9 +89,10 @@ class Streams(object):
     """All connections between servers. Reading and passing on are separate steps, since the sender's ports must be
     mirrored in between."""
 
-    def __init__(self, epoll, cuts):    # type: (select.epoll, set[tuple[int, int]]) -> None
+    def __init__(self, epoll, cuts, faults):    # type: (select.epoll, set[tuple[int, int]], strikes.Strikes) -> None
         self.epoll = epoll
         self.cuts = cuts
+        self.strikes = faults
         self.directions = {}    # type: dict[int, Direction]  # by the descriptor of the source
         # Connected in order, or messages that each have a connection would overtake each other. A call that finds
         # mirrors.BACKLOG before it is reset.
@@ -106,7 +113,7 @@ class Streams(object):
         """Passes calls on. Returns whether that has just filled a backlog, which may soon have room again."""
         filled = False
         for key, queue in list(self.calls.items()):
-            while queue:
+            while queue and not self.must_wait(queue[0].mirror):
                 is_new = queue[0].far is None
                 far = queue[0].connect()
                 if far is None:
@@ -117,10 +124,15 @@ class Streams(object):
                 del self.calls[key]
         return filled
 
+    def must_wait(self, mirror):    # type: (mirrors.Mirror) -> bool
+        """A call to a server that has died is refused even during a hold, or it would reach the next life."""
+        return self.strikes.is_held((mirror.node.pid, mirror.owner.pid)) and mirror.port in mirror.owner.ports[TCP]
+
     def join(self, call, far):  # type: (Call, socket.socket) -> None
         there = Direction(call.near, call.mirror.node, call.mirror.owner)
         back = Direction(far, call.mirror.owner, call.mirror.node)
         there.reverse, back.reverse = back, there
+        there.is_new = True
         self.directions[call.near.fileno()] = there
         self.directions[far.fileno()] = back
         self.watch(there)
@@ -135,13 +147,27 @@ class Streams(object):
             if error.errno == errno.EAGAIN:
                 return False
             direction.broken = True
-        if not direction.buffer:
+        if direction.buffer:
+            # A receiver that has accepted a connection may serve no other until its message has come.
+            direction.is_held = self.strikes.is_held(direction.pair) and not direction.is_new
+            direction.is_new = False
+            self.strikes.note_message(direction.pair, len(direction.buffer))
+        else:
             direction.reading = False
+        if direction.is_held or not direction.reading:
             self.watch(direction)
         return True
 
+    def release(self, pair):    # type: (tuple[int, int]) -> None
+        for direction in list(self.directions.values()):
+            if direction.pair == pair and direction.is_held:
+                direction.is_held = False
+                if pair not in self.cuts:
+                    self.write(direction)
+        self.connect()
+
     def write(self, direction):     # type: (Direction) -> None
-        if direction.ended or not direction.buffer:
+        if direction.ended or direction.is_held or not direction.buffer:
             return
         sink = direction.reverse.source
         try:
@@ -187,7 +213,7 @@ class Streams(object):
             events = 0
             if each.reading and not each.buffer and each.pair not in self.cuts:
                 events |= select.EPOLLIN
-            if each.reverse.buffer and each.reverse.pair not in self.cuts:
+            if each.reverse.buffer and not each.reverse.is_held and each.reverse.pair not in self.cuts:
                 events |= select.EPOLLOUT
             if events != each.events:
                 if each.events:

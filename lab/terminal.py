@@ -31,7 +31,7 @@ COMMANDS = """\
 RED, CYAN, PLAIN = b"\x1b[31m", b"\x1b[36m", b"\x1b[0m"
 CLEAR_LINE = b"\r\x1b[K"
 # Names of our commands in other programs.
-SYNONYMS = {"quit": "exit", "q": "exit", "bye": "exit", "stop": "pause", "kill": "crash", "?": "help",
+SYNONYMS = {"quit": "exit", "q": "exit", "bye": "exit", "stop": "pause", "delay": "hold", "?": "help",
             "say": "broadcast", "send": "broadcast", "log": "get", "wait": "sleep", "continue": "resume",
             "disconnect": "cut", "partition": "cut", "connect": "heal"}
 

@@ -1,10 +1,11 @@
 """What all checkers share: the steps of a script, the grid that they make, and violations."""
 import re
 
+from checks import FAULTS
+
 # The handout's commands, replies and crash points. No simulated server can break these.
 CONFORMANCE = "conformance"
 
-FAULT_KINDS = ("crash", "kill", "pause", "cut", "hold")
 REPAIRS = {"resume": "pause", "heal": "cut", "release": "hold"}
 
 
@@ -31,7 +32,7 @@ class Step(object):
         self.words = self.text.split()
         self.is_read = self.verb in ("get", "alive", "snapshot")
         # The kind of fault that it makes or repairs, and after how many messages that strikes.
-        self.fault = next((kind for kind in FAULT_KINDS if self.verb.startswith(kind)), REPAIRS.get(self.verb))
+        self.fault = next((kind for kind in FAULTS if self.verb.startswith(kind)), REPAIRS.get(self.verb))
         self.after = int(self.words[-1]) if self.fault and "after" in self.words else 0
 
 

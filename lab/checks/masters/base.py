@@ -1,14 +1,16 @@
 """The labs' masters for a checked script: they tell its checker what happens, and stop at a violation.
 
 A read comes when the handout's time is up. If the reply is merely behind, the read is repeated for the
-violation's grace, and only the last reply is printed. So a busy machine fails nobody.
+violation's grace, so a busy machine fails nobody. Every reply is judged, and the last one is printed.
 """
 import contextlib
+import functools
 
 import journal
 import texts
-from master import Command, LabError, Master, Signals, TimedOut, now
+from master import Command, Connection, Disconnected, LabError, Master, Server, Signals, TimedOut, now
 
+from checks.answers import Answers
 from checks.model import CONFORMANCE, Checker, Step, Violation
 
 MYPY = False
@@ -18,6 +20,7 @@ if MYPY:
 
 STEP_LIMIT = 20.0   # how long a command may take
 ASK_AGAIN = 0.25    # the pause before a read is repeated
+SCRIPT_ERRORS = ("Invalid command: ", "Invalid count: ", "Invalid pid: ", "Invalid port: ")
 
 
 def decoded(data):      # type: (bytes) -> str
@@ -35,9 +38,12 @@ class Uncheckable(LabError):
 class Checked(Master):
     """What the four labs share."""
 
+    without_relays = "; the grader's `--faults crash,kill,pause` writes scripts that run here"
+
     def __init__(self, options, signals, checker):  # type: (Namespace, Signals, Checker) -> None
         super(Checked, self).__init__(options, signals)
         self.checker = checker
+        self.answers = Answers()
         self.line = b""
         self.step = checker.previous
         self.has_failed = False
@@ -78,7 +84,30 @@ class Checked(Master):
         super(Checked, self).before(command)
         self.await_turn(self.step)
         self.check_running()
+        self.answers.check()
+        self.checker.now = now()
+        self.checker.attempt = 0
         self.checker.apply(self.step)
+
+    def spawn(self, command):   # type: (Command) -> Server
+        server = super(Checked, self).spawn(command)    # type: Server
+        server.on_send = self.answers.sent
+        server.on_line = functools.partial(self.answers.received, server.pid)
+        return server
+
+    def server(self, pid, awake=True):      # type: (int, bool) -> Server
+        """A doomed server takes requests even if it is dead. They are lost then."""
+        is_doomed = pid in self.checker.doomed and pid in self.servers
+        server = self.servers[pid] if is_doomed else super(Checked, self).server(pid, awake)    # type: Server
+        return server
+
+    def over_command(self, server, exchange):   # type: (Server, Callable[[Connection], object]) -> object
+        if server.pid not in self.checker.doomed:
+            return super(Checked, self).over_command(server, exchange)
+        try:
+            return server.command and exchange(server.command)
+        except Disconnected:
+            return None
 
     def advice(self, line, error):      # type: (bytes, LabError) -> object
         return error.hint if isinstance(error, Uncheckable) else super(Checked, self).advice(line, error)
@@ -87,24 +116,26 @@ class Checked(Master):
         """Waits for what the checker takes for granted at this step."""
 
     def check_running(self):    # type: () -> None
-        for pid in sorted(self.checker.up - set(self.checker.armed)):
+        for pid in sorted(self.checker.up - set(self.checker.armed) - self.checker.doomed):
             self.server(pid, awake=False)
 
     def read(self, ask, command):   # type: (Callable[[Command], None], Command) -> None
         first_reply = None
         with self.holding() as replies:
             while True:
-                asked = now()
+                asked = self.checker.now = now()
                 del replies[:]
                 ask(command)
                 first_reply = first_reply or now()
                 try:
                     if not self.has_failed:
+                        self.answers.check()
                         self.checker.observe(self.step, [decoded(reply) for reply in replies])
                     return
                 except Violation as violation:
                     if not violation.grace or asked >= first_reply + violation.grace:
                         raise
+                self.checker.attempt += 1
                 self.idle(ASK_AGAIN)
 
     @contextlib.contextmanager
@@ -134,7 +165,7 @@ class Checked(Master):
         if self.signals.ignoring:       # the script is over, and ./stopall is no part of it
             self.print_stderr(message)
             return
-        if self.journal.has_failure or text.startswith(("Invalid command: ", "Invalid pid: ", "Invalid port: ")):
+        if self.journal.has_failure or text.startswith(SCRIPT_ERRORS):
             self.has_failed = True
             super(Checked, self).fail(message, hint, status)
             return
@@ -156,5 +187,8 @@ class Checked(Master):
         """Every step has waited for its own replies."""
         try:
             self.check_running()
+            self.answers.check()
+        except Violation as violation:
+            self.report(violation)
         except LabError as error:
             self.fail(error.message, error.hint)
