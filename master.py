@@ -938,7 +938,7 @@ class Master(object):
         for at, line in enumerate(lines(self), 1):
             self.at = 0 if self.interactive else at
             line = line.strip(BLANKS)
-            if not line or line.startswith(b"#"):
+            if not line or texts.is_comment(line):
                 continue
             self.debug(line[:200])
             if self.interactive:
@@ -991,6 +991,8 @@ class Master(object):
             return error.hint
         if b"\r" in line:
             return "it has several lines that end with CR: save the script with the line ends of Linux"
+        if line.startswith(b"#"):
+            return "this comment may hide commands: save the script as UTF-8, with the line ends of Linux"
         other = labs_module().lab_of(line)
         if other not in (None, type(self)):
             return "it belongs to the lab %s: start `python3 master.py --lab %s`" % (other.name, other.name)

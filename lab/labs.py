@@ -346,6 +346,8 @@ def choose(options, script):
     elif checked:
         from checks.masters import MASTERS
         return MASTERS[checked]
+    elif checks.has_header_like(script):
+        print("warning: this script is not checked: expected exactly `# check: LAB` as its first line", file=sys.stderr)
     given = options.lab or os.environ.get("CHATROOM_PROTOCOL")
     if given:
         return Paxos if given == "paxos-lab" else LABS.get(given, Master)

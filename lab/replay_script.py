@@ -43,7 +43,7 @@ def commands(master, script):   # type: (Master, bytes) -> list[tuple[int, Comma
         line = line.strip(BLANKS)
         if line == b"exit":
             break
-        if line and not line.startswith(b"#"):
+        if line and not texts.is_comment(line):
             found.append((at, parse(master, at, line)))
             if isinstance(master, Checked) and not master.checker.take(Step(decoded(line))):
                 raise Invalid(at, "the lab does not say what correct servers do with `%s` here" % texts.shown(line),

@@ -7,7 +7,8 @@ import os
 import re
 import unicodedata
 
-MARKS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
+MARKS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF32_LE, "utf-32-le"), (codecs.BOM_UTF32_BE, "utf-32-be"),
+         (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 MAX_FILE = 256 << 20    # the largest script or expected output, in bytes
 HEAD_BYTES = 256        # how much of a program shows whether it is a script
@@ -30,24 +31,27 @@ def too_large(descriptor, name):    # type: (int, str) -> str | None
 
 class Utf8(object):
     """Turns a text that is read in pieces into UTF-8 without a byte order mark. Windows saves some
-    texts as UTF-16; other bytes stay as they are."""
+    texts as UTF-16, and in a text without LF, lines end with CR; other bytes stay as they are."""
 
     def __init__(self):     # type: () -> None
         self.decoder = None     # type: codecs.IncrementalDecoder | None
         self.begun = False
+        self.has_lf = False
 
     def feed(self, data):   # type: (bytes) -> bytes
         if data and not self.begun:
             self.begun = True
             data = self.begin(data)
-        return self.decoder.decode(data).encode("utf-8") if self.decoder else data
+        data = self.decoder.decode(data).encode("utf-8") if self.decoder else data
+        self.has_lf = self.has_lf or b"\n" in data
+        return data if self.has_lf else data.replace(b"\r", b"\n")
 
     def begin(self, data):  # type: (bytes) -> bytes
         """Finds out the encoding, and returns the text without its mark."""
         mark, name = next((each for each in MARKS if data.startswith(each[0])), (b"", ""))
         if not mark and data[:2].count(b"\0") == 1:     # UTF-16 without a mark: every text here begins with ASCII
             name = "utf-16-be" if data[:1] == b"\0" else "utf-16-le"
-        if name.startswith("utf-16"):
+        if name.startswith(("utf-16", "utf-32")):
             self.decoder = codecs.getincrementaldecoder(name)("replace")
         return data[len(mark):]
 
@@ -69,6 +73,11 @@ def read(path, name):   # type: (str, str) -> bytes
 def lines(data):    # type: (bytes) -> list[bytes]
     """Returns the lines of a text without the blanks at their ends, which editors add and remove."""
     return [line.rstrip() for line in data.strip().split(b"\n")] if data.strip() else []
+
+
+def is_comment(line):   # type: (bytes) -> bool
+    """Whether a stripped line may be skipped. Other kinds of line ends or encodings would hide commands in it."""
+    return line.startswith(b"#") and not re.search(b"[\0\r\v\f]|\xc2\x85|\xe2\x80[\xa8\xa9]", line)
 
 
 def is_script(head):    # type: (bytes) -> bool

@@ -20,5 +20,10 @@ def header(lab):    # type: (str) -> str
 
 def named_lab(script):      # type: (bytes) -> str | None
     """Returns the word after `# check:` in a script's first line, or None."""
-    found = re.match(br"(?i)\s*# *check: *([a-z]+)[ \t\r]*(\n|\Z)", script)
+    found = re.match(br"(?i)\s*#[ \t]*check:[ \t]*([a-z]+)[ \t]*([\r\n]|\Z)", script)
     return str(found.group(1).lower().decode("ascii")) if found else None
+
+
+def has_header_like(script):    # type: (bytes) -> bool
+    """Whether some comment seems to be meant as `# check: LAB`."""
+    return bool(re.search(br"(?im)^[ \t]*#\W{0,9}check\W{1,9}(%s)\b" % "|".join(LABS).encode("ascii"), script))
