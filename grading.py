@@ -632,6 +632,8 @@ def make_folder(path):
         if error.errno != errno.EEXIST or not os.path.isdir(path):
             sys.exit("grading.py: cannot create the folder %s for the output: %s"
                      % (path, os.strerror(error.errno if error.errno != errno.EEXIST else errno.ENOTDIR)))
+    if not os.access(path, os.W_OK | os.X_OK):
+        sys.exit("grading.py: cannot keep the output in %s: expected a folder that you may write to" % path)
 
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)

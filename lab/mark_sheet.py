@@ -1,7 +1,9 @@
 """Keeps the files of `--marks` and `--report` up to date while a class is marked. Python 2.7 and 3."""
 import os
 import shutil
+import sys
 
+import grading
 import reports
 from stalls import now
 
@@ -15,6 +17,22 @@ if MYPY:
 REST = 20   # writing takes at most about a twentieth of the time, however large the class is
 
 
+def prepare(paths):     # type: (list[str]) -> None
+    """Creates the files' folders. Ends the run now, not after the whole class, if a file cannot be written."""
+    targets = [os.path.realpath(path) for path in paths]
+    for folder in map(os.path.dirname, paths):
+        if folder and not os.path.isdir(folder):
+            grading.make_folder(folder)
+    for path, target in zip(paths, targets):
+        if not os.path.exists(path):
+            reports.save(path, b"")
+            os.remove(target)
+        elif os.path.isdir(path) or not os.access(path, os.W_OK):
+            sys.exit("grading.py: the report %s cannot be written: expected a file that you may change" % path)
+        if targets.count(target) > 1:
+            sys.exit("grading.py: %s is named for two reports: expected a file for each" % path)
+
+
 class MarkSheet(object):
     """The files, and a function that returns the results so far."""
 
@@ -26,8 +44,9 @@ class MarkSheet(object):
         self.next_save = 0.0
         self.files = [(path, self.write_report)
                       for path in options.report]   # type: list[tuple[str, Callable[[str], None]]]
-        if options.marks:
+        if options.marks is not None:
             self.files.append((options.marks, self.write_marks))
+        prepare([path for path, _ in self.files])
 
     def update(self):   # type: () -> None
         began = now()
@@ -53,13 +72,13 @@ class MarkSheet(object):
 
     def save_so_far(self):      # type: () -> None
         """Replaces each file in one step, since the grader may be killed. A pipe or a link is written only at
-        the end, which also reports a folder that cannot be written."""
+        the end, as is a file in a read-only folder."""
         for path, write in self.files if self.results() else []:
             folder, name = os.path.split(os.path.abspath(path))
             is_plain = not os.path.lexists(path) or os.path.isfile(path) and not os.path.islink(path)
             if not is_plain or not os.access(folder, os.W_OK):
                 continue
-            draft = os.path.join(folder, ".draft-" + name)
+            draft = os.path.join(folder, ".draft-%d%s" % (os.getpid(), os.path.splitext(name)[1]))
             write(draft)
             if os.path.exists(path):
                 shutil.copymode(path, draft)
