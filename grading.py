@@ -36,6 +36,7 @@ from master import as_init, seconds         # noqa: E402
 from texts import shown, shown_pair         # noqa: E402
 
 KEPT = os.path.join(HERE, "test_output")
+REPLAYS = "replay"      # the folder in it for a single script, which must not replace the verdicts of a marking
 
 # How master.py begins a line that reports an error. The next line has a hint.
 ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"Invalid Response: ",
@@ -177,8 +178,11 @@ class Case(object):
         except IOError:
             return None
 
+    def master(self):
+        return [os.path.join(HERE, "master.py")]
+
     def command(self):
-        command = [self.options.python, os.path.join(HERE, "master.py")]
+        command = [self.options.python] + self.master()
         if self.options.master_debug:
             command.append("debug")
         for option in ("lab", "vote"):
@@ -244,7 +248,7 @@ class Case(object):
                 os.close(inherited)
 
     @staticmethod
-    def end(master):
+    def end(master):    # type: (subprocess.Popen[bytes]) -> None
         """Makes master.py end its servers, and kills it if it does not."""
         master.send_signal(signal.SIGTERM)
         until = now() + 10
@@ -461,9 +465,9 @@ def arguments(argv):
     parser = installed.Parser(
         prog=installed.reworded("grading.py"), description="Runs every script of a folder through master.py.",
         epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("dir", nargs="?", metavar="DIR",
-                        help="the folder of the cases, here or else among the lab's own, such as tests/commit"
-                             " (default: those of the chat lab)")
+    parser.add_argument("dir", nargs="?", metavar="DIR|FILE",
+                        help="the folder of the cases, here or else among the lab's own, such as tests/commit, or"
+                             " one script NAME.input (default: those of the chat lab)")
     parser.add_argument("--output", default=KEPT, metavar="DIR", type=os.path.abspath,
                         help="where the output is kept (default: test_output/ in the lab's folder, or here for"
                              " `chatroom grade`)")
@@ -494,7 +498,8 @@ def arguments(argv):
                         help="a case without NAME.errors is also wrong if master.py exits with a"
                              " status other than 0, and blanks at the ends of lines count")
     parser.add_argument("--time", type=float, metavar="SECONDS",
-                        help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 300 with --seeds)")
+                        help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 300 with --seeds"
+                             " or FILE)")
     parser.add_argument("--no-build", action="store_true", help="do not build the lab's own servers first")
     marking = parser.add_argument_group("marking servers that others wrote")
     marking.add_argument("--submission", action="append", metavar="DIR|ARCHIVE|LIST",
@@ -523,6 +528,11 @@ def arguments(argv):
     marking.add_argument("--processes", type=at_least_one, metavar="N",
                          help="processes and threads that a case may have (default: 64 for each server and 4 for"
                               " each of its links, and at least 512)")
+    marking.add_argument("--hide", action="append", default=[], metavar="DIR|LIST",
+                         help="a further folder that submissions must not see, or a text file that lists paths; may be"
+                              " given several times")
+    marking.add_argument("--browser", action="store_true",
+                         help="show one submission's run of FILE on the page of `chatroom up`, instead of marking it")
     options = parser.parse_args(argv)
     options.namespaces = True
     if options.seeds and options.lab not in checks.LABS:
@@ -536,8 +546,18 @@ def arguments(argv):
     if options.fail_fast or not (options.submission or options.seeds):
         options.jobs = options.jobs or 1
     options.dir = options.dir or os.path.join(HERE, "tests")
-    if not os.path.exists(options.dir) and os.path.isdir(os.path.join(HERE, options.dir)):
+    if not os.path.exists(options.dir) and os.path.exists(os.path.join(HERE, options.dir)):
         options.dir = os.path.join(HERE, options.dir)
+    options.script = os.path.abspath(options.dir) if os.path.isfile(options.dir) else None
+    if options.script:
+        if options.case or not options.script.endswith(".input"):
+            parser.error("%s: expected a folder of cases, or a file NAME.input without --case" % options.dir)
+        options.dir = os.path.dirname(options.script)
+        options.case = [os.path.basename(options.script)]
+    if options.browser and not (options.script and len(options.submission or []) == 1):
+        parser.error("--browser needs a file NAME.input and one --submission")
+    if options.hide and not options.submission:
+        parser.error("--hide needs --submission")
     for path in options.report:
         if not path.endswith((".xml", ".json", ".csv")):
             parser.error("--report %s: expected a name that ends with .xml, .json or .csv" % path)
@@ -547,7 +567,7 @@ def arguments(argv):
     if options.connect_after and not options.submission:
         parser.error("--connect-after needs --submission")
     try:
-        default = 300 if options.seeds else 120
+        default = 300 if options.seeds or options.script else 120
         options.timeout = options.time or float(os.environ.get("CHATROOM_TIMEOUT") or default)
     except ValueError:
         parser.error("CHATROOM_TIMEOUT must be a number of seconds")
@@ -647,6 +667,14 @@ def handle_signal(which, _frame):
         sys.exit(128 + which)
 
 
+def catch_signals():
+    for which in ENDING:
+        # Signals that were ignored when we were started, as in a background job, stay ignored,
+        # except SIGTERM.
+        if which == signal.SIGTERM or signal.getsignal(which) != signal.SIG_IGN:
+            signal.signal(which, handle_signal)
+
+
 def main(argv):
     options = arguments(argv)
     for number, name in enumerate(("input", "output", "error")):
@@ -655,24 +683,24 @@ def main(argv):
         except OSError:     # the next file that is opened would take its place
             sys.exit("grading.py: standard %s is closed: give it a file, such as /dev/null" % name)
 
-    for which in ENDING:
-        # Signals that were ignored when we were started, as in a background job, stay ignored,
-        # except SIGTERM.
-        if which == signal.SIGTERM or signal.getsignal(which) != signal.SIG_IGN:
-            signal.signal(which, handle_signal)
+    catch_signals()
     build = os.path.join(HERE, "build")
     if not options.no_build and os.path.exists(build) and (options.reference or not options.submission):
         if subprocess.call([build], stdout=sys.stderr) != 0:
             sys.exit("grading.py: ./build failed: see its output above")
     # Modules of lab/ import this file as `grading`, even if it runs as a script.
     sys.modules.setdefault("grading", sys.modules[__name__])
+    if options.browser:
+        import replay_sandbox
+        replay_sandbox.open_page(options, argv)
     if options.seeds:
         import generated
         kept = kept_folder(options.output)
         names = collect(options, generated.write_scripts(kept, options))
     else:
         names = collect(options, all_cases(options.dir))
-        kept = kept_folder(options.output)
+        kept = kept_folder(os.path.join(options.output, REPLAYS) if options.script else options.output)
+    options.kept = kept
     if not options.submission:
         return grade(names, kept, options)
     names, options.without_points = (names, []) if options.all_cases else within_handout(options, names)

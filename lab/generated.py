@@ -6,18 +6,14 @@ import tempfile
 import threading
 
 import grading
-import installed
 import pacing
+import replay_command
 from checks import FAULTS, header
 from checks.generators import generate
 from checks.shrink import Shrinker
+from replay_command import argument
 from stalls import now
-from texts import label, shown
-
-try:
-    from shlex import quote
-except ImportError:
-    from pipes import quote
+from texts import shown
 
 MYPY = False
 if MYPY:
@@ -65,7 +61,10 @@ class Counterexamples(object):
             return
         lines = case.read(".input").decode("ascii").splitlines()[:case.violation.line or None]
         write_lines(path, lines)
+        submission = case.servers() if case.options.submission else None
+        replay = "replay: " + replay_command.command(path, submission, case.options)
         if case.options.no_shrink or not case.violation.line or case.failed_start:
+            case.faults.append(replay)
             return
         first = self.first.setdefault((case.servers(), case.violation.name), case)
         if first is not case:
@@ -85,8 +84,7 @@ class Counterexamples(object):
         if trial is not case and trial.violation:
             case.faults.append("after which " + trial.violation.detail)
         case.stderr = trial.stderr
-        servers = " --servers " + argument(case.servers()) if case.servers() != grading.HERE else ""
-        case.faults.append(installed.reworded("replay: python3 master.py") + "%s < %s" % (servers, argument(path)))
+        case.faults.append(replay)
 
     def shrink(self, case, lines, stopping):
         # type: (grading.Case, list[str], threading.Event) -> tuple[list[str], grading.Case]
@@ -128,9 +126,3 @@ class Counterexamples(object):
             return trials
         finally:
             shutil.rmtree(folder)
-
-
-def argument(path):     # type: (str) -> str
-    """Returns a path as one would type it here."""
-    relative = os.path.relpath(path)
-    return quote(label(path if relative.startswith(os.pardir) else relative))

@@ -1,9 +1,11 @@
 """What `chatroom up --script` runs. Python 2.7 and 3.
 
     replay.py check SCRIPT [DIR]    prints the script's lab and number of servers, or its mistake
-    replay.py run SCRIPT [DIR]      runs it, once the page has sent a byte to standard input
+    replay.py run SCRIPT [DIR]      runs it
+    replay.py show SCRIPT OPTIONS   runs it with these options of the master, as `run` does in the sandbox
 
-DIR has the servers, if they are not ours.
+DIR is a submission, if the servers are not ours. Standard input is a socket to the page. Before the script begins,
+we send a byte when the servers are built, and the page answers with one when it is open.
 """
 import os
 import shutil
@@ -16,6 +18,7 @@ import installed
 import labs
 import master
 import replay_master
+import replay_sandbox
 import replay_script
 import texts
 
@@ -37,6 +40,7 @@ def check(options, script):     # type: (Namespace, bytes) -> int
 def run(options, script):   # type: (Namespace, bytes) -> int
     signals = master.Signals()
     signals.catch()
+    os.write(0, b"\n")
     if not os.read(0, 1):
         return 1
     lines = script.split(b"\n")
@@ -53,12 +57,14 @@ def run(options, script):   # type: (Namespace, bytes) -> int
         shutil.rmtree(state, ignore_errors=True)
 
 
-def main(mode, path, servers=master.HERE):      # type: (str, str, str) -> int
-    # As the grader has them for a submission.
-    options = master.arguments(["--servers=" + servers, "--fail-fast", "--server-output", "--no-probes",
-                                "--timeout", os.environ.get("CHATROOM_TIMEOUT") or TIMEOUT])
+def main(mode, path, *more):    # type: (str, str, *str) -> int
+    if mode == "run" and more:
+        return replay_sandbox.run(path, more[0])
+    given = list(more) if mode == "show" else ["--servers=" + servers for servers in more] + ["--no-probes"]
+    options = master.arguments(given + ["--fail-fast", "--server-output",
+                                        "--timeout", os.environ.get("CHATROOM_TIMEOUT") or TIMEOUT])
     try:
-        return {"check": check, "run": run}[mode](options, replay_script.read(path))
+        return (check if mode == "check" else run)(options, replay_script.read(path))
     except replay_script.Invalid as invalid:
         at, message, hint = invalid.args
         place = texts.label(path) + (":%d" % at if at else "")
@@ -69,4 +75,5 @@ def main(mode, path, servers=master.HERE):      # type: (str, str, str) -> int
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    with installed.RewordedExit():
+        sys.exit(main(*sys.argv[1:]))

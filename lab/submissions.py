@@ -19,11 +19,12 @@ import generated
 import handed_in
 import labs
 import pacing
+import replay_command
 import runner
 import sandbox
 import saved_runs
 from expected_logs import ExpectedLogs
-from grading import (HERE, SPAWNING, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
+from grading import (HERE, REPLAYS, SPAWNING, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
                      say_where, show_faults, shown)
 from handed_in import lines_of, names
 from installed import reworded
@@ -54,7 +55,7 @@ def last_line(output):
     return shown(output.strip().rpartition(b"\n")[2])
 
 
-def own_program():
+def own_program():    # type: () -> str | None
     """Returns the real path of the program that the lab's own ./process runs, or None if it is not built."""
     named = os.environ.get("LAB_BINARY")
     paths = [named] if named else [BINARY, SERVER_ONLY]
@@ -64,13 +65,14 @@ def own_program():
 class Submission(object):
     """A folder or an archive that was handed in."""
 
-    def __init__(self, name, path, kept, options):
+    def __init__(self, name, path, kept, options):    # type: (str, str, str, object) -> None
         self.name, self.path, self.options = label(name), path, options
         self.kept = kept
         self.work = path        # where it is built and run
         self.scratch = None     # a hidden folder that is removed after marking
         self.hidden = []
         self.program = own_program() if path == HERE else None      # it may be in a hidden folder, such as /tmp
+        self.readable = [self.program] if self.program else []
         self.broken = None      # why it cannot be run
         self.unmarked = None    # why we could not run it
         self.failed = False     # a case was wrong
@@ -81,7 +83,7 @@ class Submission(object):
                                                   [os.path.realpath(each) for each in written if each])
         make_folder(self.kept)
 
-    def prepare(self, scratch):
+    def prepare(self, scratch):    # type: (str) -> None
         """Copies and builds the submission."""
         self.scratch = scratch
         if self.path == HERE:
@@ -173,8 +175,8 @@ class Submission(object):
             line.append("--no-namespaces")
         for folder in self.hidden:
             line.extend(["--hide", folder])
-        if self.program:
-            line.extend(["--read", self.program])
+        for path in self.readable:
+            line.extend(["--read", path])
         home = os.path.expanduser("~")
         if os.path.isdir(home) and os.path.realpath(home) != "/":
             line.extend(["--copy", home])
@@ -184,7 +186,7 @@ class Submission(object):
 class SubmissionCase(Case):
     """One run of one script with a submission's servers."""
 
-    def __init__(self, name, submission, kept):
+    def __init__(self, name, submission, kept):    # type: (str, Submission, str) -> None
         Case.__init__(self, name, submission.options.dir, kept, submission.options)
         self.submission = submission
         self.skipped = False
@@ -236,7 +238,7 @@ class SubmissionCase(Case):
         return {"memory": self.options.memory or max(1024, 256 * servers),
                 "processes": self.options.processes or max(512, servers * (64 + 4 * (servers - 1)))}
 
-    def command(self):
+    def command(self):    # type: () -> list[str]
         command = Case.command(self) + ["--servers", self.submission.work, "--fail-fast", "--server-output"]
         if not self.options.strict:     # only then does it count what probes find
             command.append("--no-probes")
@@ -253,7 +255,7 @@ class SubmissionCase(Case):
             shutil.copyfile(original, self.copied)
         return self.copied
 
-    def environment(self, host):
+    def environment(self, host):    # type: (str) -> dict[str, str]
         # Each sandbox has a private loopback network. Without sandboxes, cases run one after
         # another.
         environment = Case.environment(self, host)
@@ -398,12 +400,27 @@ def around(paths):
     return [folder]
 
 
+def hidden_paths(paths, options):    # type: (list[str], object) -> list[str]
+    """Returns what submissions must not see: the cases, the results, each other, and what --hide names."""
+    found = [options.output] + around(paths)
+    # A single script may lie anywhere, also in the home directory.
+    found += around([options.script, options.script[:-len("input")] + "output"]) if options.script else [options.dir]
+    for given in options.hide:
+        try:
+            found += [given] if os.path.isdir(given) else [
+                os.path.join(os.path.dirname(given), os.path.expanduser(line)) for line in lines_of(given) if line]
+        except EnvironmentError as error:
+            sys.exit("grading.py: --hide %s: %s: expected a folder, or a text file that lists paths"
+                     % (label(given), error.strerror))
+    return [os.path.abspath(path) for path in found]    # ./build runs in another folder
+
+
 def mark(cases, kept, options):
     """Marks every submission by every case. Returns the exit status."""
     paths = handed_in.find(options.submission)
     parts = names(paths)
-    folders = kept_folders(kept, [REFERENCE, generated.FOLDER] + parts)
-    submissions = [Submission(*each + (options,)) for each in zip(parts, paths, folders[2:])]
+    folders = kept_folders(kept, [REFERENCE, generated.FOLDER, REPLAYS] + parts)
+    submissions = [Submission(*each + (options,)) for each in zip(parts, paths, folders[3:])]
     if options.reference:
         submissions.insert(0, Submission(REFERENCE, HERE, folders[0], options))
         submissions[0].is_reference = True
@@ -417,8 +434,11 @@ def mark(cases, kept, options):
         return [Result(runs, points[runs[0].name]) for runs in planned if all(run.is_final for run in runs)]
 
     sheet = MarkSheet(submissions, points, options, final_results)
+    hidden = hidden_paths(paths, options)
+    if options.seeds and len(paths) > 1:    # a replay names one submission, and must hide the others too
+        options.hide.append(replay_command.as_one(around(paths), os.path.join(options.dir, "submissions.txt")))
     scratch = os.path.realpath(tempfile.mkdtemp(prefix="grading-"))
-    hidden = [options.dir, kept, scratch] + around(paths)
+    hidden += [kept, scratch]
     try:
         for submission in submissions:
             submission.hidden = hidden
@@ -448,7 +468,7 @@ def mark(cases, kept, options):
     return 0 if right == len(own) and not reference_failed else 1
 
 
-def check_namespaces(options):
+def check_namespaces(options):    # type: (object) -> None
     """Checks whether this machine supports the sandbox, and reports what is lost if not."""
     probe = subprocess.Popen([sys.executable, os.path.join(HERE, "lab", "sandbox.py"), "--", "true"],
                              stderr=subprocess.PIPE)

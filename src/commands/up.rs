@@ -87,7 +87,8 @@ pub(crate) struct Up {
     )]
     foreign: Option<PathBuf>,
     /// Run a script of the lab chat, commit, paxos or chain as `chatroom master` does, and show it.
-    /// The lab and the number of servers follow from the script, also with --servers.
+    /// The lab and the number of servers follow from the script. With this option, --servers may
+    /// be an archive, and is built and run in the sandbox of `chatroom grade`.
     #[arg(
         long,
         value_name = "FILE",

@@ -1,5 +1,6 @@
 """Replays the labs' scripts with `chatroom up --script`: `scripts.py BINARY [SHOTS]`."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -9,6 +10,7 @@ import sys
 import tempfile
 import unittest
 import urllib.request
+import uuid
 from unittest import mock
 
 from driver import TIMEOUT, Browser
@@ -64,6 +66,14 @@ def submission(**programs):
         (folder / name).write_text(text)
         (folder / name).chmod(0o755)
     return folder
+
+
+def is_running(name):
+    for path in pathlib.Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):      # it has just ended
+            if name.encode() in (path / "cmdline").read_bytes():
+                return True
+    return False
 
 
 class Replay(Grid):
@@ -186,17 +196,18 @@ class StudentsServers(unittest.TestCase):
 
     def test_no_server_outlives_the_page(self):
         for how in (signal.SIGTERM, signal.SIGKILL):
-            replay = Replay("0 start 1 10000; sleep 100000", submission(
-                process='#!/bin/sh\necho "process $$"\nexec "%s" serve "$@"\n' % BINARY)).read("process ")
-            process = pathlib.Path("/proc", replay.events("output")[0][1].split()[1])
-            self.assertTrue(process.exists())
+            name = uuid.uuid4().hex     # its process id is another in the sandbox
+            servers = submission(process='#!/bin/sh\nexec ./%s "$@"\n' % name,
+                                 **{name: "#!" + sys.executable + UDP_SERVER})
+            replay = Replay("0 start 1 10000; sleep 100000", servers).read("line 2")
+            self.assertTrue(is_running(name))
             replay.end(how)
-            until(lambda: not process.exists(), "the server has ended")
+            until(lambda: not is_running(name), "the server has ended")
 
 
 class Mistakes(unittest.TestCase):
     def test_they_are_refused_before_the_build(self):
-        servers = submission(build="#!/bin/sh\ntouch built\n")
+        servers = submission(build="#!/bin/sh\nexit 3\n")
         for script, error in [
             (save("0 start 2 10000; ; 0 gte"), "case.input:3: Invalid command: 0 gte\nhint: did you mean `0 get`?"),
             (save("0 start 2 10000; 1 start 3 10001"), ":2: a grid of 3: expected 2"),
@@ -214,7 +225,14 @@ class Mistakes(unittest.TestCase):
                                       text=True, timeout=TIMEOUT, check=False)
                 self.assertIn(error, done.stderr)
                 self.assertEqual((done.returncode, done.stdout), (2, ""))
-        self.assertFalse((servers / "built").exists())
+
+    def test_a_failed_build_opens_no_page(self):
+        servers = submission(build="#!/bin/sh\ntouch built; exit 3\n")
+        done = subprocess.run([BINARY, "grade", save("0 start 1 10000"), "--submission", servers, "--browser"],
+                              capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        self.assertIn("./build failed with status 3", done.stderr)
+        self.assertEqual((done.returncode, done.stdout), (1, ""))
+        self.assertFalse((servers / "built").exists(), "only a copy is built")
 
 
 if __name__ == "__main__":

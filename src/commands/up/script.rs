@@ -1,13 +1,13 @@
 //! `chatroom up --script`: runs a lab's script with the lab's master, and shows it in the web UI.
 
-use super::{build_foreign, cannot_show};
+use super::cannot_show;
 use crate::commands::lab;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output;
 use chatroom_serve::Choice;
 use chatroom_up::Script;
 use clap::ValueEnum;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -16,8 +16,8 @@ use std::process::{ExitCode, Stdio};
 
 const REPLAY: &str = "lab/replay.py";
 
-/// Shows the script in `file` until `stop` becomes readable. `foreign` is the directory of
-/// third-party servers.
+/// Shows the script in `file` until `stop` becomes readable. `foreign` is a submission, which
+/// is built and run in the grader's sandbox.
 pub(super) fn run(
     file: &Path,
     foreign: Option<&Path>,
@@ -34,15 +34,17 @@ pub(super) fn run(
         let is_invalid = checked.status.code() == Some(2);
         return Ok(ExitCode::from(if is_invalid { 2 } else { 1 }));
     };
-    if let Some(directory) = foreign {
-        build_foreign(directory, protocol)?;
-    }
 
     let (records, theirs) = UnixStream::pair().map_err(|error| cannot_show(&error, port))?;
     let mut master = lab::with_python(REPLAY, move |python| {
         python.arg("run").args(arguments());
         python.stdin(OwnedFd::from(theirs.try_clone()?)).spawn()
     })?;
+    // The master sends a byte once the servers are built, or else prints its error.
+    if (&records).read_exact(&mut [0]).is_err() {
+        let _ = master.wait();
+        return Ok(ExitCode::FAILURE);
+    }
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let ready = |address: &str| {
         let _ = output::print_line(format_args!(

@@ -1,0 +1,87 @@
+"""Builds and confines a submission for `chatroom up --script`, as the grader does. Python 2.7 and 3."""
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+
+import grading
+import handed_in
+import submissions
+import texts
+from replay_page import LINE_BYTES, in_background
+
+MYPY = False
+if MYPY:
+    from argparse import Namespace
+    from typing import IO
+
+OPTIONS = "LAB_GRADER_OPTIONS"      # carries the grader's command line through `chatroom up`
+
+
+def open_page(options, argv):   # type: (Namespace, list[str]) -> None
+    """Replaces the grader with `chatroom up`, for `--browser`."""
+    program = submissions.own_program()
+    if not program:
+        sys.exit("grading.py: --browser needs target/release/chatroom: run ./build")
+    os.environ[OPTIONS] = json.dumps([texts.raw(word).decode("latin-1") for word in argv])
+    os.execv(program, [program, "up", "--script=" + options.script, "--servers=" + options.submission[0]])
+
+
+class ShownCase(submissions.SubmissionCase):
+    """A case whose master reports to the page."""
+
+    def master(self):   # type: () -> list[str]
+        return [os.path.join(grading.HERE, "lab", "replay.py"), "show", os.path.join(self.folder, self.name + ".input")]
+
+
+def run(path, servers):     # type: (str, str) -> int
+    if not handed_in.is_submission(servers):
+        sys.exit("error: %s: expected a folder, or a ZIP or tar file" % texts.label(servers))
+    grading.catch_signals()
+    scratch = os.path.realpath(tempfile.mkdtemp(prefix="chatroom-up-"))
+    try:
+        return show(prepare(path, os.path.realpath(servers), scratch))
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
+
+
+def prepare(path, servers, scratch):    # type: (str, str, str) -> ShownCase
+    script = os.path.join(scratch, "script.input")
+    shutil.copyfile(path, script)
+    given = [texts.file_name(word.encode("latin-1")) for word in json.loads(os.environ.pop(OPTIONS, "[]"))]
+    options = grading.arguments(given or [script, "--output=test_output"])
+    options.dir = scratch
+    submissions.check_namespaces(options)
+    submission = submissions.Submission("servers", servers, os.path.join(scratch, "output", "servers"), options)
+    submission.hidden = [scratch] + submissions.hidden_paths([servers], options)
+    submission.readable.append(script)
+    submission.prepare(scratch)
+    if submission.broken or submission.unmarked:
+        reason = "\n".join(submission.broken or [submission.unmarked])
+        grading.print_text("error: %s: %s" % (texts.label(servers), reason), 2)
+        sys.exit(1)
+    return ShownCase("script", submission, scratch)
+
+
+def show(case):     # type: (ShownCase) -> int
+    """The master inherits the socket to the page, but not the terminal, which the servers could then use."""
+    master = subprocess.Popen(case.command(), env=case.environment(""), stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    errors = in_background(lambda: copy_lines(master.stderr, 2))
+    try:
+        copy_lines(master.stdout, 1)
+        return master.wait()
+    finally:
+        if master.poll() is None:
+            case.end(master)
+        errors.join()
+
+
+def copy_lines(source, descriptor):     # type: (IO[bytes] | None, int) -> None
+    assert source
+    for line in iter(lambda: source.readline(LINE_BYTES), b""):
+        try:
+            os.write(descriptor, texts.visible(line))
+        except OSError:
+            pass    # the page has it too
