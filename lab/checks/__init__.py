@@ -11,7 +11,7 @@ import re
 
 LABS = ("chain", "chat", "commit", "paxos")
 # The kinds of faults. Each is the beginning of its commands' names, so `crash` includes the crash points.
-FAULTS = ("crash", "kill", "pause", "cut", "hold")
+FAULTS = ("crash", "kill", "pause", "cut", "hold", "stranger")
 
 
 def header(lab):    # type: (str) -> str

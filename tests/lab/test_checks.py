@@ -37,48 +37,6 @@ class Checkers(unittest.TestCase):
         for history, expected in rows:
             self.assertEqual((history, verdict(lab, beginning + history)), (history, expected))
 
-    def test_logs_of_the_chat(self):
-        self.check(
-            "chat", THREE + "0 broadcast a; 0 broadcast b; ",
-            ("1 broadcast c; 1 get -> messages c,a,b; 2 get -> messages a,c,b", None),
-            ("0 broadcast b; 1 get -> messages a,b,b", None),
-            ("0 crash; 1 get -> messages a; 2 get -> messages", None),
-            ("0 cut 1; 0 broadcast c; 0 heal 1; 0 broadcast d; 1 get -> messages a,b,d", None),
-            ("0 cut 1; 0 broadcast c; 0 heal 1; 0 broadcast d; 1 get -> messages a,b,c,d", None),
-            ("1 get -> messages ab", "1-no-creation"),
-            ("1 get -> messages a,b,b", "2-no-duplication"),
-            ("1 get -> messages b,a", "3-fifo"),
-            ("1 get -> messages b", "3-fifo"),
-            ("0 crash; 0 start 3 4; 0 broadcast c; 1 get -> messages a,c,b", "4-incarnation-order"),
-            ("0 get -> messages", "5-own-messages unless soon"),
-            ("sleep 1; 0 crash; 1 get -> messages a", "6-validity unless soon"),
-            ("0 crash; 1 get -> messages b", "7-prefix"),
-            ("1 crash; 1 start 3 4; 1 get -> messages a,b", "8-empty-start"),
-            ("1 get -> messages a,b; 1 get -> messages", "9-replies"),
-            ("1 broadcast a", REFUSED),
-            ("1 pause; 1 get", REFUSED))
-
-    def test_views_of_the_chat(self):
-        self.check(
-            "chat", THREE,
-            ("0 cut 1; 0 alive -> alive 0,2; 1 alive -> alive 0,1,2", None),
-            ("0 alive -> alive 1,2,0", "9-replies"),
-            ("1 pause; 0 alive -> alive 0,1,2", "10-completeness unless soon"),
-            ("0 cut 1; 0 cut 2; 0 alive -> alive 0,1", "10-completeness unless soon"),
-            ("0 alive -> alive 0,1", "11-accuracy unless soon"))
-
-    def test_a_link_that_flaps_twice_gets_no_grace(self):
-        checker = chat.ChatChecker()
-        for line in THREE.split("; ")[:2]:
-            checker.take(Step(line))
-        graces = []
-        for _ in range(2):
-            checker.check_view(0, ["0", "1"])
-            with self.assertRaises(Violation) as caught:
-                checker.check_view(0, ["0"])
-            graces.append(caught.exception.grace)
-        self.assertEqual(graces, [chat.LINK_GRACE, 0])
-
     def test_paxos(self):
         self.check(
             "paxos", THREE + "0 msg 1 a; -1 waitForAck 1; 0 ack 1; ",

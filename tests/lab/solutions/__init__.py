@@ -33,6 +33,18 @@ BUGS = {
         for text in self.queued.pop(peer, []):
             self.send([peer], "msg", text)'''),
         ],
+        # A silent peer is taken back after each timeout, as if a new connection were a sign of life.
+        "silent_peer_returns": [
+            ("time.monotonic() - self.heard[peer] <", "(time.monotonic() - self.heard[peer]) % 2 <"),
+        ],
+        # Silence is noticed within the grace, but never within the assignment's second.
+        "slow_suspicion": [("SUSPICION = 0.95", "SUSPICION = 2")],
+        # A broadcast waits until each peer's connection has taken it.
+        "blocking_sends": [('"msg", text)', '''"msg", text)
+        for link in self.links.values():
+            while link.unsent:
+                time.sleep(0.01)
+                link.flush()''')],
         # A text that is in the log already is taken for a duplicate.
         "equal_texts_dropped": [
             ("sender, text):", "sender, text):\n        if text in self.log:\n            return"),
