@@ -39,7 +39,7 @@ KEPT = os.path.join(HERE, "test_output")
 REPLAYS = "replay"      # the folder in it for a single script, which must not replace the verdicts of a marking
 
 # How master.py begins a line that reports an error. The next line has a hint.
-ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"Invalid Response: ",
+ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"Invalid count: ", b"Invalid Response: ",
                   b"Master or testcase error!", b"Timeout!")
 GRACE = 30          # seconds beyond master.py's own limit before it is killed
 SHOWN_LINES = 40    # how many lines of a difference are shown

@@ -44,7 +44,8 @@ class Tap(object):
         self.senders = {}   # type: dict[int, socket.socket]
         self.socket = network.open(socket.AF_PACKET, socket.SOCK_DGRAM)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUE_BYTES)
-        packet_filter.capture(self.socket, packet_filter.sent_with(socket.IPPROTO_UDP))
+        packet_filter.attach(self.socket, packet_filter.sent_with(socket.IPPROTO_UDP))
+        self.socket.bind((namespaces.LOOPBACK_NAME, packet_filter.ALL_PROTOCOLS))
 
     def read(self):     # type: () -> list[Datagram]
         captured = []   # type: list[Datagram]

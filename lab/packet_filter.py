@@ -6,8 +6,6 @@ import ctypes
 import socket
 import struct
 
-import namespaces
-
 MYPY = False
 if MYPY:
     Program = list[tuple[int, int, int, int]]
@@ -59,12 +57,11 @@ def messages(master_port, own_ports, ignored_sizes):    # type: (int, list[int],
     return program + none_of(0, *ignored_sizes)
 
 
-def capture(packet_socket, program):    # type: (socket.socket, Program) -> None
-    """Makes a socket receive the packets that a program does not reject."""
+def attach(packet_socket, program):    # type: (socket.socket, Program) -> None
+    """Makes a socket receive only the packets that a program does not reject."""
     steps = [struct.pack("HBBi", *step) for step in program + [ACCEPT]]
     code = ctypes.create_string_buffer(b"".join(steps))
     packet_socket.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(code)))
-    packet_socket.bind((namespaces.LOOPBACK_NAME, ALL_PROTOCOLS))
 
 
 def mark_as_relay(sender):      # type: (socket.socket) -> None

@@ -55,8 +55,8 @@ class Relays(object):
         self.epoll = select.epoll()
         namespaces.close_on_exec(self.epoll.fileno())
         self.cuts = set()   # type: set[tuple[int, int]]  # (from, to)
-        self.strikes = strikes.Strikes(now)
-        self.streams = streams.Streams(self.epoll, self.cuts, self.strikes)
+        self.streams = streams.Streams(self.epoll, self.cuts)
+        self.strikes = self.streams.strikes
         self.late = {}      # type: dict[tuple[int, int], list[datagrams.Datagram]]  # for each link with a hold
         self.nodes = {}     # type: dict[int, mirrors.Node]
         self.taps = {}      # type: dict[mirrors.Node, datagrams.Tap]
@@ -141,14 +141,16 @@ class Relays(object):
     def doom(self, pid, after, master_port, groups):    # type: (int, int, int, set[int]) -> None
         """Has a server's process groups killed when it has sent so many messages."""
         self.spare(pid)
-        with self.lock:
-            self.strikes.kills[pid] = strikes.Countdown(after), tripwire.Tripwire(self.nodes[pid], master_port, groups)
+        node = self.nodes[pid]
+        with self.lock, node:
+            own_ports = [port.number for ports in node.ports.values() for port in ports]
+            self.strikes.kills[pid] = tripwire.Tripwire(after, master_port, own_ports, groups)
 
     def spare(self, pid):   # type: (int) -> None
         with self.lock:
             kill = self.strikes.kills.pop(pid, None)
         if kill:
-            kill[1].close()     # without the lock, since it takes milliseconds
+            kill.close()     # without the lock, since it takes milliseconds
 
     def note_request(self):     # type: () -> None
         with self.lock:

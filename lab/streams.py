@@ -89,10 +89,10 @@ class Streams(object):
     """All connections between servers. Reading and passing on are separate steps, since the sender's ports must be
     mirrored in between."""
 
-    def __init__(self, epoll, cuts, faults):    # type: (select.epoll, set[tuple[int, int]], strikes.Strikes) -> None
+    def __init__(self, epoll, cuts):    # type: (select.epoll, set[tuple[int, int]]) -> None
         self.epoll = epoll
         self.cuts = cuts
-        self.strikes = faults
+        self.strikes = strikes.Strikes()
         self.directions = {}    # type: dict[int, Direction]  # by the descriptor of the source
         # Connected in order, or messages that each have a connection would overtake each other. A call that finds
         # mirrors.BACKLOG before it is reset.

@@ -9,21 +9,33 @@ import os
 import signal
 import socket
 
-import mirrors
+import namespaces
 import packet_filter
 import process_tree
+import strikes
 
 MAX_IGNORED = 64    # so many sizes and ports fit into a filter; any further ones trip the wire
 
 
-class Tripwire(object):
-    def __init__(self, node, master_port, groups):  # type: (mirrors.Node, int, set[int]) -> None
-        self.node = node
-        self.master_port = master_port
-        self.groups = groups    # the server's process groups
-        self.socket = node.open(socket.AF_PACKET, socket.SOCK_DGRAM)
+class Tripwire(strikes.Countdown):
+    """Watches the network in which it is created."""
 
-    def arm(self, ignored_sizes):   # type: (set[int]) -> None
+    def __init__(self, left, master_port, own_ports, groups):   # type: (int, int, list[int], set[int]) -> None
+        strikes.Countdown.__init__(self, left)
+        self.master_port = master_port
+        self.own_ports = own_ports
+        self.groups = groups    # the server's process groups
+        self.socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)
+        namespaces.close_on_exec(self.socket.fileno())
+
+    def changed(self):      # type: () -> None
+        if self.left == 1:
+            self.arm()
+        elif not self.left:     # the message may have left before the wire was armed
+            for group in self.groups:
+                process_tree.send(-group, signal.SIGKILL)
+
+    def arm(self):      # type: () -> None
         if len(self.groups) != 1:
             return      # a socket has one owner, and half a server must not live on
         try:
@@ -32,13 +44,9 @@ class Tripwire(object):
             return      # it has died already
         fcntl.fcntl(self.socket, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(self.socket, fcntl.F_SETFL, os.O_ASYNC)
-        own_ports = [port.number for ports in self.node.ports.values() for port in ports]
-        packet_filter.capture(self.socket, packet_filter.messages(
-            self.master_port, own_ports[:MAX_IGNORED], sorted(ignored_sizes)[:MAX_IGNORED]))
-
-    def kill(self):     # type: () -> None
-        for group in self.groups:
-            process_tree.send(-group, signal.SIGKILL)
+        packet_filter.attach(self.socket, packet_filter.messages(
+            self.master_port, self.own_ports[:MAX_IGNORED], sorted(self.ignored or ())[:MAX_IGNORED]))
+        self.socket.bind((namespaces.LOOPBACK_NAME, packet_filter.ALL_PROTOCOLS))
 
     def close(self):    # type: () -> None
         self.socket.close()

@@ -173,12 +173,14 @@ class Holds(unittest.TestCase):
 
 class Counting(unittest.TestCase):
     def test_only_the_work_after_the_next_request_counts(self):
+        self.addCleanup(setattr, strikes, "now", strikes.now)
         for seed in range(50):
             chance = random.Random(seed)
             beat, work = chance.sample(range(1, 99), 2)
             after = chance.randint(1, 5)
             time = [0.0]
-            counter = strikes.Strikes(lambda: time[0])
+            strikes.now = lambda: time[0]
+            counter = strikes.Strikes()
             counter.note_request()
             counter.holds[0, 1] = strikes.Countdown(after)
             for size in [work] * 5 + [beat] * chance.randint(3, 40):

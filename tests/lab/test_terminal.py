@@ -213,7 +213,7 @@ class Terminal(Bench):
     def test_completions(self):
         for before, word, offered in (
                 ([], "", ["0 ", "1 ", "sleep ", "exit", "help"]), ([], "e", ["exit"]),
-                (["0"], "", ["get", "alive", "broadcast ", "crash", "pause", "resume", "cut ", "heal ", "stranger ",
+                (["0"], "", ["get", "alive", "broadcast ", "crash", "pause", "resume", "cut ", "heal ", "kill", "hold ", "release ", "stranger ",
                              "flood", "watch"]),
                 (["1"], "", ["start "]), (["1", "cut"], "", ["0"]),
                 (["1", "start"], "", ["2 "]), (["1", "start", "2"], "1", ["10001"]),

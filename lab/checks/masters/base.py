@@ -84,7 +84,7 @@ class Checked(Master):
         super(Checked, self).before(command)
         self.await_turn(self.step)
         self.check_running()
-        self.answers.check()
+        self.check_answers()
         self.checker.now = now()
         self.checker.attempt = 0
         self.checker.apply(self.step)
@@ -119,6 +119,13 @@ class Checked(Master):
         for pid in sorted(self.checker.up - set(self.checker.armed) - self.checker.doomed):
             self.server(pid, awake=False)
 
+    def check_answers(self):    # type: () -> None
+        """Looks at what has arrived, since an answer that waits there would pass for that to the next question."""
+        for server in self.servers.values():
+            if server.command and not server.command.is_closed():
+                server.command.fill()
+        self.answers.check()
+
     def read(self, ask, command):   # type: (Callable[[Command], None], Command) -> None
         first_reply = None
         with self.holding() as replies:
@@ -137,6 +144,7 @@ class Checked(Master):
                         raise
                 self.checker.attempt += 1
                 self.idle(ASK_AGAIN)
+                self.check_answers()
 
     @contextlib.contextmanager
     def holding(self):      # type: () -> Iterator[list[bytes]]
@@ -187,7 +195,7 @@ class Checked(Master):
         """Every step has waited for its own replies."""
         try:
             self.check_running()
-            self.answers.check()
+            self.check_answers()
         except Violation as violation:
             self.report(violation)
         except LabError as error:
