@@ -37,25 +37,6 @@ class Checkers(unittest.TestCase):
         for history, expected in rows:
             self.assertEqual((history, verdict(lab, beginning + history)), (history, expected))
 
-    def test_paxos(self):
-        self.check(
-            "paxos", THREE + "0 msg 1 a; -1 waitForAck 1; 0 ack 1; ",
-            ("1 msg 2 a; 1 get chatLog -> chatLog a,a", None),
-            ("0 crash; 1 get chatLog -> chatLog", None),
-            ("0 cut 1; 0 cut 2; 0 msg 2 b; 0 crash; 0 heal 1; 1 ack 2", None),
-            ("1 ack 7", "validity"),
-            ("1 get chatLog -> chatLog a,z", "validity"),
-            ("1 msg 1 a; 1 get chatLog -> chatLog a,a", "order"),
-            ("0 get chatLog -> chatLog a; 0 msg 0 b; 0 get chatLog -> chatLog b,a", "order"),
-            ("1 msg 2 b; 0 get chatLog -> chatLog a,b; 1 get chatLog -> chatLog b,a", "agreement"),
-            ("0 get chatLog -> chatLog a; 0 get chatLog -> chatLog", "agreement"),
-            ("1 pause; 2 crash; 0 msg 2 b; 0 get chatLog -> chatLog a,b", "agreement"),
-            ("0 cut 1; 0 cut 2; 0 msg 2 b; 0 ack 2", "acknowledged"),
-            ("0 get chatLog -> chatLog a; 1 crash; 1 start 3 4; 1 get chatLog -> chatLog", "durability unless soon"),
-            ("0 msg 2 b; 0 get chatLog -> chatLog a,b; 1 get chatLog -> chatLog a", "alike unless soon"),
-            ("1 crash; 2 crashAfterP1b; 0 msg 2 b; 0 waitForAck 2", REFUSED),
-            ("1 crash; 0 msg 2 b; -1 waitForAck 2", REFUSED))
-
     def test_commit(self):
         total_failure = "1 crash; 2 crash; -1 add s b; 0 crash; 1 start 3 4; "
         self.check(

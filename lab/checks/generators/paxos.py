@@ -1,204 +1,297 @@
-"""Generates the scripts of the Paxos lab."""
+"""Generates the scripts of the Paxos lab.
+
+Paxos is safe because any two majorities meet, so the walk makes them meet in as little as it can. It keeps a *group*
+of connected servers, which gets most requests. Faults take servers out of it, above all its leader in the middle of a
+ballot. Those that have been away longest know the least, and return first, with the messages that were held back.
+"""
 from checks.generators.base import Script
 from checks.model import Step
-from checks.paxos import ACCEPTOR_POINTS, PaxosChecker
+from checks.paxos import ACCEPTOR_POINTS, LEADER_POINTS, PaxosChecker
 
 MYPY = False
 if MYPY:
-    from typing import Callable
+    from typing import Iterable
+
+SIZES = (3, 3, 4, 3, 3, 5, 3, 4, 3, 1)
+BURST = 24
+SECONDS = 54        # for the walk, and for restarting those that it leaves down
+LINES = 220         # ends a walk whose steps take no time
+BALLOT_MS = 200     # for a leader's ballot,
+ELECTION_MS = 2200  # and for one that must first notice that it leads
 
 
 class PaxosScript(Script):
     def __init__(self, seed):   # type: (int) -> None
-        Script.__init__(self, seed, PaxosChecker())
-        self.numbers = self.shuffled(range(100))
-        self.leader = 0     # a guess: many solutions let the lowest id lead, and some the highest
+        self.paxos = PaxosChecker()
+        Script.__init__(self, seed, self.paxos)
+        self.size = self.in_turn(SIZES)
+        self.quorum = self.size // 2 + 1
+        self.away = self.shuffled(range(self.size))     # not in the group, the longest first
+        self.pending = []       # type: list[str]  # the messages that no line has waited for
+        self.last_leader = -1   # of the last decision
+        # A guess, which alternates: where one server leads, it is mostly the lowest id or the highest.
+        self.lowest_leads = self.chance(0.5)
+        self.crashed = set()    # type: set[int]  # their restart waits for the course's pause
 
-    def scenarios(self):    # type: () -> list[Callable[[], None]]
-        return [self.isolated_proposer, self.even_split, self.decision_that_one_hears, self.decision_that_nobody_hears,
-                self.crash_in_a_phase, self.paused_proposer, self.two_accepted_values, self.too_few_survivors,
-                self.acceptor_with_a_secret, self.changing_majorities]
+    def duration(self, step):   # type: (Step) -> float
+        previous = self.checker.previous
+        if step.verb == "start":
+            return self.start_seconds(step.server)
+        if step.verb == "get" and not previous.is_read:
+            return 3.0 if any(" start " in line for line in self.lines[-8:]) else 1.2
+        if step.verb == "waitForAck" and not self.paxos.caught_up and previous.verb == "msg":
+            return 0.7
+        if step.fault == "crash" and previous.verb == "waitForAck":
+            return 2.0
+        return Script.duration(self, step) + 0.02
 
-    def sequels(self, others):      # type: (list[Callable[[], None]]) -> list[Callable[[], None]]
-        """Ten scenarios are too few for Paxos, so ten seeds also have all of these, for the other guess."""
-        self.leader = self.size - 1
-        sequels = [self.decision_that_one_hears, self.restart_of_all, self.rivals_and_repeats, self.isolated_proposer,
-                   self.acceptor_with_a_secret]
-        return [sequels[(self.seed + self.seed // 10) % len(sequels)]]
+    def start_seconds(self, server):    # type: (int) -> float
+        return 0.0 if server in self.checker.up else 5.0 if server in self.crashed else 3.0
 
-    def begin(self):    # type: () -> None
-        sizes = {self.even_split: 4, self.too_few_survivors: 4, self.two_accepted_values: 3}
-        self.size = sizes.get(self.first_scenario()) or self.pick([3, 3, 3, 3, 5])
-        self.start(*range(self.size))
+    def has_time(self):     # type: () -> bool
+        restarts = sum(map(self.start_seconds, self.away))
+        return self.seconds + restarts < (SECONDS if self.size > 1 else SECONDS // 2) and len(self.lines) < LINES
 
-    def propose(self, server, word=None):   # type: (int, str | None) -> int
-        number = self.numbers.pop()
-        self.do(server, "msg", number, word or self.word())
+    def write(self):    # type: () -> list[str]
+        if self.in_turn([True, False, False, False]):   # a majority is of all servers, even before they have started
+            self.gather(max(self.quorum - 1, 1))
+            self.lose_majority()
+        self.gather(self.quorum if self.chance(0.2) else self.size)
+        self.decide()
+        faults = [(6, self.change_leaders)] + self.swarm([
+            (1, self.exclude), (0.5, self.stop_group), (1.3, self.duel), (0.3, self.lose_majority),
+            (0.3, self.lose_acceptor)])
+        # Of three servers, most wrong formulas for a majority give the right number.
+        fault = self.lose_majority if self.size > 3 else self.weighted(faults)
+        while self.has_time():
+            fault()
+            self.gather(self.quorum)
+            self.work()
+            if self.chance(0.2):
+                self.read()
+            if self.chance(0.9):
+                self.reunite()
+            if self.chance(0.3):
+                self.read()
+            fault = self.weighted(faults)
+        self.reunite()
+        if self.chance(0.5):
+            self.repeat()
+        self.read()
+        return self.lines
+
+    def group(self):    # type: () -> list[int]
+        return sorted(set(range(self.size)) - set(self.away))
+
+    def leader(self):   # type: () -> int
+        return self.group()[0 if self.lowest_leads else -1]
+
+    def followers(self):    # type: () -> list[int]
+        return self.shuffled(server for server in self.group() if server != self.leader())
+
+    def is_handout(self):   # type: () -> bool
+        return self.faults.isdisjoint(["kill", "pause", "cut", "hold"])
+
+    def fault(self, **weights):     # type: (**float) -> str | None
+        """Draws one of these kinds, if any was chosen, and there is time for the restart that it needs."""
+        possible = self.faults if self.has_time() else self.faults - {"crash", "kill"}
+        kinds = [(weights[kind], kind) for kind in sorted(possible.intersection(weights))]
+        return self.weighted(kinds) if kinds else None
+
+    # Requests
+
+    def propose(self, server, word=None):   # type: (int, str | None) -> str
+        numbers = range(len(self.paxos.messages) + 30)
+        scale = self.pick([1, 1, 1, 100003])
+        number = self.pick([str(each * scale) for each in numbers if str(each * scale) not in self.paxos.messages])
+        plain = self.word()
+        word = word or self.weighted([(20, plain), (3, plain.title()), (1, "0%d" % self.count), (1, plain * 12)])
+        self.do(server, "msg", number, word)
+        self.pending.append(number)
         return number
 
-    def decide(self, *servers):     # type: (*int) -> None
-        for server, number in [(server, self.propose(server)) for server in servers]:
-            # Sending it again would hide a proposer that gives up.
-            needs_no_help = self.checker.allows(Step("-1 waitForAck %d" % number))
-            self.do(-1 if needs_no_help else server, "waitForAck", number)
+    def wait(self, numbers):    # type: (Iterable[str]) -> None
+        """Repeating a message would hide a proposer that gives up, but the course's master does so near a fault."""
+        for number in list(numbers):
+            message = self.paxos.messages[number]
+            is_calm = self.paxos.caught_up and message.era == self.paxos.era
+            if self.is_handout() and not is_calm or not self.do(-1, "waitForAck", number):
+                self.do(self.pick(sorted(self.paxos.majority()) or self.group()), "waitForAck", number)
+            self.pending.remove(number)
+        if not self.paxos.majority():   # a held link leaves progress open
+            self.do("sleep", ELECTION_MS)
+        self.last_leader = self.leader()
 
-    def compare(self, proposer):    # type: (int) -> None
-        self.decide(proposer)
-        self.everyone("get chatLog")
+    def work(self):     # type: () -> None
+        """Has at least one new message decided, which shows what a fault has done."""
+        may_burst = self.away and not self.is_handout() and len(self.paxos.messages) < BURST
+        self.weighted([(8, self.decide), (2, self.rivals), (1, self.repeat), (1 if may_burst else 0, self.burst)])()
 
-    def sides(self):    # type: () -> tuple[list[int], list[int]]
-        """Returns a minority that begins with the likely leader, and a bare majority."""
-        servers = [self.leader] + [server for server in self.servers() if server != self.leader]
-        return servers[:(self.size - 1) // 2], servers[(self.size - 1) // 2:]
+    def decide(self):   # type: () -> None
+        self.wait([self.propose(self.pick(self.group()))])
 
-    def stall(self, *servers):      # type: (*int) -> None
-        """Proposes without a majority, and gives failure detectors the time to be misled."""
-        for server in servers:
-            self.propose(server)
-        self.do("sleep", 3000)
-        self.each(servers, "get chatLog")
+    def rivals(self):   # type: () -> None
+        self.wait([self.propose(server) for server in self.shuffled(self.group() * 2)[:5]])
 
-    def isolated_proposer(self):    # type: () -> None
-        few, many = self.sides()
-        self.compare(few[0])
-        self.isolate(few)
-        stuck = self.propose(few[0])
-        self.compare(many[0])
-        self.heal()
-        self.do(few[0], "waitForAck", stuck)
-        self.compare(few[0])
+    def burst(self):    # type: () -> None
+        """More than a buffer or a batch holds, also for a server that has to catch up."""
+        self.wait([self.propose(self.pick(self.group())) for _ in range(BURST)])
 
-    def even_split(self):   # type: () -> None
-        servers = self.servers()
-        self.isolate(servers[:self.size // 2])
-        self.stall(servers[0], servers[-1])
-        self.heal()
-        self.compare(servers[0])
+    def repeat(self):   # type: () -> None
+        """Sends an old message again, and then its word as a new message to two servers."""
+        old = self.pick(sorted(set(self.paxos.messages) - set(self.pending)))
+        word = self.paxos.messages[old].word
+        self.do(self.pick(self.group()), "msg", old, word)
+        self.pending.append(old)
+        self.wait([old])
+        servers = self.shuffled(self.group())
+        new = self.propose(servers[0], word)
+        self.do(servers[-1], "msg", new, word)
+        self.wait([new])
 
-    def rivals_and_repeats(self):   # type: () -> None
-        one, other = self.servers()[:2]
-        word = self.word()
-        number = self.propose(one, word)
-        self.do(other, "msg", number, word)
-        self.do(one, "waitForAck", number)
-        self.each([one, other], "msg", number, word)
-        self.do(other, "waitForAck", number)
-        self.do(other, "waitForAck", self.propose(other, word))
-        self.everyone("get chatLog")
-        for _ in range(2):
-            self.decide(*self.servers() + self.servers())
+    def read(self):     # type: () -> None
+        if not self.checker.previous.is_read:
             self.everyone("get chatLog")
 
-    def crash_while_proposing(self, server, *point):    # type: (int, *object) -> int
-        self.do(server, *point)
-        number = self.propose(server)
-        self.do("sleep", 1000)
-        self.do(server, "crash")
-        return number
+    # Faults
 
-    def decision_that_nobody_hears(self):   # type: () -> None
-        few, many = self.sides()
-        self.crash_while_proposing(few[0], "crashDecision")
-        self.compare(many[0])
-        self.start(few[0])
-        self.compare(many[-1])
+    def separate(self, server, kind=None):      # type: (int, str | None) -> None
+        """Takes a server out of the group. A restart takes long, so it is the rarer way."""
+        kind = kind or self.fault(cut=8, pause=2, kill=1, crash=0.5) or self.fault(hold=1)
+        if not kind:
+            return
+        self.away.append(server)
+        if kind in ("cut", "hold"):
+            self.disconnect(server, self.group(), kind)
+        else:
+            self.do(server, kind)
+        if kind == "crash":
+            self.crashed.add(server)
 
-    def decision_that_one_hears(self):      # type: () -> None
-        """The next majority meets the last one only in a leader that has not told itself."""
-        few, many = self.sides()
-        absent = many[:len(few)]
-        listener = many[-1]
-        self.each(absent, "crash")
-        self.crash_while_proposing(self.leader, "crashDecision", listener)
-        self.do(listener, "get chatLog")
-        others = sorted(self.checker.up - {listener})
-        self.everyone("crash")
-        self.start(*absent + others + [self.leader])
-        self.compare(absent[0])
-        self.start(listener)
-        self.do(listener, "get chatLog")
+    def disconnect(self, server, others, kind):     # type: (int, list[int], str) -> None
+        for other in others:
+            self.do(server, kind, other)
+            self.do(other, kind, server)
 
-    def two_accepted_values(self):      # type: () -> None
-        """A leader finds two values for one slot, of which the later one was decided."""
-        (first,), (second, third) = self.sides()
-        self.do(second, "crashAfterP2b")
-        self.crash_while_proposing(first, "crashP2a", second)
-        self.do(second, "crash")
-        self.start(first)
-        self.do(first, "crashAfterP2b")
-        self.propose(third)
-        self.do("sleep", 1000)
-        self.do(first, "crash")
-        self.do(third, "get chatLog")
-        self.do(third, "crash")
-        self.start(first, second)
-        self.compare(second)
-        self.start(third)
+    def exclude(self):      # type: () -> None
+        """Takes a server away, often with a message in flight, and gives it one that it cannot decide."""
+        server = self.pick([self.leader()] + self.group())
+        if self.chance(0.5):
+            self.propose(self.pick(self.group()))
+        self.separate(server)
+        if server in self.checker.awake() and self.chance(0.7):
+            self.propose(server)
 
-    def crash_in_a_phase(self):     # type: () -> None
-        few, many = self.sides()
-        point = self.pick(["crashP1a", "crashP2a", "crashDecision"])
-        number = self.crash_while_proposing(few[0], point, *sorted(many[self.pick([0, 1]):]))
-        self.do(many[0], "waitForAck", number)
-        self.compare(many[0])
-        self.start(few[0])
-        self.do(few[0], "get chatLog")
-        self.do(many[0], self.pick(ACCEPTOR_POINTS))
-        self.decide(few[0], many[1])
-        self.do(many[0], "crash")
-        self.start(many[0])
-        self.compare(many[0])
+    def thin(self, count):      # type: (int) -> None
+        """Leaves so many in the group, with its leader."""
+        for server in self.followers()[max(count - 1, 0):]:
+            self.separate(server)
 
-    def restart_of_all(self):   # type: () -> None
-        servers = self.servers()
-        self.compare(servers[0])
-        self.each(servers, "crash")
-        self.start(*self.shuffled(servers))
-        self.compare(servers[-1])
+    def lose_majority(self):    # type: () -> None
+        """Asks the largest minority, and gives failure detectors the time to be misled."""
+        self.thin(self.quorum - 1)
+        self.propose(self.leader())
+        self.do("sleep", ELECTION_MS)
+        self.read()
 
-    def paused_proposer(self):      # type: () -> None
-        few, many = self.sides()
-        self.compare(few[0])
-        self.propose(few[0])
-        self.each(few, "pause")
-        self.compare(many[0])
-        self.each(few, "resume")
-        self.decide(few[0], many[0])
-        self.everyone("get chatLog")
+    def stop_group(self):   # type: () -> None
+        """Leaves what the group knows on its disks alone."""
+        kind = self.fault(kill=8, crash=1)
+        for server in self.shuffled(self.group()) if kind else []:
+            self.separate(server, kind)
 
-    def too_few_survivors(self):    # type: () -> None
-        servers = self.servers()
-        victims = servers[self.size // 2:]
-        self.compare(servers[0])
-        self.each(victims, "crash")
-        self.stall(servers[0])
-        self.start(victims[0])
-        self.compare(servers[0])
-        self.start(*victims[1:])
-        self.everyone("get chatLog")
+    def change_leaders(self):   # type: () -> None
+        """Interrupts leaders one after the other, so that their ballots are for the same slot.
 
-    def acceptor_with_a_secret(self):   # type: () -> None
-        """Only the disks of the acceptors tell the next majority what was decided."""
-        few, many = self.sides()
-        proposer, absent = few[0], many[:len(few)]
-        acceptors = few[1:] + many[len(few):]
-        self.each(absent, "crash")
-        self.crash_while_proposing(proposer, "crashDecision")
-        self.each(acceptors, "crash")
-        self.start(*absent + acceptors)
-        self.compare(absent[0])
-        self.start(proposer)
-        self.compare(proposer)
+        Most is at stake if the earlier ones leave values behind, and the last has decided with a bare majority.
+        Those that remain of that may have to tell the next majority from their disks.
+        """
+        for _ in range(self.weighted([(1, 0), (8, 1), (0.5, 2)])):
+            if len(self.group()) > self.quorum:
+                self.interrupt(self.weighted([(1, 0), (3, 1)]))
+        self.thin(self.quorum)
+        self.interrupt(self.weighted([(1, 1), (10, 2)]))
+        if self.chance(0.45):
+            remaining = self.group()
+            self.stop_group()
+            for server in remaining:
+                self.join(server)
+        self.lowest_leads = not self.lowest_leads
 
-    def changing_majorities(self):      # type: () -> None
-        """A server that knows nothing of a decision proposes, while the one that made it is away."""
-        few, many = self.sides()
-        self.decide(few[0])
-        self.isolate(few)
-        self.propose(few[0])
-        self.compare(many[0])
-        self.do(many[0], "pause")
-        self.heal()
-        self.compare(few[0])
-        self.do(many[0], "resume")
-        self.compare(many[0])
+    def interrupt(self, phases):    # type: (int) -> None
+        """Takes the leader away when so many phases of a ballot have reached its followers."""
+        leader = self.leader()
+        hearers = self.followers()[:int(self.chance(0.1))]      # of the next phase
+        kind = self.fault(hold=8, crash=1.5, kill=0.5)
+        if kind == "hold":
+            holds_answers = phases < 2 and self.chance(0.2)
+            for server in self.followers():
+                sender, receiver = (server, leader) if holds_answers else (leader, server)
+                self.hold(sender, receiver, phases + (server in hearers))
+        elif kind == "crash":
+            self.do(leader, LEADER_POINTS[phases], *hearers)
+        elif kind == "kill":
+            self.do(leader, "kill after", phases * len(self.followers()) + 1)
+        self.propose(leader)
+        self.do("sleep", BALLOT_MS if leader == self.last_leader else ELECTION_MS)
+        self.separate(leader, self.fault(cut=1) if kind == "hold" else kind)
+        self.last_leader = -1
+
+    def hold(self, sender, receiver, count):    # type: (int, int, int) -> None
+        self.do(sender, "hold", receiver, *(["after", count] if count else []))
+
+    def lose_acceptor(self):    # type: () -> None
+        """A follower dies just after an answer, which the leader counts."""
+        kind = self.fault(kill=1, crash=1)
+        if kind and self.followers():
+            server = self.followers()[0]
+            self.do(server, self.pick(ACCEPTOR_POINTS if kind == "crash" else ("kill after 1", "kill after 2")))
+            self.propose(self.leader())
+            self.do("sleep", BALLOT_MS)
+            self.separate(server, kind)
+
+    def duel(self):     # type: () -> None
+        """Two servers do not hear each other, so both lead. The others may get the first one's ballot late."""
+        kind = self.fault(hold=1, cut=1)
+        if not kind or len(self.group()) <= self.quorum:
+            return
+        ranks = sorted(self.group(), reverse=not self.lowest_leads)
+        first, second = self.shuffled(ranks[:2])
+        self.disconnect(first, [second], kind)
+        self.do("sleep", self.pick([50, ELECTION_MS, ELECTION_MS]))
+        count = self.pick([0, 1, 1])
+        for other in ranks[2:] if self.chance(0.7) else []:
+            self.hold(first, other, count)
+        for server in (first, second):
+            self.propose(server)
+            self.do("sleep", 50)
+        for other in ranks[2:]:
+            self.do(first, "release", other)
+        for server in (first, second):
+            self.propose(server)
+        self.do("sleep", BALLOT_MS)
+        self.join(first)
+
+    # Repairs
+
+    def gather(self, count):    # type: (int) -> None
+        while len(self.group()) < count:
+            self.join(self.away[0])
+
+    def join(self, server):     # type: (int) -> None
+        self.away = [other for other in self.away if other != server]
+        self.start(server)
+        self.crashed.discard(server)
+        self.disconnect(server, [other for other in self.away if other in self.checker.awake()], "cut")
+        self.do(server, "resume")
+        for other in self.group():
+            self.do(server, "heal", other)
+            self.do(server, "release", other)
+            self.do(other, "release", server)
+
+    def reunite(self):      # type: () -> None
+        """Repairs everything. Then every message must be decided, and every log complete."""
+        self.gather(self.size)
+        if not self.paxos.caught_up:
+            self.propose(self.pick(self.group()))
+        self.wait(self.pending[::-1])

@@ -1,6 +1,6 @@
 """The master of a checked script in the Paxos lab."""
 from master import Command, LabError, Server, Signals, now
-from paxos_lab import ACK_LIMIT, Paxos
+from paxos_lab import ACK_LIMIT, LEAVE_LIMIT, Paxos
 
 from checks.masters.base import Checked, decoded
 from checks.model import Step
@@ -18,13 +18,18 @@ class CheckedPaxos(Checked, Paxos):
         options.bare_log = False
 
     def handle_line(self, server, line):    # type: (Server, bytes) -> None
-        known = set(self.acknowledged)
-        Paxos.handle_line(self, server, line)
-        for number in self.acknowledged - known:
-            self.paxos.acknowledge(server.pid, decoded(number))
+        fields = decoded(line).split(None, 1)
+        if len(fields) == 2 and fields[0] == "ack":
+            self.paxos.acknowledge(server.pid, fields[1])
+        super(CheckedPaxos, self).handle_line(server, line)
+
+    def killed(self, server):   # type: (Server) -> None
+        super(CheckedPaxos, self).killed(server)
+        self.started.discard(server.pid)    # it restarts without the course's pause, before its peers suspect it
 
     def await_turn(self, step):     # type: (Step) -> None
-        if step.verb != "waitForAck":
+        # The course's faults come after the course's pause. The others may strike while a decision spreads.
+        if step.fault == "crash":
             self.idle(self.quiet_at - now())
         self.receive()      # an acknowledgement is judged by the links that it was made with
 
@@ -55,6 +60,11 @@ class CheckedPaxos(Checked, Paxos):
     def crash(self, command):   # type: (Command) -> None
         server = self.servers.get(command.pid)
         if server and server.armed:     # it may be dead, or dying
+            try:
+                self.send(command.pid, b"crash")
+            except LabError:
+                pass
+            self.wait(server.ended, self.limit(LEAVE_LIMIT))
             server.kill()
             self.receive()
             self.forget(server)

@@ -67,6 +67,25 @@ BUGS = {
         ],
         # A leader proposes its own value, whatever the acceptors have accepted.
         "accepted_values_ignored": [("if earlier:", "if False:"), ("elif slot in self.accepted:", "elif False:")],
+        # Of two values for a slot, a leader takes that of the lower ballot.
+        "lowest_ballot_wins": [("max(earlier)", "min(earlier)")],
+        # An acceptor takes any ballot, whatever it has promised.
+        "promises_ignored": [("if ballot < self.promised.get(slot, 0):", "if False:")],
+        # The file has the decisions and promises, but not what was only accepted.
+        "accepted_values_not_stored": [("self.accepted, self.ballot])", "{}, self.ballot])")],
+        # The file is written only when the master announces a crash.
+        "stored_on_request": [("    def store(self):", """    def command(self, connection, line):
+        if line.startswith("crash"):
+            self.store = self.write
+            self.write()
+        super().command(connection, line)
+
+    def store(self):
+        pass
+
+    def write(self):""")],
+        # An acknowledgement has the message's id in the place of its slot.
+        "id_for_slot": [("{len(self.log) - 1}", "{value[0]}"), ("{decided.index(message)}", "{message}")],
     },
     "chain": {
         # A delete enters the history, but not the playlist.
