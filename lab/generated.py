@@ -10,7 +10,7 @@ import pacing
 import replay_command
 from checks import FAULTS, header
 from checks.generators import generate
-from checks.shrink import Shrinker
+from checks.shrink import REPEATS, SHORT, Shrinker
 from replay_command import argument
 from stalls import now
 from texts import shown
@@ -19,12 +19,15 @@ MYPY = False
 if MYPY:
     from argparse import Namespace
 
+    from checks.shrink import Candidate
+
 FOLDER = "generated"
-WIDTH = 20          # candidates in a round of shrinking
-ROUNDS = 6
+WIDTH = 20          # candidates that run at once
 ATTEMPTS = 3        # of a candidate that fails while the machine stands still
-SHORT = 15          # once a script has no more lines,
-SECONDS = 50        # no round begins that would end later than this after the first began
+# Once a script is short, so many seconds from the start are spent on a shorter one, or on one that always fails.
+FOR_SHORTER = 15
+FOR_STEADIER = 90
+RACY_REPLAYS = 5
 
 
 def write_lines(path, lines):   # type: (str, list[str]) -> None
@@ -72,57 +75,92 @@ class Counterexamples(object):
             case.stderr = []
             return
         grading.print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
-        smaller, trial = self.shrink(case, lines, stopping)
+        shrinker = Shrinker(case.options.lab, lines)
+        trial = Search(case, shrinker, self.pacer, self.addresses).run(stopping)
+        best = shrinker.best()
+        smaller = [header(shrinker.lab)] + shrinker.lines(best)
         write_lines(path, smaller)
         if stopping.is_set():
             case.faults.append("shrinking was interrupted at %d lines:" % len(smaller))
-        elif trial is case:
-            case.faults.append("no script of less than these %d lines has failed in the same way:" % len(smaller))
+        elif best == shrinker.whole:
+            case.faults.append("no script of less than these %d lines has kept failing in the same way:" % len(smaller))
         else:
             case.faults.append("shrunk to %d lines:" % len(smaller))
         case.faults.extend("  " + shown(line.encode("ascii")) for line in smaller)
-        if trial is not case and trial.violation:
+        if best != shrinker.whole and trial.violation:
             case.faults.append("after which " + trial.violation.detail)
         case.stderr = trial.stderr
+        if shrinker.failures[best] == 1 or any(best <= passed for passed in shrinker.passed):
+            case.faults.append("it has failed in %d of %d runs, and may depend on a race"
+                               % (shrinker.failures[best], shrinker.runs(best)))
+            replay += " --repeat %d" % RACY_REPLAYS
         case.faults.append(replay)
 
-    def shrink(self, case, lines, stopping):
-        # type: (grading.Case, list[str], threading.Event) -> tuple[list[str], grading.Case]
-        """Returns the shortest script that was seen to fail as `case` did, and its run."""
-        shrinker = Shrinker(case.options.lab, lines)
-        runs = {shrinker.best(): case}
-        began = now()
-        for number in range(1, ROUNDS + 1):
-            candidates = shrinker.candidates(min(WIDTH, self.pacer.admission.most))
-            scripts = [[header(shrinker.lab)] + shrinker.lines(candidate) for candidate in candidates]
-            for candidate, trial in zip(candidates, self.run_together(case, scripts, stopping)):
-                found = None if trial.stalled else trial.violation
-                if found and case.violation and found.name == case.violation.name and found.line:
-                    runs[shrinker.failed(candidate, found.line - 1)] = trial
-                else:
-                    shrinker.passed(candidate)
-            is_late = (now() - began) * (number + 1) / number > SECONDS
-            if not candidates or stopping.is_set() or is_late and len(shrinker.best()) < SHORT:
-                break
-        return [header(shrinker.lab)] + shrinker.lines(shrinker.best()), runs[shrinker.best()]
 
-    def run_together(self, case, scripts, stopping):
-        # type: (grading.Case, list[list[str]], threading.Event) -> list[grading.Case]
-        def run(trial, _):      # type: (grading.Case, threading.Event) -> None
-            for _attempt in range(ATTEMPTS):
-                trial.reset()
-                with self.pacer.turn(stopping):
-                    if not stopping.is_set():
-                        trial.attempt(self.addresses, stopping)
-                if not (trial.violation and trial.stalled):
-                    return
+class Search(object):
+    """Runs a shrinker's candidates on the servers of a case. A new one begins whenever one ends."""
 
-        folder = tempfile.mkdtemp(prefix="shrinking-", dir=case.kept)
+    def __init__(self, case, shrinker, pacer, addresses):
+        # type: (grading.Case, Shrinker, pacing.Pacer, grading.Addresses) -> None
+        self.case = case
+        self.shrinker = shrinker
+        self.pacer = pacer
+        self.addresses = addresses
+        self.began = now()
+        self.over = threading.Event()
+        self.running = {}   # type: dict[threading.Thread, tuple[Candidate, grading.Case]]
+        self.failed = {shrinker.whole: case}
+
+    def run(self, stopping):    # type: (threading.Event) -> grading.Case
+        """Returns a run in which the shrinker's best script has failed as the case did."""
+        folder = tempfile.mkdtemp(prefix="shrinking-", dir=self.case.kept)
         try:
-            trials = [case.trial(str(number), folder) for number in range(len(scripts))]
-            for trial, script in zip(trials, scripts):
-                write_lines(os.path.join(folder, trial.name + ".input"), script)
-            grading.run_all(trials, len(trials), run)
-            return trials
+            self.start_trials(folder)
+            while self.running and not self.is_good_enough() and not stopping.wait(pacing.TICK):
+                ended = [thread for thread in self.running if not thread.is_alive()]
+                for thread in ended:
+                    self.note(*self.running.pop(thread))
+                if ended:
+                    self.start_trials(folder)
         finally:
+            self.over.set()
+            for thread in self.running:
+                thread.join()
             shutil.rmtree(folder)
+        return self.failed[self.shrinker.best()]
+
+    def is_good_enough(self):   # type: () -> bool
+        best = self.shrinker.best()
+        failures = self.shrinker.failures[best]
+        is_steady = failures > REPEATS and best == self.shrinker.trusted()[0]
+        return len(best) <= SHORT and failures > 1 and now() - self.began > (FOR_SHORTER if is_steady else FOR_STEADIER)
+
+    def start_trials(self, folder):     # type: (str) -> None
+        explore = len(self.shrinker.trusted()[0]) > SHORT or now() - self.began < FOR_SHORTER
+        while len(self.running) < min(WIDTH, self.pacer.admission.most):
+            candidate = self.shrinker.propose(explore)
+            if not candidate:
+                return
+            trial = self.case.trial(self.case.name, tempfile.mkdtemp(dir=folder))
+            write_lines(os.path.join(trial.folder, trial.name + ".input"),
+                        [header(self.shrinker.lab)] + self.shrinker.lines(candidate))
+            thread = threading.Thread(target=self.attempt, args=(trial,))
+            thread.start()
+            self.running[thread] = candidate, trial
+
+    def attempt(self, trial):   # type: (grading.Case) -> None
+        for _ in range(ATTEMPTS):
+            trial.reset()
+            with self.pacer.turn(self.over):
+                if not self.over.is_set():
+                    trial.attempt(self.addresses, self.over)
+            if not (trial.violation and trial.stalled):
+                return
+
+    def note(self, candidate, trial):   # type: (Candidate, grading.Case) -> None
+        shutil.rmtree(trial.folder)
+        found = None if trial.stalled or trial.failed_start else trial.violation
+        if found and self.case.violation and found.name == self.case.violation.name and found.line:
+            self.failed[candidate] = self.failed[self.shrinker.note(candidate, found.line - 1)] = trial
+        else:
+            self.shrinker.note(candidate, 0)

@@ -1,9 +1,17 @@
-"""Shrinks a failing script by delta debugging.
+"""Shrinks a failing script by probabilistic delta debugging.
 
-The simulator's shrinker tries thousands of plans, one after the other. Here a run takes half a minute,
-but mostly waits. So each *round* runs many candidates at once, and the next one begins with the removals
-that have worked, taken together. A candidate is a set of the script's line numbers.
+The simulator's shrinker tries thousands of plans, one after the other. Here a run takes half a minute, but
+mostly waits, so there is time for a hundred runs, many at once. A *candidate* is a set of the script's line
+numbers. Each step has a probability of being needed, which rises when a candidate passes without it, and the
+next candidate is the one with the highest expected gain. Those that still run count as passed, so that
+concurrent candidates differ.
+
+Real processes race. So a pass proves nothing, and a candidate that fails is run again before it is trusted.
 """
+import collections
+import itertools
+import math
+
 from checks.chain import ChainChecker
 from checks.chat import ChatChecker
 from checks.commit import CommitChecker
@@ -13,9 +21,16 @@ from checks.paxos import PaxosChecker
 MYPY = False
 if MYPY:
     from typing import Iterable, Iterator
+    Candidate = frozenset[int]
 
 CHECKERS = {"chain": ChainChecker, "chat": ChatChecker, "commit": CommitChecker, "paxos": PaxosChecker}
-BLOCKS = 8      # into how many parts a script is cut, before single lines are tried
+SHORT = 14          # steps, which a person can follow
+MOST_TRIED = 120    # candidates
+REPEATS = 2         # further runs of a candidate that has failed
+RECURS = 0.9        # the assumed probability that a candidate with all needed steps fails
+PARTS = 12          # into how many blocks a script is cut
+# Later steps depend on these, so blocks keep them. Most of them go with the fault or request that they end.
+REPAIRS = ("start", "addReplica", "heal", "resume", "release", "waitForAck")
 
 
 class Shrinker(object):
@@ -24,71 +39,126 @@ class Shrinker(object):
     def __init__(self, lab, lines):     # type: (str, list[str]) -> None
         """`lines` end with the one that has failed."""
         self.lab = lab
-        self.steps = {at: Step(line) for at, line in enumerate(lines) if not line.startswith("#")}
-        self.scenarios = [at for at, line in enumerate(lines) if at and line.startswith("#")]
-        self.failing = [frozenset(self.steps)]      # the shortest first
-        self.passing = []   # type: list[frozenset[int]]
+        self.steps = [Step(line) for line in lines if not line.startswith("#")]
+        self.whole = frozenset(range(len(self.steps)))
+        self.failures = collections.Counter([self.whole])
+        self.passed = []    # type: list[Candidate]
+        self.running = []   # type: list[Candidate]
+        self.tried = set()  # type: set[Candidate]
+        self.repaired = {}  # type: dict[Candidate, Candidate]  # caches `allowed`
 
-    def best(self):     # type: () -> frozenset[int]
-        return self.failing[0]
+    def propose(self, explore=True):    # type: (bool) -> Candidate | None
+        """Returns a candidate to run, or None if there is none before the next result."""
+        base = self.trusted()[0]
+        is_unconfirmed = self.runs(base) + self.running.count(base) <= REPEATS
+        candidate = base if is_unconfirmed and (base != self.whole or len(base) <= SHORT) else None
+        if not candidate and explore and len(self.tried) < MOST_TRIED:
+            candidate = self.most_promising(base)
+        if candidate:
+            self.tried.add(candidate)
+            self.running.append(candidate)
+        return candidate
 
-    def lines(self, candidate):     # type: (frozenset[int]) -> list[str]
-        return [self.steps[at].line for at in sorted(candidate)]
+    def note(self, candidate, steps):   # type: (Candidate, int) -> Candidate
+        """Notes that a candidate has failed after so many steps, or passed if none. Returns those steps."""
+        self.running.remove(candidate)
+        taken = frozenset(sorted(candidate)[:steps])
+        if taken:
+            self.failures.update({taken, candidate})
+        else:
+            self.passed.append(candidate)
+        return taken
 
-    def failed(self, candidate, steps):     # type: (frozenset[int], int) -> frozenset[int]
-        """Notes that a candidate has failed after so many steps, and returns those."""
-        needed = frozenset(sorted(candidate)[:steps])
-        self.failing.append(needed)
-        self.failing.sort(key=len)
+    def runs(self, candidate):      # type: (Candidate) -> int
+        return self.failures[candidate] + self.passed.count(candidate)
+
+    def best(self):     # type: () -> Candidate
+        """Returns the counterexample. Among short ones, failing every time matters more than length."""
+        return min(self.failures, key=lambda each: (
+            self.failures[each] == 1, max(len(each), SHORT), self.passed.count(each), len(each), sorted(each)))
+
+    def trusted(self):      # type: () -> list[Candidate]
+        """Returns the failed candidates, the shortest first, without those that seem to have been lucky."""
+        found = [each for each in self.failures if self.passed.count(each) < (1 if len(each) <= SHORT else REPEATS)]
+        return sorted(found or [self.whole], key=lambda each: (len(each), sorted(each)))
+
+    def most_promising(self, base):     # type: (Candidate) -> Candidate | None
+        needed = self.probabilities(base)
+        candidates = [self.allowed(base.difference(part)) for part in self.parts(sorted(base)[:-1], needed)]
+        fresh = [each for each in candidates if max(base) in each and each != base and each not in self.tried]
+        if not fresh:
+            return None
+        return max(fresh, key=lambda each: none_needed(base - each, needed) * math.log(1.0 * len(base) / len(each)))
+
+    def probabilities(self, base):      # type: (Candidate) -> dict[int, float]
+        """Returns for each step how likely the failure needs it. A cause is mostly recent, and seldom a read."""
+        failed = self.trusted()
+        needed = {}
+        for age, at in enumerate(sorted(base, reverse=True)):
+            needed[at] = 2.0 / (5 + age)
+            if self.steps[at].is_read:
+                needed[at] *= 0.2
+            if any(at < max(other) and at not in other for other in failed):
+                needed[at] *= 0.1
+        for removed in sorted((base - each for each in self.passed + self.running), key=len):
+            passes = 1 - RECURS * none_needed(removed, needed)
+            for at in removed:
+                needed[at] /= passes
         return needed
 
-    def passed(self, candidate):    # type: (frozenset[int]) -> None
-        self.passing.append(candidate)
-
-    def candidates(self, count):    # type: (int) -> list[frozenset[int]]
-        """Returns at most so many for the next round, and none if nothing is left to try."""
-        found = []      # type: list[frozenset[int]]
-        for guess in self.guesses():
-            candidate = self.allowed(guess)
-            if max(self.best()) not in candidate or len(candidate) >= len(self.best()):
-                continue
-            if candidate not in found and not any(candidate <= passing for passing in self.passing):
-                found.append(candidate)
-        return found[:count]
-
-    def allowed(self, guess):   # type: (Iterable[int]) -> frozenset[int]
-        """Also removes the steps that needed the removed ones, so that correct servers pass every candidate."""
-        checker = CHECKERS[self.lab]()
-        rule = {at for at, step in self.steps.items() if step.line == "vote length"}    # the servers keep to it
-        return frozenset(at for at in sorted(rule.union(guess)) if checker.take(self.steps[at]))
-
-    def guesses(self):      # type: () -> Iterator[frozenset[int]]
-        best = self.best()
-        last = max(best)
-        combined = best
-        for other in self.failing[1:]:
-            if last in self.allowed(combined & other):
-                combined &= other
-                yield combined
-        # Most violations need only their own read. Others need one to compare it with.
-        reads = [at for at in sorted(best) if self.steps[at].is_read and at != last]
-        bases = [best.difference(reads), best.difference(reads[:-2]), best]
-        for base in bases:
-            yield base
-            for begin in self.scenarios[:0:-1]:
-                yield base.difference(at for at in range(self.scenarios[0], begin)
-                                      if at in base and self.steps[at].verb != "addReplica")
-        for base in bases:
-            for part in self.parts(sorted(base)[:-1]):
-                yield base.difference(part)
-
-    def parts(self, places):    # type: (list[int]) -> Iterator[list[int]]
-        """Yields what might go: a server, blocks of the steps after the first starts, and single steps."""
-        for server in sorted({self.steps[at].server for at in places} - {-1}):
+    def parts(self, places, needed):    # type: (list[int], dict[int, float]) -> Iterator[list[int]]
+        """Yields what might go: the least needed steps, a block, a kind of step, a server, or a single step."""
+        optional = [at for at in places if self.steps[at].verb not in REPAIRS]
+        for steps in (optional, places):
+            ranked = sorted(steps, key=needed.__getitem__)
+            for end in bounds(len(ranked)):
+                yield ranked[:end]
+        for begin, end in itertools.combinations(bounds(len(optional)), 2):
+            yield optional[begin:end]
+        for verb in sorted({self.steps[at].verb for at in places}):
+            yield [at for at in places if self.steps[at].verb == verb]
+        for server in sorted({self.steps[at].server for at in places}):
             yield [at for at in places if self.steps[at].server == server]
-        rest = [at for at in places if not self.scenarios or at > self.scenarios[0]]
-        for size in (len(rest) // 2, -(-len(rest) // BLOCKS)):
-            for begin in range(0, len(rest), max(size, 1)):
-                yield rest[begin:begin + size]
-        for at in places:
+        for at in places[:3 * SHORT]:
             yield [at]
+
+    def allowed(self, guess):   # type: (Candidate) -> Candidate
+        """Also removes the steps that needed the removed ones, so that correct servers pass every candidate."""
+        if guess not in self.repaired:
+            checker = CHECKERS[self.lab]()
+            kept = []   # type: list[int]
+            for at, step in enumerate(self.steps):
+                is_wanted = at in guess or step.line == "vote length"   # the servers keep to that rule
+                renumbered = self.renumbered(step, kept) if is_wanted else None
+                if renumbered and checker.take(renumbered):
+                    kept.append(at)
+            self.repaired[guess] = frozenset(kept)
+        return self.repaired[guess]
+
+    def lines(self, candidate):     # type: (Candidate) -> list[str]
+        kept = sorted(candidate)
+        return [step.line for step in [self.renumbered(self.steps[at], kept) for at in kept] if step]
+
+    def renumbered(self, step, kept):   # type: (Step, list[int]) -> Step | None
+        """A replica's id counts the `addReplica` before its own. Returns None if a step names one that is gone."""
+        if self.lab != "chain" or step.server < 0:
+            return step
+        added = [at for at, each in enumerate(self.steps) if each.verb == "addReplica"]
+        ids = [str(old) for old, at in enumerate(added) if at in kept]
+        words = step.line.split()
+        for place in (0, 2) if step.fault == "hold" else (0,):
+            if words[place] not in ids:
+                return None
+            words[place] = str(ids.index(words[place]))
+        return Step(" ".join(words))
+
+
+def none_needed(places, needed):    # type: (Iterable[int], dict[int, float]) -> float
+    probability = 1.0
+    for at in places:
+        probability *= 1 - needed[at]
+    return probability
+
+
+def bounds(length):     # type: (int) -> list[int]
+    return sorted({length * part // PARTS for part in range(PARTS + 1)})
