@@ -4,6 +4,7 @@
 right   our own servers and the solutions in Python pass every script
 wrong   each planted bug fails a script; with --shrink, prints the size and time of its counterexample
 pinned  planted bugs fail the scripts that are known to show them
+saved   correct servers pass the scripts of release b91f4b6
 class   times a class of 30 on 19 written cases
 """
 import argparse
@@ -58,6 +59,12 @@ def all_correct(lab, rows, seconds):
     return not wrong
 
 
+def passes_saved(lab, *options):
+    folder = Path(ROOT, "tests/lab/saved/b91f4b6")
+    cases = [f"--case={path.name}" for path in folder.glob(f"{lab}-*.input")]
+    return all_correct(lab, *grade(lab, [None], folder, "--reference", "--time=300", *cases, *options))
+
+
 def is_found(lab, bug, *options):
     rows, seconds = grade(lab, [bug], *options, *OPTIONS.get(bug, []))
     found = [row["case"] for row in rows if row["reason"].startswith("violates ")]
@@ -79,6 +86,8 @@ def check(options, passed_on):
     with ThreadPoolExecutor(options.graders) as pool:
         if options.check == "right":
             return list(pool.map(lambda lab: all_correct(lab, *grade(lab, [None], "--reference", *given)), labs))
+        if options.check == "saved":
+            return list(pool.map(lambda lab: passes_saved(lab, *passed_on), labs))
         if options.check == "pinned":
             bugs = [(lab, bug, f"--case=seed-{seed}") for lab in labs for bug, seed in PINNED[lab].items()]
         return list(pool.map(lambda words: is_found(*words, *given), bugs))
@@ -87,7 +96,7 @@ def check(options, passed_on):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
                                      epilog="Other options are passed to grading.py.")
-    parser.add_argument("check", choices=["right", "wrong", "pinned", "class"])
+    parser.add_argument("check", choices=["right", "wrong", "pinned", "saved", "class"])
     parser.add_argument("--lab", action="append", choices=sorted(solutions.BUGS))
     parser.add_argument("--seeds", default="10")
     parser.add_argument("--shrink", action="store_true")

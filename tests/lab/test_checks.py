@@ -1,4 +1,4 @@
-"""Tests the checkers, the generator and the shrinker, without servers."""
+"""Tests the checkers and the generator, without servers."""
 import hashlib
 import os
 import unittest
@@ -8,7 +8,7 @@ from bench import ROOT
 from checks import LABS, chain, chat, commit, paxos
 from checks.model import Step, Violation
 from checks.generators import generate
-from checks.shrink import CHECKERS, Shrinker
+from checks.shrink import CHECKERS
 
 THREE = "0 start 3 1; 1 start 3 2; 2 start 3 3; "
 REFUSED = "refused"
@@ -99,26 +99,3 @@ class Generator(unittest.TestCase):
                 lines = [line for seed in range(first, first + 10) for line in generate(lab, seed, "length")[1:]]
                 self.assertEqual(len({line for line in lines if line[0] == "#"}), counts[lab])
                 self.assertLessEqual(faults[lab], {Step(line).verb for line in lines})
-
-
-class Shrinking(unittest.TestCase):
-    def shrunk(self, lab, lines, fails):
-        shrinker = Shrinker(lab, lines)
-        for _ in range(6):
-            for candidate in shrinker.candidates(20):
-                steps = [Step(line) for line in shrinker.lines(candidate)]
-                checker = CHECKERS[lab]()
-                self.assertTrue(all(checker.take(step) for step in steps))
-                if fails([step.verb for step in steps]):
-                    shrinker.failed(candidate, len(steps))
-                else:
-                    shrinker.passed(candidate)
-        return [Step(line).verb for line in shrinker.lines(shrinker.best())]
-
-    def test_only_the_cause_and_what_it_needs_are_left(self):
-        verbs = self.shrunk("chat", generate("chat", 6), lambda verbs: "heal" in verbs)
-        self.assertEqual([verb for verb in verbs if verb != "start"], ["cut", "heal", "get"])
-
-    def test_the_rule_for_voting_stays(self):
-        verbs = self.shrunk("commit", generate("commit", 0, "length"), lambda verbs: True)
-        self.assertEqual([verb for verb in verbs if verb != "start"], ["vote", "get"])

@@ -40,6 +40,10 @@ class Class(Bench):
         status, out, err = self.run_tool("grading.py", [self.path("cases")] + QUICK + arguments)
         return status, out + err
 
+    def generate(self, *lines):
+        """Makes every seed give this script."""
+        self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)", repr(("# check: chat",) + lines))
+
     def marks(self):
         with io.open(self.path("marks.csv"), encoding="utf-8-sig") as source:
             return [row["points"] for row in csv.DictReader(source)]
@@ -137,7 +141,9 @@ class Class(Bench):
 
     @unittest.skipIf(sys.version_info[0] == 2, "the solutions need Python 3")
     def test_a_generated_script_fails_shrinks_and_replays(self):
-        self.change("lab/generated.py", "SECONDS = 50", "SECONDS = 0")
+        self.change("lab/generated.py", "FOR_SHORTER = 15", "FOR_SHORTER = 0")
+        self.change("lab/generated.py", "WIDTH = 20", "WIDTH = 2")
+        self.generate("0 start 2 10000", "1 start 2 10001", *["sleep 1"] * 20 + ["0 broadcast two words", "1 get"])
         servers = solutions.hand_in(self.path("ann"), "chat", "first_word_only")
         status, out, _ = self.run_tool("grading.py", ["--lab=chat", "--seeds=4..5", "--submission", servers] + QUICK)
         self.assertEqual(status, 1)
@@ -150,7 +156,8 @@ class Class(Bench):
         self.assertIn(b"line %d violates 1-no-creation" % len(script.splitlines()), err)
 
     def test_an_interrupt_while_shrinking_keeps_the_mark_and_claims_no_minimum(self):
-        self.change("lab/generated.py", "        began = now()\n", "        began = now()\n        stopping.wait()\n")
+        self.change("lab/generated.py", "        folder = temp", "        stopping.wait()\n        folder = temp")
+        self.generate("0 start 1 10000", "0 broadcast a", "0 get")
         ann = self.hand_in("ann", 'exec "%s" student.py plain "$1" 1 "$3"' % sys.executable)
         given = ["--lab=chat", "--seeds=1"] + ann + QUICK
         grader = subprocess.Popen([sys.executable, self.path("grading.py")] + given,
