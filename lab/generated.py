@@ -66,7 +66,7 @@ class Counterexamples(object):
         write_lines(path, lines)
         submission = case.servers() if case.options.submission else None
         replay = "replay: " + replay_command.command(path, submission, case.options)
-        if case.options.no_shrink or not case.violation.line or case.failed_start:
+        if case.options.no_shrink or case.failed_start:
             case.faults.append(replay)
             return
         first = self.first.setdefault((case.servers(), case.violation.name), case)
@@ -160,7 +160,8 @@ class Search(object):
     def note(self, candidate, trial):   # type: (Candidate, grading.Case) -> None
         shutil.rmtree(trial.folder)
         found = None if trial.stalled or trial.failed_start else trial.violation
-        if found and self.case.violation and found.name == self.case.violation.name and found.line:
-            self.failed[candidate] = self.failed[self.shrinker.note(candidate, found.line - 1)] = trial
+        if found and self.case.violation and found.name == self.case.violation.name:
+            steps = found.line - 1 if found.line else len(candidate)
+            self.failed[candidate] = self.failed[self.shrinker.note(candidate, steps)] = trial
         else:
             self.shrinker.note(candidate, 0)

@@ -50,14 +50,18 @@ class Shrinker(object):
     def propose(self, explore=True):    # type: (bool) -> Candidate | None
         """Returns a candidate to run, or None if there is none before the next result."""
         base = self.trusted()[0]
-        is_unconfirmed = self.runs(base) + self.running.count(base) <= REPEATS
-        candidate = base if is_unconfirmed and (base != self.whole or len(base) <= SHORT) else None
+        candidate = self.unconfirmed([base]) if base != self.whole or len(base) <= SHORT else None
         if not candidate and explore and len(self.tried) < MOST_TRIED:
-            candidate = self.most_promising(base)
+            # With nothing new to try, a repeat in advance saves the wait for it.
+            shorter = [each for each in self.running if each < base and each not in self.passed]
+            candidate = self.most_promising(base) or self.unconfirmed(shorter)
         if candidate:
             self.tried.add(candidate)
             self.running.append(candidate)
         return candidate
+
+    def unconfirmed(self, candidates):      # type: (list[Candidate]) -> Candidate | None
+        return next((each for each in candidates if self.runs(each) + self.running.count(each) <= REPEATS), None)
 
     def note(self, candidate, steps):   # type: (Candidate, int) -> Candidate
         """Notes that a candidate has failed after so many steps, or passed if none. Returns those steps."""
