@@ -28,13 +28,11 @@ PINNED = {
               "new_tail_does_not_ack": 2},
     "chat": {"dials_once": 1, "no_timeout": 2, "suspected_for_good": 6, "queues_for_the_dead": 1,
              "equal_texts_dropped": 4},
-    "commit": {"own_vote_ignored": 0, "no_catching_up": 6, "missing_vote_is_yes": 2, "committable_aborts": 1,
-               "last_to_fail_not_awaited": 3},
+    "commit": {"own_vote_ignored": 0, "no_catching_up": 4, "missing_vote_is_yes": 3, "committable_aborts": 0,
+               "last_to_fail_not_awaited": 9, "stores_only_at_exit": 0},
     "paxos": {"no_catching_up": 7, "nothing_on_disk": 1, "half_is_a_majority": 1, "known_id_proposed_again": 2,
               "accepted_values_ignored": 3},
 }
-# Only the scripts with this rule for voting have `crashBeforeVote`.
-OPTIONS = {"missing_vote_is_yes": ["--vote=length"]}
 
 
 def grade(lab, bugs, *options):
@@ -66,7 +64,7 @@ def passes_saved(lab, *options):
 
 
 def is_found(lab, bug, *options):
-    rows, seconds = grade(lab, [bug], *options, *OPTIONS.get(bug, []))
+    rows, seconds = grade(lab, [bug], *options)
     found = [row["case"] for row in rows if row["reason"].startswith("violates ")]
     sizes = [sum(line.startswith("  ") for line in row["difference"]) for row in rows]
     shrunk = f", shrunk to {[size for size in sizes if size]} lines" if any(sizes) else ""

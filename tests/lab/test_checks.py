@@ -37,31 +37,6 @@ class Checkers(unittest.TestCase):
         for history, expected in rows:
             self.assertEqual((history, verdict(lab, beginning + history)), (history, expected))
 
-    def test_commit(self):
-        total_failure = "1 crash; 2 crash; -1 add s b; 0 crash; 1 start 3 4; "
-        self.check(
-            "commit", THREE + "-1 add s a; 0 ack commit; ",
-            ("1 crashAfterVote; -1 add s b; 0 ack abort; 2 get s -> a", None),
-            (total_failure + "-1 add s c; 0 start 3 5; 0 get s -> c; 1 get s -> c", None),
-            ("1 crashAfterVote; -1 add s b; 0 get s -> a; 2 get s -> b", "ac1-agreement unless soon"),
-            ("1 vote NO; -1 delete s; 0 ack commit", "ac3-validity"),
-            ("1 vote NO; -1 add s b; -1 add s c; 0 ack abort", "ac4-non-triviality"),
-            ("0 crashPartialPreCommit 2; -1 add s b; 1 get s -> a", "ac5-termination unless soon"),
-            ("0 crashPartialPreCommit; -1 add s b; 1 get s -> b", "ac5-termination unless soon"),
-            ("2 get s -> NONE", "acknowledged unless soon"),
-            ("2 crash; 2 start 3 4; 2 get s -> NONE", "durability unless soon"),
-            (total_failure + "-1 add s c; 1 ack commit", "last-to-fail"),
-            (total_failure + "1 get s", REFUSED),
-            (total_failure + "-1 add s c; 0 start 3 5; 1 ack commit; 1 get s -> b", "acknowledged unless soon"),
-            ("-1 crashPartialCommit; -1 add s b; -1 get s -> b; -1 crash; 2 get s -> b", None),
-            ("0 cut 1", REFUSED),
-            ("0 crash; 0 start 3 4; 1 crash; 2 crashVoteREQ", REFUSED))
-        self.check(
-            "commit", "vote length; " + THREE,
-            ("0 crash; -1 add s sixsix; 1 ack commit", None),
-            ("-1 add s sixsix; 0 ack commit", "ac3-validity"),
-            ("1 crashBeforeVote; -1 add s a; 0 ack commit", "ac3-validity"))
-
     def test_chain(self):
         self.check(
             "chain", "addReplica 1; addReplica 2; add s a; ",

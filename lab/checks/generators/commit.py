@@ -1,142 +1,250 @@
-"""Generates the scripts of the commit lab."""
-from checks.commit import SHORT_URL, CommitChecker
+"""Generates the scripts of the commit lab, by a random walk that coverage guides.
+
+A crash and its recovery take 9 s, so ten scripts have room for about as many as the assignment has cases, and
+blind walks would miss many. A seed therefore has a share of the cover points. For each, it tries walks on the
+checker alone, and keeps the first that gets there, without its detours. A blind walk fills the time that is left.
+"""
+import copy
+
+from checks.commit import CHANGES, COORDINATOR_POINTS, NONE, PARTICIPANT_POINTS, SHORT_URL, CommitChecker
 from checks.generators.base import WORDS, Script
+from checks.generators.commit_coverage import SHARES, Coverage
+from checks.model import Step
 
 MYPY = False
 if MYPY:
-    from typing import Callable
+    from typing import Callable, TypeVar
+    T = TypeVar("T")
+
+SECONDS = 66        # how long a script may take
+SEARCHES = 4        # attempts to fit a share into that time
+TRIES = 400         # walks for one cover point,
+STRIDE = 15         # each of so many seconds
+LONG_URL = 600      # two of these exceed the usual buffer for one read
 
 
 class CommitScript(Script):
     def __init__(self, seed):   # type: (int) -> None
         self.commit = CommitChecker()
         Script.__init__(self, seed, self.commit)
-        self.songs = self.shuffled(WORDS)[:2]
+        word = self.pick(WORDS)
+        self.songs = [word, word + "2", word.capitalize()]      # a careless search of a log confuses these
+        self.size = self.pick([3, 4, 4, 5])
 
-    def scenarios(self):    # type: () -> list[Callable[[], None]]
-        return [self.vetoes, self.partial_precommit, self.participant_crashes, self.total_failure,
-                self.partial_commit, self.all_uncertain, self.missed_transactions, self.partial_vote_request,
-                self.last_to_fail_returns_first, self.two_crashes_in_a_transaction]
+    def duration(self, step):   # type: (Step) -> float
+        if step.is_read or step.after:
+            return 0.0
+        if step.verb in CHANGES:
+            has_late_victim = self.commit.doomed or len(self.commit.armed) > 1
+            return 4.0 if has_late_victim else 2.0
+        return 5.1 if step.verb == "start" else 2.0
 
-    def begin(self):    # type: () -> None
-        self.size = self.pick([3, 3, 4])
-        self.start(*range(self.pick([3, self.size])))
-        self.add(0)
+    def write(self):    # type: () -> list[str]
+        """Reads take no time, so every server is asked for every song wherever the checker allows it."""
+        for line in self.search().lines[len(self.lines):]:
+            step = Step(line)
+            if self.seconds + self.duration(step) > SECONDS and not self.commit.is_prepared():
+                break
+            if step.verb == "start":
+                self.start(step.server)     # pruning has left ports that repeat
+            else:
+                self.do(line)
+            for song in self.songs if self.commit.history else []:
+                self.each(self.servers(), "get", song)
+        return self.lines
 
-    def sequels(self, others):      # type: (list[Callable[[], None]]) -> list[Callable[[], None]]
-        if self.commit.coordinator is None:     # crash points need roles
-            return [self.missed_transactions]
-        return [self.pick(others)]
+    def search(self):   # type: () -> Walk
+        founders, share = self.in_turn(SHARES)
+        points = [point for point in share if self.is_possible(point)]
+        for _ in range(SEARCHES):
+            walk = Walk(self, self.lines)
+            walk.start(*self.shuffled(range(self.size))[:founders])
+            walk.add(0)
+            for point in self.shuffled(points[:2]) + points[2:]:
+                walk = self.extended(walk, point)
+            if walk.coverage.points.issuperset(points) and walk.seconds <= SECONDS:
+                break
+        walk.walk(self.swarm(walk.faulty_moves()) + walk.plain_moves(), SECONDS - 9)
+        return walk
 
-    def roles(self):    # type: () -> tuple[int, list[int]]
-        """Returns the coordinator and the participants. If it is a guess, the checker allows no crash point."""
-        coordinator = self.commit.coordinator or min(self.checker.up)
-        return coordinator, sorted(self.checker.up - {coordinator})
+    def is_possible(self, point):   # type: (str) -> bool
+        """Spares the search for a point that the faults or the rule for voting exclude."""
+        missing = [kind for kind in ("crash", "kill") if kind not in self.faults]
+        if len(missing) == 2 or any(kind in point for kind in missing) or point in self.beyond_handout():
+            return False
+        return point != ("delete is vetoed" if self.commit.votes_by_length else "longest URL")
 
-    def read(self):     # type: () -> None
-        for song in sorted(self.commit.playlist):
-            self.everyone("get", song)
+    def beyond_handout(self):   # type: () -> list[str]
+        """Returns what a script with crashes alone omits. `crashBeforeVote` came with the vote by length."""
+        if "kill" in self.faults:
+            return []
+        return ["unknown song is deleted", "long URL"] + ([] if self.commit.votes_by_length else ["crashBeforeVote"])
 
-    def add(self, song, length=0):      # type: (int, int) -> None
-        self.count += 1
-        self.do(-1, "add", self.songs[song], ("u%d" % self.count).ljust(length, "x"))
-        self.read()
+    def extended(self, prefix, point):      # type: (Walk, str) -> Walk
+        """Returns a walk that goes on from the prefix until it covers the point, or the prefix if none is found."""
+        if point in prefix.coverage.points or prefix.seconds > SECONDS - 2:
+            return prefix
+        for _ in range(TRIES):
+            walk = prefix.fork()
+            moves = walk.faulty_moves() + walk.plain_moves()
+            while walk.seconds < prefix.seconds + STRIDE:
+                self.weighted(moves)()
+                if point in walk.coverage.points:
+                    return self.pruned(walk, len(prefix.lines), point)
+        return prefix
 
-    def delete(self, song):     # type: (int) -> None
-        self.do(-1, "delete", self.songs[song])
-        self.read()
+    def pruned(self, walk, at, point):      # type: (Walk, int, str) -> Walk
+        """Removes the lines from that index on which the point does not need."""
+        while at < len(walk.lines):
+            shorter = Walk(self, walk.lines[:at] + walk.lines[at + 1:])
+            if point in shorter.coverage.points and not shorter.commit.is_prepared():
+                walk = shorter
+            else:
+                at += 1
+        return walk
 
-    def recover(self):      # type: () -> None
-        for server in self.shuffled(sorted(set(self.checker.starts) - self.checker.up)):
-            self.start(server)
-            self.read()
 
-    def transact_and_recover(self):     # type: () -> None
-        song = self.pick([0, 1])
-        self.add(song)
-        if self.pick([False, True]):
-            self.add(1 - song)
-        self.recover()
-        self.add(1 - song)
+class Walk(CommitScript):
+    """A candidate for a script, without its reads."""
 
-    def vetoes(self):   # type: () -> None
-        coordinator, participants = self.roles()
-        self.do(participants[-1], "vote NO")
-        self.add(0, SHORT_URL + 1)
-        self.add(1, SHORT_URL)
-        self.do(coordinator, "vote NO")
-        self.delete(1)
-        if self.commit.votes_by_length:     # only a participant with a lower id is stricter than the coordinator
-            self.do(coordinator, "crash")
-            self.add(1, SHORT_URL + 1)
-            self.recover()
-        self.do(participants[0], "vote NO")
-        self.do(participants[-1], "crashAfterVote")
-        self.add(0, SHORT_URL + 1)
-        self.recover()
+    def __init__(self, script, prefix):     # type: (CommitScript, list[str]) -> None
+        CommitScript.__init__(self, script.seed)
+        self.random = script.random
+        self.faults = script.faults
+        self.coverage = Coverage(self.commit)
+        for line in prefix:
+            self.do(line)
 
-    def participant_crashes(self):      # type: () -> None
-        for point in self.shuffled(["crashBeforeVote", "crashAfterVote", "crashAfterAck"]):
-            self.do(self.pick(self.roles()[1]), point)
-            self.add(self.pick([0, 1]))
-            self.recover()
+    def fork(self):     # type: () -> Walk
+        """Returns an independent copy, several times faster than `deepcopy` or a replay of the lines."""
+        fork = copied(self)
+        fork.coverage = copied(self.coverage)
+        fork.checker = fork.commit = fork.coverage.checker = copied(self.commit)
+        return fork
 
-    def partial_precommit(self):    # type: () -> None
-        """First the successor lacks the pre-commit, and then it alone has it."""
-        for place in (-1, 0):
-            coordinator, participants = self.roles()
-            self.do(coordinator, "crashPartialPreCommit", participants[place])
-            self.add(place)
-        self.recover()
+    def plain_moves(self):      # type: () -> list[tuple[float, Callable[[], None]]]
+        return [(4, self.transact), (7, self.join)]
 
-    def partial_commit(self):   # type: () -> None
-        for informed in (1, 0):
-            coordinator, participants = self.roles()
-            self.do(coordinator, "crashPartialCommit", *self.shuffled(participants)[:informed])
-            self.add(informed)
-        self.recover()
+    def faulty_moves(self):     # type: () -> list[tuple[float, Callable[[], None]]]
+        return [(4, self.veto), (7, self.fail_coordinator), (2, self.fail_participant), (4, self.fail_several),
+                (4, self.kill_in_transaction), (3, self.fail_one), (3, self.fail_all)]
 
-    def all_uncertain(self):    # type: () -> None
-        self.do(self.roles()[0], "crashPartialPreCommit")
-        self.transact_and_recover()
+    def do(self, *words):   # type: (*object) -> bool
+        step = Step(" ".join(map(str, words)))
+        if step.fault and step.fault not in self.faults or not self.commit.allows(step):
+            return False
+        is_void = step.verb == "delete" and NONE in self.commit.expected(step.text).values
+        if ("unknown song is deleted" if is_void else step.verb) in self.beyond_handout():
+            return False
+        self.coverage.note(step)
+        self.seconds += self.duration(step)
+        self.commit.apply(step)
+        self.lines.append(step.line)
+        return True
 
-    def partial_vote_request(self):     # type: () -> None
-        coordinator, participants = self.roles()
-        self.do(coordinator, "crashVoteREQ", *sorted(self.shuffled(participants)[:self.pick([0, 1, 1, 3])]))
-        self.transact_and_recover()
+    def participants(self):     # type: () -> list[int]
+        return [server for server in self.servers() if server != self.commit.coordinator]
 
-    def two_crashes_in_a_transaction(self):     # type: () -> None
-        coordinator, participants = self.roles()
-        self.do(participants[0], "crashAfterAck")
-        self.do(coordinator, "crashPartialPreCommit", participants[0])
-        self.transact_and_recover()
+    def some(self, servers):    # type: (list[int]) -> list[int]
+        return servers[:self.pick([1, 1, 2, len(servers)])]
 
-    def missed_transactions(self):      # type: () -> None
-        coordinator, participants = self.roles()
-        self.add(0)
-        self.do(participants[0], "crash")
-        self.delete(0)
-        self.do(coordinator, "crash")   # the election has to skip its successor
-        self.add(1)
-        self.recover()
-        self.add(0)
+    def join(self):     # type: () -> None
+        down = set(range(self.size)) - self.commit.up
+        self.start(*self.shuffled(sorted(down.intersection(self.commit.starts) or down))[:1])
 
-    def fail_in_turn(self):     # type: () -> list[int]
-        servers = self.servers()
-        self.each(servers[:-1], "crash")
-        self.add(0)
-        self.do(servers[-1], "crash")
-        return servers
+    def add(self, length):      # type: (int) -> None
+        self.do(-1, "add", self.pick(self.songs), ("U%d" % (self.random.random() * 1000)).ljust(length, "x"))
 
-    def total_failure(self):    # type: () -> None
-        servers = self.fail_in_turn()
-        self.start(servers[0])
-        self.add(1)
-        self.start(servers[-1])
-        self.add(1)
-        self.recover()
+    def transact(self):     # type: () -> None
+        song = self.pick(self.songs)
+        is_known = NONE not in self.commit.expected(song).values
+        if not self.commit.up or self.chance(0.5 if is_known else 0.1) and self.do(-1, "delete", song):
+            return
+        longest = min(self.commit.up) + SHORT_URL
+        if not self.commit.votes_by_length and "long URL" not in self.beyond_handout():
+            longest = self.in_turn([12, LONG_URL, 12, 12, 12])
+        self.add(self.pick([0, longest]))
 
-    def last_to_fail_returns_first(self):   # type: () -> None
-        self.start(self.fail_in_turn()[-1])
-        self.add(1)
-        self.recover()
+    def veto(self):     # type: () -> None
+        objectors = self.some(self.servers())
+        self.each(objectors, "vote NO")
+        if self.chance(0.3):
+            self.each(objectors[:1], "crashAfterVote")
+        if self.commit.votes_by_length and objectors:
+            self.add(min(objectors) + SHORT_URL + 1)
+        else:
+            self.transact()
+        self.follow_up()
+
+    def arm_coordinator(self, point, recipients):   # type: (str, list[int]) -> None
+        down = sorted(set(range(self.size)) - self.commit.up) if self.chance(0.4) else []
+        if self.commit.coordinator is not None:
+            spelling = point.replace("Partial", self.pick(["Partial", "Partial", "Pretial"]))
+            self.do(self.commit.coordinator, spelling, *sorted(recipients + down))
+
+    def strike(self):   # type: () -> None
+        """Runs the transaction for which faults wait, if the checker has allowed any."""
+        if self.commit.is_prepared():
+            self.transact()
+            self.follow_up()
+
+    def follow_up(self):    # type: () -> None
+        """Mostly brings the victims back at once, before a later transaction can mend what they have wrong."""
+        if not self.commit.victims:
+            self.transact()
+        for server in self.shuffled(sorted(self.commit.victims)):
+            if self.chance(0.8):
+                self.start(server)
+
+    def fail_coordinator(self):     # type: () -> None
+        self.arm_coordinator(self.pick(COORDINATOR_POINTS), self.participants()[:self.pick([0, 1, 1, 1, 2])])
+        if self.chance(0.3):    # these are among the first messages of the termination protocol
+            self.each(self.participants()[:1], "kill after", self.pick([2, 2, 3, 4]))
+        self.strike()
+
+    def fail_participant(self):     # type: () -> None
+        self.each(self.participants()[:1], self.pick(PARTICIPANT_POINTS))
+        self.strike()
+
+    def fail_several(self):     # type: () -> None
+        """Those who know the most die with the coordinator, mostly in the phase that decides."""
+        victims = self.some(self.participants())[:2]
+        for server in victims:
+            self.do(server, "crashAfterAck" if self.chance(0.6) else self.pick(PARTICIPANT_POINTS))
+        self.arm_coordinator("crashPartialPreCommit" if self.chance(0.5) else self.pick(COORDINATOR_POINTS), victims)
+        self.strike()
+
+    def kill_in_transaction(self):      # type: () -> None
+        """A coordinator sends three messages to each participant, which sends two."""
+        peers = len(self.commit.up) - 1
+        for server in self.some(self.servers()) if peers else []:
+            self.do(server, "kill after", 1 + self.pick(range(3 * peers if server == self.commit.coordinator else 2)))
+        self.strike()
+
+    def fail(self, server):     # type: (int) -> None
+        """Mostly kills, which also shows what a server stores only when it is told to crash."""
+        for verb in ("kill", "crash") if self.chance(0.8) else ("crash", "kill"):
+            if server in self.commit.up:
+                self.do(server, verb)
+
+    def fail_one(self):     # type: () -> None
+        if self.commit.up:
+            self.fail(self.servers()[0])
+
+    def fail_all(self):     # type: () -> None
+        for server in self.servers():
+            self.fail(server)
+            if self.chance(0.3):
+                self.transact()
+        self.join()
+        if self.chance(0.5):
+            self.transact()
+
+
+def copied(original):   # type: (T) -> T
+    """Copies an object and its collections. Their items are shared, so a walk never changes one in place."""
+    twin = copy.copy(original)
+    for name, value in vars(original).items():
+        if isinstance(value, (set, list, dict)):
+            setattr(twin, name, type(value)(value))
+    return twin

@@ -1,14 +1,19 @@
 """The master of a checked script in the commit lab."""
+import re
+
 from labs import DIE_LIMIT, SETTLE, Commit
 from master import Command, Server, Signals, now
 
-from checks.commit import CommitChecker
+from checks.commit import GRACE, TERMINATION, CommitChecker
 from checks.masters.base import Checked, decoded
-from checks.model import CONFORMANCE, Step, Violation
+from checks.model import CONFORMANCE, Step, Violation, quoted
 
 MYPY = False
 if MYPY:
     from argparse import Namespace
+
+REPLY = re.compile(r"(ack (commit|abort)|coordinator [0-9]{1,9}|resp \S+)\Z")
+SPREAD = 0.5    # how long a decision that was reported late has to reach the participants
 
 
 class CheckedCommit(Checked, Commit):
@@ -23,38 +28,55 @@ class CheckedCommit(Checked, Commit):
             self.settled_at = now() + seconds
 
     def handle_line(self, server, line):    # type: (Server, bytes) -> None
-        Commit.handle_line(self, server, line)
         words = decoded(line).split()
-        if words[1:] and words[0] == "ack":
+        if not words:
+            return
+        if not REPLY.match(" ".join(words)):
+            raise Violation(CONFORMANCE, "server %d says %s: expected `ack commit`, `ack abort`, `coordinator ID` or"
+                            " `resp URL`" % (server.pid, quoted(decoded(line))))
+        if words[0] == "ack":
             self.commit.acknowledge(server.pid, words[1])
+        elif words[0] == "coordinator":
+            self.commit.announce(server.pid, int(words[1]))
+        else:
+            Commit.handle_line(self, server, line)
 
     def await_turn(self, step):     # type: (Step) -> None
-        self.idle(self.settled_at - now())
-        expected = self.commit.coordinator
-        if expected is None or step.verb == "sleep" or step.server >= 0 and step.verb in ("start", "crash", "get"):
-            return
-        self.target(-1)
-        if not self.wait_until(lambda: self.coordinator == expected, self.limit(SETTLE)):
-            raise Violation(CONFORMANCE, "server %s was announced as the coordinator, but it is the turn of server %d"
-                            % (self.coordinator, expected))
+        self.await_rest()
+        self.coordinator = self.commit.announced
 
-    def awaited_reply(self):    # type: () -> str
-        if self.awaits_ack:
-            return "an `ack` or a new coordinator"
-        return "a reply" if self.step.is_read else "a running server to be announced as the coordinator"
+    def await_rest(self):   # type: () -> None
+        """Makes the course's pause, by the end of which any transaction or election must be over."""
+        self.idle(self.settled_at - now())
+        if not self.commit.missing_reply():
+            return
+        self.idle(GRACE, unless=lambda: not self.commit.missing_reply())
+        self.check_running()
+        missing = self.commit.missing_reply()
+        if missing:
+            raise Violation(TERMINATION, "%s within %g s" % (missing, SETTLE + GRACE))
+        self.idle(SPREAD)
 
     def change(self, command):      # type: (Command) -> None
-        Commit.change(self, command)
-        self.idle(self.settled_at - now())
-        if self.commit.is_blocked:
-            return
-        self.check_running()
-        self.await_acks()
-        for pid, point in sorted(self.commit.victims.items()):
-            server = self.servers[pid]
-            if not self.wait_until(server.ended, self.limit(DIE_LIMIT)):
-                if self.commit.reaches_points:
-                    raise Violation(CONFORMANCE, "server %d still runs after its `%s`" % (pid, point.verb))
+        self.send(self.servers[self.coordinator], command.text)
+        self.settle(SETTLE)
+        if self.commit.victims:
+            self.end_victims()
+        self.await_rest()
+
+    def end_victims(self):      # type: () -> None
+        """Kills the victims that outlive their transaction. The others get their time from the last death on."""
+        victims = [self.servers[pid] for pid in sorted(self.commit.victims)]
+        self.idle(SETTLE, unless=lambda: all(server.ended() for server in victims))
+        for pid, point in sorted(self.commit.reached.items()):
+            if not self.wait_until(self.servers[pid].ended, self.limit(DIE_LIMIT)):
+                self.check_running()
+                raise Violation(CONFORMANCE, "server %d still runs after its `%s`" % (pid, point.verb))
+        for server in victims:
+            if not server.ended():
                 server.kill()
-                self.settle(SETTLE)
+        self.receive(now())
+        for server in victims:
             self.forget(server)
+            self.lost.add(server.pid)   # so a `kill` of it is no error
+        self.settle(SETTLE)

@@ -126,6 +126,19 @@ BUGS = {
         "committable_aborts": [("if committable:", "if False:")],
         # After a total failure, the first server to return goes on from its own log.
         "last_to_fail_not_awaited": [("return last <= {self.pid, *self.reports}", "return True")],
+        # The log is written when the server is told to crash, and so never if it is killed.
+        "stores_only_at_exit": [
+            ("        save(self.pid, self.log)\n", ""),
+            ("self.n = n", "self.n = n\n        os._exit = lambda _, end=os._exit: (save(pid, self.log), end(0))"),
+        ],
+        # Only memory has the pre-commit, so a total failure leaves everybody uncertain.
+        "pre_commit_not_logged": [("save(self.pid, self.log)", 'save(self.pid, {**self.log, "committable": False})')],
+        # The lowest live id takes over, instead of the next.
+        "lowest_id_elected": [("first = self.coordinator or 0", "first = 0")],
+        # A coordinator that votes NO asks nobody, so a participant's NO is left for the next transaction.
+        "veto_asks_nobody": [(" and own_vote:", ":"), ("if self.ask(", "if own_vote and self.ask(")],
+        # The outcome is not named in the assignment's words.
+        "ack_in_capitals": [('"ack abort"', '"ack COMMIT"')],
     },
 }
 
