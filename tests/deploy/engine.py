@@ -9,7 +9,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from support import PROGRAM, ROOT, TIMEOUT, children
+from support import PROGRAM, ROOT, TIMEOUT, children, until
 
 NOBODY = 65534
 
@@ -86,6 +86,8 @@ class Container:
 
     def start(self):
         self.process = subprocess.Popen([*self.prefix, *self.command])
+        # Signals go to the child of bubblewrap.
+        until(lambda: self.process.poll() is not None or children(self.process.pid), f"{self.command} starts")
 
     def succeeds(self, command):
         """Runs a probe or a hook."""
@@ -103,4 +105,4 @@ class Container:
         if self.process and self.process.poll() is None:
             for pid in children(self.process.pid):
                 os.kill(pid, signal.SIGKILL)
-            self.process.wait()
+            self.process.wait(TIMEOUT)
