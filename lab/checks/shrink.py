@@ -28,9 +28,12 @@ SHORT = 14          # steps, which a person can follow
 MOST_TRIED = 120    # candidates
 REPEATS = 2         # further runs of a candidate that has failed
 RECURS = 0.9        # the assumed probability that a candidate with all needed steps fails
-PARTS = 12          # into how many blocks a script is cut
+UNLIKELY = 0.12     # a step that is needed with less probability is left out of every candidate
+BOLDNESS = 0.5      # below 1, since one success among the concurrent candidates is enough
+FINALISTS = 3
+PARTS = 8           # into how many blocks a script is cut
 # Later steps depend on these, so blocks keep them. Most of them go with the fault or request that they end.
-REPAIRS = ("start", "addReplica", "heal", "resume", "release", "waitForAck")
+ENDINGS = ("start", "addReplica", "heal", "resume", "release", "waitForAck")
 
 
 class Shrinker(object):
@@ -88,22 +91,31 @@ class Shrinker(object):
 
     def most_promising(self, base):     # type: (Candidate) -> Candidate | None
         needed = self.probabilities(base)
-        candidates = [self.allowed(base.difference(part)) for part in self.parts(sorted(base)[:-1], needed)]
-        fresh = [each for each in candidates if max(base) in each and each != base and each not in self.tried]
-        if not fresh:
-            return None
-        return max(fresh, key=lambda each: none_needed(base - each, needed) * math.log(1.0 * len(base) / len(each)))
+        places = sorted(base)[:-1]
+        unlikely = frozenset(at for at in places if needed[at] < UNLIKELY and self.steps[at].verb not in ENDINGS)
+
+        def promise(candidate):     # type: (Candidate) -> float
+            removed = base - candidate
+            return math.pow(none_needed(removed, needed), BOLDNESS) * len(removed) / (len(candidate) + 1)
+
+        parts = self.parts([at for at in places if at not in unlikely], needed)
+        guesses = [base - unlikely.union(part) for part in parts]
+        ranked = sorted((self.repaired.get(guess, guess) for guess in guesses), key=promise, reverse=True)
+        # Asking the checker is the costly part, so only the first few guesses are compared exactly.
+        candidates = (self.allowed(guess) for guess in ranked + [base - {at} for at in places])
+        fresh = (each for each in candidates if max(base) in each and each != base and each not in self.tried)
+        finalists = list(itertools.islice(fresh, FINALISTS))
+        return max(finalists, key=promise) if finalists else None
 
     def probabilities(self, base):      # type: (Candidate) -> dict[int, float]
-        """Returns for each step how likely the failure needs it. A cause is mostly recent, and seldom a read."""
-        failed = self.trusted()
+        """Returns for each step how likely the failure needs it. A cause is mostly a recent fault or request."""
+        spared = {at for other in self.trusted() if max(other) >= max(base) for at in base - other}
         needed = {}
-        for age, at in enumerate(sorted(base, reverse=True)):
-            needed[at] = 2.0 / (5 + age)
-            if self.steps[at].is_read:
-                needed[at] *= 0.2
-            if any(at < max(other) and at not in other for other in failed):
-                needed[at] *= 0.1
+        age = 0
+        for at in sorted(base, reverse=True):
+            is_cause = not self.steps[at].is_read and self.steps[at].verb not in ENDINGS
+            needed[at] = (0.01 + 0.5 * 0.87 ** age) * (1 if is_cause else 0.1) * (0.03 if at in spared else 1)
+            age += is_cause
         for removed in sorted((base - each for each in self.passed + self.running), key=len):
             passes = 1 - RECURS * none_needed(removed, needed)
             for at in removed:
@@ -112,18 +124,17 @@ class Shrinker(object):
 
     def parts(self, places, needed):    # type: (list[int], dict[int, float]) -> Iterator[list[int]]
         """Yields what might go: the least needed steps, a block, a kind of step, a server, or a single step."""
-        optional = [at for at in places if self.steps[at].verb not in REPAIRS]
-        for steps in (optional, places):
-            ranked = sorted(steps, key=needed.__getitem__)
-            for end in bounds(len(ranked)):
-                yield ranked[:end]
+        optional = [at for at in places if self.steps[at].verb not in ENDINGS]
+        ranked = sorted(optional, key=needed.__getitem__)
+        for end in bounds(len(ranked)):
+            yield ranked[:end]
         for begin, end in itertools.combinations(bounds(len(optional)), 2):
             yield optional[begin:end]
         for verb in sorted({self.steps[at].verb for at in places}):
             yield [at for at in places if self.steps[at].verb == verb]
         for server in sorted({self.steps[at].server for at in places}):
             yield [at for at in places if self.steps[at].server == server]
-        for at in places[:3 * SHORT]:
+        for at in places[:2 * SHORT]:
             yield [at]
 
     def allowed(self, guess):   # type: (Candidate) -> Candidate
@@ -136,7 +147,7 @@ class Shrinker(object):
                 renumbered = self.renumbered(step, kept) if is_wanted else None
                 if renumbered and checker.take(renumbered):
                     kept.append(at)
-            self.repaired[guess] = frozenset(kept)
+            self.repaired[guess] = self.repaired[frozenset(kept)] = frozenset(kept)
         return self.repaired[guess]
 
     def lines(self, candidate):     # type: (Candidate) -> list[str]
