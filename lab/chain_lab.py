@@ -98,9 +98,12 @@ class Chain(Master):
                     line = b" ".join(line.split()[:2])      # the course's master reads no further
                 kind, _, rest = line.partition(b" ")
                 if kind in (b"ack", b"resp", b"snapshot", b"status", b"error"):
-                    self.replies[server.pid, kind] = rest.strip(BLANKS)
+                    self.note_reply(server, kind, rest.strip(BLANKS))
                 if line and kind not in (b"ack", b"resp", b"snapshot", b"status"):
                     self.fail(b"Invalid Response: " + line)
+
+    def note_reply(self, server, kind, rest):
+        self.replies[server.pid, kind] = rest
 
     def wait(self, condition, seconds):
         """Waits for `condition()` while handling what arrives. Returns False after so many seconds."""
@@ -171,7 +174,10 @@ class Chain(Master):
         try:
             return Master.execute(self, line)
         finally:
-            self.settled_at = now() + PAUSE
+            self.settled_at = now() + self.pause_after_command()
+
+    def pause_after_command(self):
+        return PAUSE
 
     def replica(self, position):
         """Returns the replica at a position from the head; -1 is the tail."""

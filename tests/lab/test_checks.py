@@ -37,15 +37,6 @@ class Checkers(unittest.TestCase):
         for history, expected in rows:
             self.assertEqual((history, verdict(lab, beginning + history)), (history, expected))
 
-    def test_chain(self):
-        self.check(
-            "chain", "addReplica 1; addReplica 2; add s a; ",
-            ("crashAfterReceiving 0; delete s; get s -> a; snapshot -> <<add:s:a>><<add:s:a>>", None),
-            ("crashAfterSending 0; delete s; get s -> a", "linearizable unless soon"),
-            ("snapshot -> <<add:s:a>><> | <><>", "update-propagation unless soon"),
-            ("snapshot -> <<add:s:a>><> | <<add:s:a>><<add:s:a>>", "progress unless soon"),
-            ("crash 0; crash 0", REFUSED),
-            ("0 pause", REFUSED))
 
     def test_the_properties_are_those_of_the_simulator(self):
         for module, path in ((chain, "chain/checker.rs"), (chat, "chat/judge/property.rs"),

@@ -88,6 +88,18 @@ BUGS = {
         "id_for_slot": [("{len(self.log) - 1}", "{value[0]}"), ("{decided.index(message)}", "{message}")],
     },
     "chain": {
+        # The head never tells the master that an update is stable.
+        "never_acknowledges": [('self.reply("ack commit")', "pass")],
+        # The head acknowledges an update as soon as it has it.
+        "acknowledges_at_once": [
+            ('self.reply("ack commit")', "pass"),
+            ("*rest.split()])", '*rest.split()])\n        self.reply("ack commit")'),
+            ('["delete", song])', '["delete", song])\n        self.reply("ack commit")'),
+        ],
+        # There is one history, which is shown twice.
+        "stable_at_once": [("formatted(self.history[:self.stable])", "formatted(self.history)")],
+        # A resent update is known by its text, so an equal one is dropped too.
+        "equal_update_dropped": [("if index < len(self.history):", "if [update] == self.history[-1:]:")],
         # A delete enters the history, but not the playlist.
         "delete_not_applied": [('if update[0] == "add" else "NONE"', 'if update[0] == "add" else url')],
         # A new head takes the history as speculative, and its stable history begins empty.
