@@ -132,7 +132,7 @@ class Search(object):
     def is_good_enough(self):   # type: () -> bool
         best = self.shrinker.best()
         failures = self.shrinker.failures[best]
-        is_steady = failures > REPEATS and best == self.shrinker.trusted()[0]
+        is_steady = failures > REPEATS and best != self.shrinker.whole
         return len(best) <= SHORT and failures > 1 and now() - self.began > (FOR_SHORTER if is_steady else FOR_STEADIER)
 
     def start_trials(self, folder):     # type: (str) -> None
