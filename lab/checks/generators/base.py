@@ -34,6 +34,9 @@ class Script(object):
         self.faults = frozenset(FAULTS)
         self.seconds = 0.0      # how long the lines take to run, by `duration`
 
+    def write(self):    # type: () -> list[str]
+        raise NotImplementedError
+
     def duration(self, step):   # type: (Step) -> float
         """Estimates the seconds that a step takes on correct servers, before the checker has applied it."""
         if step.verb == "sleep":
@@ -56,31 +59,6 @@ class Script(object):
     def in_turn(self, items):   # type: (Sequence[T]) -> T
         """Picks by the seed's remainder, so that seeds in a row have all the items."""
         return items[self.seed % len(items)]
-
-    def scenarios(self):    # type: () -> list[Callable[[], None]]
-        raise NotImplementedError
-
-    def begin(self):    # type: () -> None
-        raise NotImplementedError
-
-    def first_scenario(self):   # type: () -> Callable[[], None]
-        return self.scenarios()[self.seed % len(self.scenarios())]
-
-    def write(self):    # type: () -> list[str]
-        first = self.first_scenario()
-        others = [scenario for scenario in self.scenarios() if scenario != first]
-        self.begin()
-        self.play(first)
-        for scenario in self.sequels(others):
-            self.play(scenario)
-        return self.lines
-
-    def sequels(self, others):      # type: (list[Callable[[], None]]) -> list[Callable[[], None]]
-        return self.shuffled(others)[:2]
-
-    def play(self, scenario):   # type: (Callable[[], None]) -> None
-        self.lines.append("# " + scenario.__name__.replace("_", " "))
-        scenario()
 
     # Only `random()` gives the same numbers in every version of Python.
 
