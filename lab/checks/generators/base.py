@@ -109,11 +109,3 @@ class Script(object):
     def start(self, *servers):      # type: (*int) -> None
         for server in servers:
             self.do(server, "start", self.size, self.port())
-
-    def isolate(self, side):    # type: (list[int]) -> None
-        for other in sorted(self.checker.up - set(side)):
-            self.each(side, "cut", other)
-
-    def heal(self):     # type: () -> None
-        for one, other in sorted(sorted(link) for link in self.checker.cuts):
-            self.do(one, "heal", other)
