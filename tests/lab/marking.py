@@ -26,8 +26,8 @@ import solutions
 PINNED = {
     "chain": {"stable_history_not_copied": 0, "delete_not_applied": 4, "ack_not_passed_on": 1, "no_resending": 0,
               "new_tail_does_not_ack": 2},
-    "chat": {"dials_once": 1, "no_timeout": 2, "suspected_for_good": 6, "queues_for_the_dead": 1,
-             "equal_texts_dropped": 4},
+    "chat": {"dials_once": 0, "no_timeout": 5, "suspected_for_good": 4, "queues_for_the_dead": 3,
+             "equal_texts_dropped": 0, "silent_peer_returns": 3, "blocking_sends": 5},
     "commit": {"own_vote_ignored": 0, "no_catching_up": 4, "missing_vote_is_yes": 3, "committable_aborts": 0,
                "last_to_fail_not_awaited": 9, "stores_only_at_exit": 0},
     "paxos": {"no_catching_up": 7, "nothing_on_disk": 1, "half_is_a_majority": 1, "known_id_proposed_again": 2,

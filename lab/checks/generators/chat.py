@@ -32,7 +32,8 @@ class ChatScript(Script):
         self.everyone("alive")
         self.talk()
         self.start(*self.ids[:3])
-        self.odd_texts()
+        if self.in_turn([True, False]):     # not always, or a mangled text would hide all other bugs
+            self.odd_texts()
         moves = self.swarm([(1.5, self.crash), (2.5, self.pause), (2, self.cut), (1, self.bursts),
                             (2, self.restart), (2.5, self.hold), (0.5, self.rest), (0.7, self.outlive)])
         self.walk(moves + [(6, self.repair), (2, self.join), (0.5, self.restart)], SECONDS)
@@ -74,7 +75,7 @@ class ChatScript(Script):
     def odd_texts(self):    # type: () -> None
         self.end_series()
         forms = PLAIN_TEXTS if self.is_handout() else PLAIN_TEXTS + AWKWARD_TEXTS + BARE_WORDS
-        texts = [form.replace("@", self.word()) for form in self.shuffled(forms)[:7]]
+        texts = [form.replace("@", self.word()) for form in self.shuffled(forms)[:11]]
         for server in self.servers()[:1]:
             for text in texts + texts[-1:]:
                 self.do(server, "broadcast", text)
@@ -106,6 +107,8 @@ class ChatScript(Script):
     def victim(self):   # type: () -> int
         """Prefers a server whose messages are stuck, so that they outlive it."""
         stuck = [sender for sender, _ in self.chat.holds] + [end for link in self.chat.cuts for end in link]
+        if self.chat.paused:
+            stuck += self.chat.awake()
         return self.weighted([(6 if server in stuck else 1, server) for server in sorted(self.chat.up)])
 
     def crash(self):    # type: () -> None
@@ -116,6 +119,9 @@ class ChatScript(Script):
         server = self.victim()
         if any(to == server for _, to in self.chat.holds):
             return
+        if self.repairs():
+            self.end_series()
+            self.burst(server)      # a backlog, which the texts of the next life may overtake
         self.end_series()
         is_unnoticed = self.chance(0.35) and self.do(server, "kill")
         if not is_unnoticed and self.strike(server) and self.chance(0.6):
