@@ -14,8 +14,8 @@ if MYPY:
 
 SIZES = (3, 3, 4, 3, 3, 5, 3, 4, 3, 1)
 BURST = 24
-SECONDS = 54        # for the walk, and for restarting those that it leaves down
-LINES = 220         # ends a walk whose steps take no time
+SECONDS = 56        # for the walk, and for restarting those that it leaves down
+LINES = 250         # ends a walk whose steps take no time
 BALLOT_MS = 200     # for a leader's ballot,
 ELECTION_MS = 2200  # and for one that must first notice that it leads
 
@@ -58,11 +58,12 @@ class PaxosScript(Script):
             self.lose_majority()
         self.gather(self.quorum if self.chance(0.2) else self.size)
         self.decide()
-        faults = [(6, self.change_leaders)] + self.swarm([
+        faults = [(8, self.change_leaders)] + self.swarm([
             (1, self.exclude), (0.5, self.stop_group), (1.3, self.duel), (0.3, self.lose_majority),
-            (0.3, self.lose_acceptor)])
-        # Of three servers, most wrong formulas for a majority give the right number.
-        fault = self.lose_majority if self.size > 3 else self.weighted(faults)
+            (0.5, self.lose_acceptor)])
+        fault = self.in_turn([self.stop_group, self.change_leaders, self.change_leaders])
+        if self.size > 3:   # of three, most wrong formulas for a majority give the right number
+            fault = self.lose_majority
         while self.has_time():
             fault()
             self.gather(self.quorum)
@@ -125,7 +126,8 @@ class PaxosScript(Script):
     def work(self):     # type: () -> None
         """Has at least one new message decided, which shows what a fault has done."""
         may_burst = self.away and not self.is_handout() and len(self.paxos.messages) < BURST
-        self.weighted([(8, self.decide), (2, self.rivals), (1, self.repeat), (1 if may_burst else 0, self.burst)])()
+        bursts = self.in_turn([0, 0, 30]) if may_burst else 0
+        self.weighted([(8, self.decide), (2, self.rivals), (1, self.repeat), (bursts, self.burst)])()
 
     def decide(self):   # type: () -> None
         self.wait([self.propose(self.pick(self.group()))])
@@ -196,9 +198,10 @@ class PaxosScript(Script):
 
     def stop_group(self):   # type: () -> None
         """Leaves what the group knows on its disks alone."""
-        kind = self.fault(kill=8, crash=1)
-        for server in self.shuffled(self.group()) if kind else []:
-            self.separate(server, kind)
+        for server in self.shuffled(self.group()):
+            kind = self.fault(kill=12, crash=1)
+            if kind:
+                self.separate(server, kind)
 
     def change_leaders(self):   # type: () -> None
         """Interrupts leaders one after the other, so that their ballots are for the same slot.
@@ -206,12 +209,12 @@ class PaxosScript(Script):
         Most is at stake if the earlier ones leave values behind, and the last has decided with a bare majority.
         Those that remain of that may have to tell the next majority from their disks.
         """
-        for _ in range(self.weighted([(1, 0), (8, 1), (0.5, 2)])):
+        for _ in range(self.pick([1, 1, 1, 2])):
             if len(self.group()) > self.quorum:
-                self.interrupt(self.weighted([(1, 0), (3, 1)]))
+                self.interrupt(self.weighted([(1, 0), (2, 1)]))   # a stable leader has phase 1 behind it
         self.thin(self.quorum)
         self.interrupt(self.weighted([(1, 1), (10, 2)]))
-        if self.chance(0.45):
+        if self.chance(0.3):
             remaining = self.group()
             self.stop_group()
             for server in remaining:
@@ -222,12 +225,10 @@ class PaxosScript(Script):
         """Takes the leader away when so many phases of a ballot have reached its followers."""
         leader = self.leader()
         hearers = self.followers()[:int(self.chance(0.1))]      # of the next phase
-        kind = self.fault(hold=8, crash=1.5, kill=0.5)
+        kind = self.fault(hold=14, crash=1.5, kill=0.7)
         if kind == "hold":
-            holds_answers = phases < 2 and self.chance(0.2)
             for server in self.followers():
-                sender, receiver = (server, leader) if holds_answers else (leader, server)
-                self.hold(sender, receiver, phases + (server in hearers))
+                self.hold(leader, server, phases + (server in hearers))
         elif kind == "crash":
             self.do(leader, LEADER_POINTS[phases], *hearers)
         elif kind == "kill":
@@ -242,7 +243,7 @@ class PaxosScript(Script):
 
     def lose_acceptor(self):    # type: () -> None
         """A follower dies just after an answer, which the leader counts."""
-        kind = self.fault(kill=1, crash=1)
+        kind = self.fault(kill=1, crash=2)
         if kind and self.followers():
             server = self.followers()[0]
             self.do(server, self.pick(ACCEPTOR_POINTS if kind == "crash" else ("kill after 1", "kill after 2")))
@@ -294,4 +295,6 @@ class PaxosScript(Script):
         self.gather(self.size)
         if not self.paxos.caught_up:
             self.propose(self.pick(self.group()))
+        elif self.checker.previous.verb == "start":     # it must catch up without a further decision
+            self.read()
         self.wait(self.pending[::-1])
