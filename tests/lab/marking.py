@@ -24,8 +24,8 @@ import solutions
 
 # Five bugs for each lab that depend on no race, each with a seed that shows it early.
 PINNED = {
-    "chain": {"stable_history_not_copied": 0, "delete_not_applied": 4, "ack_not_passed_on": 1, "no_resending": 0,
-              "new_tail_does_not_ack": 2},
+    "chain": {"stable_history_not_copied": 8, "delete_not_applied": 9, "never_acknowledges": 6, "no_resending": 5,
+              "new_tail_does_not_ack": 0},
     "chat": {"dials_once": 0, "no_timeout": 5, "suspected_for_good": 4, "queues_for_the_dead": 3,
              "equal_texts_dropped": 0, "silent_peer_returns": 3, "blocking_sends": 5},
     "commit": {"own_vote_ignored": 0, "no_catching_up": 4, "missing_vote_is_yes": 3, "committable_aborts": 0,
