@@ -198,8 +198,7 @@ class CommitChecker(Checker):
         if point.server != self.coordinator:
             obstacles |= self.armed_with("crashVoteREQ")
         if point.verb == "crashAfterAck":
-            obstacles |= {server for server in self.armed_with("crashPartialPreCommit")
-                          if point.server not in recipients(self.armed[server])}
+            obstacles |= self.armed_with("crashPartialPreCommit")   # nobody may be left to take the acknowledgement
         elif point.verb in PARTICIPANT_POINTS:
             obstacles.discard(point.server)
         return not obstacles

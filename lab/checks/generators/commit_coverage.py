@@ -9,7 +9,7 @@ from checks.model import Step
 # For each of ten seeds in a row: how many servers begin, and the points that it aims at. Total failures come last,
 # since they may leave the roles open.
 SHARES = [
-    (3, ["coordinator vetoes", "crashPartialPreCommit to others", "last to fail was killed", "last goes on alone"]),
+    (3, ["coordinator vetoes", "crashPartialPreCommit to others", "coordinator fails last", "last to fail was killed"]),
     (2, ["crashPartialPreCommit to nobody", "crashAfterVote", "missed delete", "last to fail has only caught up"]),
     (3, ["participant vetoes", "crashPartialCommit to successor", "election wraps", "all are killed"]),
     (3, ["crashBeforeVote", "crashPartialPreCommit to successor", "abort is replayed", "last goes on alone"]),
@@ -19,7 +19,7 @@ SHARES = [
     (3, ["crashVoteREQ to successor", "election skips the dead", "first back was killed", "two wait for the last"]),
     (3, ["crashAfterVote with NO", "crashPartialCommit to others", "crashPretialCommit", "delete is replayed"]),
     (3, ["successor is killed", "only the crashed are committable", "crashPretialPreCommit"]),
-    (2, ["crashAfterAck", "delete is vetoed", "longest URL", "first back is undecided", "first back fails again",
+    (2, ["crashAfterAck", "delete is vetoed", "longest URL", "first back is uncertain", "first back fails again",
          "add is held"]),
 ]
 
@@ -36,6 +36,7 @@ class Coverage(object):
         # The servers that have got from their peers what they missed, and have had no transaction since.
         self.caught_up = set()  # type: set[int]
         self.was_waiting = False    # the server that died last was waiting for the last to fail
+        self.was_deserted = False   # the coordinator has lost its last participant since the last transaction
 
     def note(self, step):   # type: (Step) -> None
         """Notes a step that the checker is about to apply."""
@@ -43,6 +44,7 @@ class Coverage(object):
             self.points.update(self.recovery(step.server))
         elif step.verb in CHANGES:
             self.note_transaction(step)
+            self.was_deserted = False
         elif step.verb in ("crash", "kill") and not step.after:
             self.note_deaths({step.server})
         if step.verb == "kill":
@@ -53,6 +55,8 @@ class Coverage(object):
         self.was_waiting = bool(self.checker.last_to_fail)
         old = self.checker.coordinator
         left = self.checker.up - servers
+        if left:
+            self.was_deserted = left == {old}
         if old is None or old in left or not left:
             return
         new = next_in_turn(left, old)
@@ -78,9 +82,10 @@ class Coverage(object):
             return
         for server in victims:
             self.at_start[server] = self.fate(server, step)
+            if outcomes == {"abort"} and server not in checker.objectors(step) | checker.armed_with("crashBeforeVote"):
+                self.at_start[server] |= {"uncertain"}
         for server in checker.up:
-            self.at_replay[server, song] = (
-                "open transaction" if server in victims else step.verb if "commit" in outcomes else "abort")
+            self.at_replay[server, song] = step.verb if "commit" in outcomes else "abort"
         if outcomes == {"commit"}:
             self.note_commit(step, "replacement" if step.verb == "add" and NONE not in old_urls else step.verb)
         elif not victims and checker.coordinator is not None and len(checker.up) > 1:
@@ -95,8 +100,10 @@ class Coverage(object):
     def note_commit(self, step, kind):      # type: (Step, str) -> None
         checker = self.checker
         lowest = min(checker.up)
+        is_back_alone = checker.up == {checker.previous.server} <= checker.newcomers and not checker.last_to_fail
         self.points |= self.at_commit | those({
-            "last goes on alone": checker.up == checker.newcomers == {lowest} and not checker.last_to_fail,
+            "last goes on alone": is_back_alone,
+            "coordinator fails last": is_back_alone and self.was_deserted,
             "longest URL": lowest > 0 and step.verb == "add" and len(step.words[1]) == lowest + SHORT_URL,
         })
         for server in set(range(checker.size)) - checker.up:
@@ -124,6 +131,8 @@ class Coverage(object):
                 "successor is killed": victim == successor and bool(checker.armed_with("crashPartialPreCommit")),
             })
         point = checker.armed[victim]
+        if point.verb == "crashAfterAck" and len(outcomes) > 1 and not checker.doomed:
+            return {"only the crashed are committable"}
         if not checker.reaches(step, point):
             return set()
         told = recipients(point) & checker.up
@@ -132,7 +141,6 @@ class Coverage(object):
         return those({
             point.verb + (" with NO" if checker.objectors(step) else ""): is_alone or victim == checker.coordinator,
             "%s to %s" % (point_of(point), whom): is_alone,
-            "only the crashed are committable": point.verb == "crashAfterAck" and len(outcomes) > 1,
         })
 
     def recovery(self, server):     # type: (int) -> set[str]
@@ -145,7 +153,7 @@ class Coverage(object):
                 "last to fail was killed": last == {server} and server in self.killed and "add" in log,
                 "last to fail has only caught up": last == {server} and server in self.caught_up,
                 "first back was killed": server not in last and server in self.killed and "add" in log,
-                "first back is undecided": server not in last and "open transaction" in log,
+                "first back is uncertain": server not in last and "uncertain" in self.at_start.get(server, ()),
                 "first back fails again": server not in last and server == checker.starts[-1] and self.was_waiting,
             })
         self.killed.discard(server)

@@ -145,6 +145,10 @@ BUGS = {
         ],
         # Only memory has the pre-commit, so a total failure leaves everybody uncertain.
         "pre_commit_not_logged": [("save(self.pid, self.log)", 'save(self.pid, {**self.log, "committable": False})')],
+        # A death is not stored until the next transaction, so the last to fail may wait for another server.
+        "death_not_stored": [("self.record(up=[", "self.log = dict(self.log, up=[")],
+        # A change shows as soon as the server has voted on it.
+        "uncertain_change_shown": [('in self.log["history"] if', 'in [*self.log["history"], self.log["open"]] if')],
         # The lowest live id takes over, instead of the next.
         "lowest_id_elected": [("first = self.coordinator or 0", "first = 0")],
         # A coordinator that votes NO asks nobody, so a participant's NO is left for the next transaction.
