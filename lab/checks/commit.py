@@ -6,7 +6,8 @@ shows one, and a script names no role while solutions may differ on who has it.
 A server with a crash point or a `kill after` is a *victim* of the next transaction. It is down afterwards,
 since the master kills it if it still runs. So who is up never depends on a solution's messages.
 """
-from checks.model import CONFORMANCE, Checker, Step, Violation, quoted
+from checks import model
+from checks.model import Checker, Step, Violation, quoted
 
 AGREEMENT = "ac1-agreement"
 VALIDITY = "ac3-validity"
@@ -253,9 +254,9 @@ class CommitChecker(Checker):
     def announce(self, server, named):      # type: (int, int) -> None
         claim = "server %d says `coordinator %d`" % (server, named)
         if named != server:
-            raise Violation(CONFORMANCE, claim + ", but a server announces only itself")
+            raise Violation(model.CONFORMANCE, claim + ", but a server announces only itself")
         if server in self.up and self.coordinator not in (server, None):
-            raise Violation(CONFORMANCE, "%s, but it is the turn of server %s" % (claim, self.coordinator))
+            raise Violation(model.CONFORMANCE, "%s, but it is the turn of server %s" % (claim, self.coordinator))
         if server in self.up:   # a victim's last words may be read after those of its successor
             self.announced = server
 
@@ -265,7 +266,7 @@ class CommitChecker(Checker):
         if self.owes_ack is None or server != self.owes_ack and not was_held:
             if server in self.newcomers or was_held:
                 return      # a server that recovers can't know whether its last `ack` has left
-            raise Violation(CONFORMANCE, claim + ", but it has no request of the master to answer")
+            raise Violation(model.CONFORMANCE, claim + ", but it has no request of the master to answer")
         transaction = self.history[-1]
         if self.last_to_fail.isdisjoint(self.up) and self.holds_add and "commit" in transaction.outcomes.values:
             raise Violation(LAST_TO_FAIL, claim + " after a total failure, before the last server to fail is back")
@@ -281,9 +282,9 @@ class CommitChecker(Checker):
         ended = self.ended[server]
         possible = self.urls_since(song, ended)
         if url not in possible:
-            expected = self.expected(song, ended)
             # Waiting can mend an old URL, unless this server has shown a newer one.
             is_behind = url in self.urls_since(song, self.shown[server].get(song, 0))
+            expected = self.expected(song, ended if is_behind else None)
             is_new = server in self.newcomers
             raise Violation(DURABILITY if is_new and is_behind else expected.name,
                             "server %d has %s for %s%s, not %s: %s" % (
