@@ -61,7 +61,7 @@ class Replays(Bench):
         self.assertIn(b"0 of 2 runs are done", self.mark("--resume", "--faults=crash"))
 
     def test_the_master_of_the_page_is_confined_too(self):
-        self.write("one.input", SCRIPT)
+        self.write("one.input", SCRIPT.partition("\n")[2])
         given = [self.path("one.input"), "--hide", self.path("home", "bob")] + self.given
         page, theirs = socket.socketpair()
         self.addCleanup(page.close)
