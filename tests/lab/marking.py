@@ -30,8 +30,8 @@ PINNED = {
              "equal_texts_dropped": 0, "silent_peer_returns": 3, "blocking_sends": 5},
     "commit": {"own_vote_ignored": 0, "no_catching_up": 4, "missing_vote_is_yes": 3, "committable_aborts": 0,
                "last_to_fail_not_awaited": 9, "stores_only_at_exit": 0},
-    "paxos": {"no_catching_up": 7, "nothing_on_disk": 1, "half_is_a_majority": 1, "known_id_proposed_again": 2,
-              "accepted_values_ignored": 3},
+    "paxos": {"no_catching_up": 6, "stored_on_request": 3, "half_is_a_majority": 0, "known_id_proposed_again": 9,
+              "id_for_slot": 9},
 }
 
 
