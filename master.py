@@ -587,6 +587,7 @@ class Server(object):
         self.probe = None
         self.replies = Replies()    # those of the latest `command`, even after it was dropped
         self.armed = False      # a command told it to end at a later moment
+        self.doomed = False     # `kill after` may end it at any moment
         self.on_send = self.on_line = lambda data: None     # they see the traffic of `command`
 
     def connection(self, kind, until):
@@ -1336,7 +1337,7 @@ class Master(object):
     def finish(self):
         """Finds servers that ended by themselves, and broadcasts that were refused since the last
         reply."""
-        for pid in sorted(pid for pid in self.servers if not self.servers[pid].armed):
+        for pid in sorted(pid for pid in self.servers if not self.servers[pid].doomed):
             try:
                 server = self.server(pid, awake=False)
                 if server.command is not None and server.command.broadcasts and not server.paused:

@@ -87,7 +87,7 @@ def kill(master, command):
         return
     if server is None or not server.armed:      # one that is armed may have died
         server = master.server(command.pid, awake=False)
-    server.armed = True
+    server.armed = server.doomed = True
     if not command.after:
         with master.signals:
             if not server.ended():

@@ -69,6 +69,11 @@ class Foreign(Bench):
         script = b"addReplica 10000\naddReplica 10001\n0 cut 1\nget a\n0 heal 1\nget a\n"
         self.assertEqual(self.play(script), (0, b"1\n0\n", b""))
 
+    def test_a_crash_before_its_update_is_an_error(self):
+        status, _, err = self.play(b"addReplica 10000\ncrashAfterReceiving 0\naddReplica 10001\ncrash 0\n")
+        self.assertEqual(status, 1)
+        self.assertIn(b"server 0 ended unexpectedly", err)
+
     def test_a_crash_that_did_not_happen_is_an_error(self):
         status, out, err = self.play(b"addReplica 10000\naddReplica 10001\ncrashAfterSending 1\nadd a A\nget a\n")
         self.assertEqual((status, out), (3, b"1\n"))
