@@ -15,6 +15,7 @@ import namespaces
 import packet_filter
 import strikes
 from socket_table import TCP
+from stalls import now
 
 BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
 ESTABLISHING = 2    # TCP_SYN_SENT in the system header tcp_states.h
@@ -79,7 +80,7 @@ class Direction(object):
         self.events = 0         # what the source is polled for
         self.buffer = b""       # read but not yet passed on
         self.is_held = False    # the buffer waits for a release
-        self.is_new = False     # the sender has dialled, and has sent nothing yet
+        self.passes_until = 0.0     # till then no hold stops the first message of a sender that has dialled
         self.reading = True     # neither the source nor the sink has ended
         self.broken = False     # the source or the sink has ended with a reset
         self.ended = False      # nothing more is passed on, not even the end
@@ -93,6 +94,8 @@ class Streams(object):
         self.epoll = epoll
         self.cuts = cuts
         self.strikes = strikes.Strikes()
+        # A receiver that has just accepted a connection may serve no other until its message has come.
+        self.first_message_grace = 0.5      # seconds
         self.directions = {}    # type: dict[int, Direction]  # by the descriptor of the source
         # Connected in order, or messages that each have a connection would overtake each other. A call that finds
         # mirrors.BACKLOG before it is reset.
@@ -132,7 +135,7 @@ class Streams(object):
         there = Direction(call.near, call.mirror.node, call.mirror.owner)
         back = Direction(far, call.mirror.owner, call.mirror.node)
         there.reverse, back.reverse = back, there
-        there.is_new = True
+        there.passes_until = now() + self.first_message_grace
         self.directions[call.near.fileno()] = there
         self.directions[far.fileno()] = back
         self.watch(there)
@@ -148,9 +151,8 @@ class Streams(object):
                 return False
             direction.broken = True
         if direction.buffer:
-            # A receiver that has accepted a connection may serve no other until its message has come.
-            direction.is_held = self.strikes.is_held(direction.pair) and not direction.is_new
-            direction.is_new = False
+            direction.is_held = self.strikes.is_held(direction.pair) and now() >= direction.passes_until
+            direction.passes_until = 0.0
             self.strikes.note_message(direction.pair, len(direction.buffer))
         else:
             direction.reading = False

@@ -146,6 +146,19 @@ class Holds(unittest.TestCase):
         self.assertTrue(link.is_silent())
 
     @in_child
+    def test_a_first_message_passes_only_within_its_grace(self):
+        grid = Grid()
+        for grace in (0, 1000):
+            grid.streams.first_message_grace = grace
+            link = Link(grid, "calls")
+            unused = grid.dial(1, link.address[1])
+            link.inbox = link.inbox.accept()[0]
+            grid.hold((1, 0), 0)
+            unused.send(b"x")
+            self.assertEqual(link.is_silent(), not grace)
+            grid.release((1, 0))
+
+    @in_child
     def test_held_datagrams_are_bounded(self):
         relays.HELD_DATAGRAMS = 2
         grid = Grid()
@@ -240,6 +253,12 @@ class Scripts(Bench):
         self.assertEqual((status, out), (0, b"alive 0\n"), err)
         self.assertIn(b"server 0 runs until `0 kill`", err)
         self.assertIn(b"--faults crash,kill,pause", self.master(b"# check: paxos\n0 hold 1\n")[2])
+
+    def test_without_namespaces_the_chain_is_checked_without_its_holds(self):
+        self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")
+        status, _, err = self.master(b"# check: chain\n1 hold 0\n1 release 0\n")
+        self.assertEqual(status, 0, err)
+        self.assertIn(b"`1 hold 0` is left out", err)
 
     @needs_namespaces
     def test_mistakes_are_named(self):

@@ -1,7 +1,9 @@
 """The master of a checked script in the chain lab."""
+import re
+
 from chain_lab import PAUSE, Chain
 from labs import DIE_LIMIT
-from master import Command, Server, Signals, now
+from master import OPTIONAL, Command, Server, Signals, now
 
 from checks.chain import GRACE, PROGRESS, PROPAGATION, UPDATES, ChainChecker
 from checks.masters.base import Checked, decoded
@@ -20,6 +22,23 @@ class CheckedChain(Checked, Chain):
         self.model = ChainChecker()
         Checked.__init__(self, options, signals, self.model)
         self.sampled = set()    # type: set[int]  # the replicas that have yet to answer `sample`
+
+    # Holds
+
+    def make_relays(self):      # type: () -> None
+        self.options.cuts = OPTIONAL
+        Checked.make_relays(self)
+        if self.relays:
+            # The checker relies on what a hold keeps back, and a receiver can wait for so short a time.
+            self.relays.streams.first_message_grace = 0
+
+    def execute(self, line):    # type: (bytes) -> bool
+        """A script is valid without its holds too, so this lab can be marked on any machine."""
+        if self.relays or not re.match(br"[0-9]+\s+(hold|release)\s+[0-9]+\Z", line):
+            return Checked.execute(self, line)
+        self.print_stderr("warning: `%s` is left out: it needs --cuts, Linux, and root or unprivileged user namespaces"
+                          % decoded(line))
+        return True
 
     # Pauses
 
