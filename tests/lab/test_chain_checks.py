@@ -4,7 +4,8 @@ import unittest
 
 from test_assignments import assignment
 
-from checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker
+from checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker, urls
+from checks.generators import generate
 from checks.generators.chain import ChainScript
 from checks.model import Step, Violation
 
@@ -110,6 +111,16 @@ class Generator(unittest.TestCase):
         words = [word for step in steps if step.verb in UPDATES for word in step.words]
         self.assertTrue(all(word.isalnum() for word in words))
         self.assertEqual(max(map(len, words)), int(longest))
+
+    def test_crashes_alone_ask_nothing_that_the_handout_leaves_open(self):
+        for seed in range(10):
+            checker = ChainChecker()
+            for step in map(Step, generate("chain", seed, faults=["crash"])[1:]):
+                if step.verb == "delete":
+                    self.assertNotEqual(urls(checker.history, step.text)[-1], "NONE")
+                elif step.is_read:
+                    self.assertTrue(checker.history and not checker.armed)
+                self.assertTrue(checker.take(step))
 
     def test_only_the_chosen_fault_is_made(self):
         for fault in ("crash", "kill", "hold"):

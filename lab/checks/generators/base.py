@@ -43,6 +43,10 @@ class Script(object):
             return int(step.text) / 1000.0
         return 3.0 if step.verb == "start" else 0.0
 
+    def is_handout(self):   # type: () -> bool
+        """Whether the script must keep to what the course's own handout says."""
+        return self.faults.isdisjoint(["kill", "pause", "cut", "hold"])
+
     def swarm(self, moves):     # type: (Sequence[tuple[float, T]]) -> list[tuple[float, T]]
         """Returns this seed's weights. The moves take turns at the highest factor, so none is neglected for long."""
         favourite = self.in_turn([at for at, (weight, _) in enumerate(moves) if weight] or [0])

@@ -1,5 +1,5 @@
 """Generates the scripts of the chain lab: replicas join and die, at rest or in an update, and reads follow each."""
-from checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker
+from checks.chain import RECEIVING, SENDING, UPDATES, ChainChecker, urls
 from checks.generators.base import WORDS, Script
 from checks.model import Step
 
@@ -30,7 +30,7 @@ class ChainScript(Script):
         return 4.0 if step.verb == "addReplica" else 2.0
 
     def write(self):    # type: () -> list[str]
-        if self.faults != {"crash"}:
+        if not self.is_handout():
             self.url_length = self.in_turn([0, 0, LONGEST_URL])
         self.join()
         if self.seed % 10 == 9:
@@ -51,14 +51,23 @@ class ChainScript(Script):
         """Writes an update. Some repeat an earlier one, since a resent update must be told from an equal one."""
         history = self.chain.history
         if history and self.chance(0.3):
-            self.do(self.pick([history[-1], self.pick(history)]).line)
+            step = self.pick([history[-1], self.pick(history)])
         elif self.chance(0.25):
-            self.do("delete", self.pick(self.songs))
+            step = Step("delete " + self.pick(self.songs))
         else:
-            url = self.word()
-            self.do("add", self.pick(self.songs), self.pick([url, url.upper()]).ljust(self.url_length, "x"))
+            step = self.addition()
+        # The handout leaves open whether the delete of an unknown song enters the history.
+        if self.is_handout() and step.verb == "delete" and urls(history, step.words[0])[-1] == "NONE":
+            step = self.addition()
+        self.do(step.line)
+
+    def addition(self):     # type: () -> Step
+        url = self.word()
+        return Step("add %s %s" % (self.pick(self.songs), self.pick([url, url.upper()]).ljust(self.url_length, "x")))
 
     def read(self):     # type: () -> None
+        if self.is_handout() and (self.chain.armed or not self.chain.history):
+            return      # only our assignment says that no read sets off a crash point, and how an empty history looks
         for line in self.shuffled(["snapshot"] + ["get " + song for song in self.songs]):
             self.do(line)
 

@@ -90,9 +90,6 @@ class PaxosScript(Script):
     def followers(self):    # type: () -> list[int]
         return self.shuffled(server for server in self.group() if server != self.leader())
 
-    def is_handout(self):   # type: () -> bool
-        return self.faults.isdisjoint(["kill", "pause", "cut", "hold"])
-
     def fault(self, **weights):     # type: (**float) -> str | None
         """Draws one of these kinds, if any was chosen, and there is time for the restart that it needs."""
         possible = self.faults if self.has_time() else self.faults - {"crash", "kill"}
