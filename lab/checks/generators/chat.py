@@ -41,12 +41,10 @@ class ChatScript(Script):
         self.talk()
         self.everyone("get")
         # Heavy work comes last, since it loosens all later deadlines.
-        self.in_turn([self.fill_link, self.odd_texts, self.fill_link, self.strangers, self.bursts])()
+        self.in_turn([self.fill_link, self.odd_texts, lambda: self.fill_link(is_fatal=True),
+                      self.strangers, self.bursts])()
         self.do("sleep", 500)
         return self.lines
-
-    def is_handout(self):   # type: () -> bool
-        return self.faults <= {"crash"}
 
     # Requests
 
@@ -103,6 +101,10 @@ class ChatScript(Script):
         if self.chance(0.5):
             self.burst(self.pick([server] + self.servers()[:1]))
         return self.do(server, self.pick(verbs))
+
+    def end(self, server):      # type: (int) -> None
+        if not self.do(server, "crash"):
+            self.do(server, "kill")
 
     def victim(self):   # type: () -> int
         """Prefers a server whose messages are stuck, so that they outlive it."""
@@ -186,19 +188,25 @@ class ChatScript(Script):
         while len(self.chat.up) < 3:
             self.start(self.pick(self.ids))
 
-    def fill_link(self):    # type: () -> None
-        """Sends a silent peer more than the 4 MiB that Linux buffers for a connection."""
+    def fill_link(self, is_fatal=False):    # type: (bool) -> None
+        """Sends a silent peer more than the 4 MiB that Linux buffers for a connection. That stops the sender within
+        a message, whatever its writes are, so its death leaves half of one."""
         sender, peer = self.servers()[:2]
         if self.do(sender, "cut", peer) or self.do(sender, "hold", peer) or self.do(peer, "pause"):
             for _ in range(2):
                 self.do(sender, "burst", MOST_TEXTS, MOST_BYTES, self.word())
+            if is_fatal:
+                self.do(sender, "alive")    # or it would die before it has sent them
+                self.end(sender)
             self.repair_all()
-            self.do(sender, "broadcast", self.word())
+            self.do(peer if is_fatal else sender, "broadcast", self.word())
 
     def strangers(self):    # type: () -> None
-        server, peer = self.servers()[:2]
+        """Has a lower and a higher id link up with a flooded server, since either end may be the one that dials."""
+        lower, server, higher = sorted(self.servers()[:3])
         if self.do(server, "stranger", self.pick(NONSENSE)):
-            self.do(server, "flood")
-            self.do(peer, "crash")
-            self.start(peer)
+            self.end(lower)
+            self.end(higher)
+            self.do(server, "flood")    # only now, or the old links would leave room for the new ones
+            self.start(lower, higher)
             self.talk()

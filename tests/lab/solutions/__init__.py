@@ -49,6 +49,87 @@ BUGS = {
         "equal_texts_dropped": [
             ("sender, text):", "sender, text):\n        if text in self.log:\n            return"),
         ],
+        # Ids are sorted as texts, so 10 comes before 2.
+        "ids_sorted_as_text": [("map(str, alive)", "sorted(map(str, alive))")],
+        # A receiver splits a text into words, and joins them with one blank.
+        "white_space_collapsed": [("sender, text):", 'sender, text):\n        text = " ".join(text.split())')],
+        # A peer is listed on another server's word.
+        "alive_by_hearsay": [
+            ("self.log = []", "self.log = []\n        self.told = {}"),
+            ('"ping")', '"ping", [peer for peer in self.links if time.monotonic() - self.heard[peer] < 0.4])'),
+            ("def on_ping(self, sender):",
+             ("def on_ping(self, sender, others):\n"
+              "        self.told.update(dict.fromkeys(others, time.monotonic()))")),
+            ("< SUSPICION", "< SUSPICION or time.monotonic() - self.told.get(peer, 0) < 0.4"),
+        ],
+        # A receiver keeps a sender's last number, and so drops the first texts of its next life.
+        "numbers_outlive_sender": [
+            ("self.log = []", "self.log = []\n        self.count = 0\n        self.last = {}"),
+            ('self.send(self.links, "msg", text)',
+             ("self.count += 1\n"
+              '        self.send(self.links, "msg", self.count, text)')),
+            ("sender, text):",
+             ("sender, number, text):\n"
+              "        if number <= self.last.get(sender, 0):\n"
+              "            return\n"
+              "        self.last[sender] = number")),
+        ],
+        # What has come of a message when its connection ends is taken for a whole one.
+        "half_message_logged": [
+            ("    def do_get(self, _):",
+             ("    def connection_closed(self, connection):\n"
+              '        start = b\'["msg", "\'\n'
+              "        if connection in self.peers and connection.unread.startswith(start):\n"
+              "            self.log.append(connection.unread[len(start):].decode())\n"
+              "        super().connection_closed(connection)\n"
+              "\n"
+              "    def do_get(self, _):")),
+        ],
+        # Only 64 connections are served, and silent ones keep their places.
+        "strangers_fill_the_pool": [
+            ("self.log = []", "self.log = []\n        self.pool = []"),
+            ("    def tick(self):",
+             ("    def greet(self, sock):\n"
+              "        if not sock.getblocking():      # dialled, not accepted\n"
+              "            return super().greet(sock)\n"
+              "        self.pool = [connection for connection in self.pool if not connection.closed]\n"
+              "        if len(self.pool) < 64:\n"
+              "            self.pool.append(super().greet(sock))\n"
+              "        else:\n"
+              "            sock.close()\n"
+              "\n"
+              "    def tick(self):")),
+        ],
+        # A dead sender's last text is relayed, and is recognised only at the end of a log.
+        "relay_duplicates": [
+            ("self.log = []", "self.log = []\n        self.last = {}"),
+            ("    def on_msg(self, sender, text):",
+             ("    def link_down(self, peer):\n"
+              "        if peer in self.last:\n"
+              '            self.send(self.links, "relay", self.last.pop(peer))\n'
+              "\n"
+              "    def on_relay(self, sender, text):\n"
+              "        if self.log[-1:] != [text]:\n"
+              "            self.log.append(text)\n"
+              "\n"
+              "    def on_msg(self, sender, text):\n"
+              "        self.last[sender] = text")),
+        ],
+        # The texts that have waited for a silent peer are sent newest first.
+        "backlog_reversed": [
+            ("self.log = []", "self.log = []\n        self.backlog = {}"),
+            ("def link_up(self, peer):", "def link_up(self, peer):\n        self.backlog[peer] = []"),
+            ('self.send(self.links, "msg", text)',
+             ("for peer in self.links:\n"
+              "            if self.is_alive(peer):\n"
+              '                self.send([peer], "msg", text)\n'
+              "            else:\n"
+              "                self.backlog[peer].append(text)")),
+            ("def on_ping(self, sender):",
+             ("def on_ping(self, sender):\n"
+              "        while self.backlog[sender]:\n"
+              '            self.send([sender], "msg", self.backlog[sender].pop())')),
+        ],
     },
     "paxos": {
         # A server that missed a decision never asks for it.
@@ -123,6 +204,56 @@ BUGS = {
             ("        if index < len(self.history):\n            return\n", ""),
             ('self.send(self.predecessor(), "ack", self.stable)',
              "if not max(self.successor(), default=-1) < peer < self.pid:\n            return"),
+        ],
+        # The delete of an unknown song is acknowledged, but enters no history.
+        "idle_delete_skipped": [
+            ("def do_delete(self, song):",
+             ("def do_delete(self, song):\n"
+              '        if [update[0] for update in self.history if update[1] == song][-1:] != ["add"]:\n'
+              '            self.reply("ack commit")\n'
+              "            return")),
+        ],
+        # A successor takes an update that equals the last one for a resent one.
+        "duplicates_told_by_content": [
+            ("if index < len(self.history):", "if sender != self.pid and self.history[-1:] == [update]:"),
+        ],
+        # A new predecessor is not sent the acknowledgement that died with the old one.
+        "lost_ack_not_repeated": [('        self.send(self.predecessor(), "ack", self.stable)\n', "")],
+        # The head acknowledges an update once it has passed it on.
+        "head_acks_early": [
+            ("        if not self.predecessor():", "        if False:"),
+            ("    def on_ack(self, sender, count):",
+             ("        if sender == self.pid:\n"
+              '            self.reply("ack commit")\n'
+              "\n"
+              "    def on_ack(self, sender, count):")),
+        ],
+        # Songs that differ only in case are taken for one.
+        "case_ignored": [("update[1] == song", "update[1].lower() == song.lower()")],
+        # A new replica looks for the head only at the id before its own.
+        "head_assumed_at_previous_id": [
+            ("        while self.successor() and not self.joined:",
+             ("        if self.pid - 1 not in self.links:\n"
+              "            for link in list(self.links.values()):\n"
+              "                link.close()\n"
+              "        while self.successor() and not self.joined:")),
+        ],
+        # An update is resent only once, so a second death loses it.
+        "one_repair_per_update": [
+            ("self.armed = None", "self.armed = None\n        self.resent = set()"),
+            ("            self.pass_on(index)",
+             ("            if not max(self.successor(), default=-1) < peer < self.pid:\n"
+              "                continue\n"
+              "            if index not in self.resent or not self.successor():\n"
+              "                self.resent.add(index)\n"
+              "                self.pass_on(index)")),
+        ],
+        # A replica that becomes the head discards its speculative updates.
+        "new_head_rolls_back": [
+            ('failed to pass on."""',
+             ('failed to pass on."""\n'
+              "        if peer > self.pid and not self.predecessor():\n"
+              "            del self.history[self.stable:]")),
         ],
     },
     "commit": {
