@@ -111,6 +111,16 @@ class Ending(unittest.TestCase):
         self.run_script("stopall")
         self.assertTrue(all(self.ends(other) for other in others))
 
+    def test_stopall_runs_no_program_for_the_servers_of_other_masters(self):
+        other = self.serve(LAB_MASTER="1-b")
+        with open(os.path.join(self.checkout, "readlink"), "w") as spy:
+            spy.write('#!/bin/sh\necho "$@" >>calls\nPATH=${PATH#*:} exec readlink "$@"\n')
+        os.chmod(spy.name, 0o755)
+        subprocess.check_call(["./stopall"], cwd=self.checkout,
+                              env=environment(LAB_MASTER="1-a", PATH=self.checkout + ":" + os.environ["PATH"]))
+        with open(os.path.join(self.checkout, "calls")) as calls:
+            self.assertNotIn("/proc/%d/" % other.pid, calls.read())
+
     def test_a_folder_may_have_any_name(self):
         for name in ODD_NAMES:
             checkout = self.make(os.path.join(name, name))
