@@ -1,10 +1,10 @@
 """The master of a checked script in the commit lab."""
 import re
 
-from labs import DIE_LIMIT, SETTLE, Commit
+from labs import SETTLE, Commit
 from master import Command, Server, Signals, now
 
-from checks.commit import GRACE, TERMINATION, CommitChecker
+from checks.commit import TERMINATION, CommitChecker
 from checks.masters.base import Checked, decoded
 from checks.model import CONFORMANCE, Step, Violation, quoted
 
@@ -13,6 +13,7 @@ if MYPY:
     from argparse import Namespace
 
 REPLY = re.compile(r"(ack (commit|abort)|coordinator [0-9]{1,9}|resp \S+)\Z")
+PATIENCE = 8.0  # seconds beyond the pause for a transaction or an election, for which the courses' masters wait too
 SPREAD = 0.5    # how long a decision that was reported late has to reach the participants
 
 
@@ -38,6 +39,7 @@ class CheckedCommit(Checked, Commit):
             self.commit.acknowledge(server.pid, words[1])
         elif words[0] == "coordinator":
             self.commit.announce(server.pid, int(words[1]))
+            self.coordinator = self.commit.announced    # `-1 kill` needs it before its turn
         else:
             Commit.handle_line(self, server, line)
 
@@ -46,15 +48,15 @@ class CheckedCommit(Checked, Commit):
         self.coordinator = self.commit.announced
 
     def await_rest(self):   # type: () -> None
-        """Makes the course's pause, by the end of which any transaction or election must be over."""
+        """Makes the course's pause, and waits for the end of any transaction or election."""
         self.idle(self.settled_at - now())
         if not self.commit.missing_reply():
             return
-        self.idle(GRACE, unless=lambda: not self.commit.missing_reply())
+        self.idle(PATIENCE, unless=lambda: not self.commit.missing_reply())
         self.check_running()
         missing = self.commit.missing_reply()
         if missing:
-            raise Violation(TERMINATION, "%s within %g s" % (missing, SETTLE + GRACE))
+            raise Violation(TERMINATION, "%s within %g s" % (missing, SETTLE + PATIENCE))
         self.idle(SPREAD)
 
     def change(self, command):      # type: (Command) -> None
@@ -66,12 +68,12 @@ class CheckedCommit(Checked, Commit):
 
     def end_victims(self):      # type: () -> None
         """Kills the victims that outlive their transaction. The others get their time from the last death on."""
-        victims = [self.servers[pid] for pid in sorted(self.commit.victims)]
-        self.idle(SETTLE, unless=lambda: all(server.ended() for server in victims))
         for pid, point in sorted(self.commit.reached.items()):
-            if not self.wait_until(self.servers[pid].ended, self.limit(DIE_LIMIT)):
+            if not self.wait_until(self.servers[pid].ended, self.limit(SETTLE + PATIENCE)):
                 self.check_running()
                 raise Violation(CONFORMANCE, "server %d still runs after its `%s`" % (pid, point.verb))
+        victims = [self.servers[pid] for pid in sorted(self.commit.victims)]
+        self.idle(SETTLE, unless=lambda: all(server.ended() for server in victims))
         for server in victims:
             if not server.ended():
                 server.kill()
