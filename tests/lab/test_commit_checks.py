@@ -1,10 +1,13 @@
-"""Tests the checker and the generator of the commit lab, without servers."""
+"""Tests the checker, the master and the generator of the commit lab."""
 import collections
 import itertools
 import unittest
 
+from bench import Bench
 from test_checks import REFUSED, THREE
+from test_submissions import needs_sandbox
 
+import solutions
 from checks.commit import COORDINATOR_POINTS, PARTICIPANT_POINTS, CommitChecker
 from checks.generators import generate
 from checks.generators.commit import CommitScript, Walk
@@ -145,6 +148,27 @@ class Checker(unittest.TestCase):
             ("0 coordinator 0; -1 add t c; 0 ack commit", None))
 
 
+@needs_sandbox
+class Master(Bench):
+    def setUp(self):
+        Bench.setUp(self)
+        self.change("lab/labs.py", "SETTLE = 2.", "SETTLE = 0.")
+        solutions.hand_in(self.path("ann"), "commit")
+
+    def passes(self, script):
+        self.write("one.input", "# check: commit\n" + script.replace("; ", "\n") + "\n")
+        status, out, err = self.run_tool("grading.py", [self.path("one.input"), "--submission", self.path("ann"),
+                                                        "--connect-after=0.05", "--time=30"])
+        self.assertEqual(status, 0, out + err)
+
+    def test_a_coordinator_is_killed_by_its_role_right_after_its_election(self):
+        self.passes("0 start 2 10000; 1 start 2 10001; 0 crash; -1 kill")
+
+    def test_a_slow_transaction_is_awaited(self):
+        self.change("ann/commit.py", "own_vote = ", "import time; time.sleep(2.3); own_vote = ")
+        self.passes("0 start 1 10000; -1 add s a; 0 get s")
+
+
 class Generator(unittest.TestCase):
     def test_ten_seeds_in_a_row_cover_the_assignment_in_time(self):
         for first, vote, excluded in ((0, None, "longest URL"), (503, "length", "delete is vetoed")):
@@ -156,11 +180,17 @@ class Generator(unittest.TestCase):
             self.assertEqual({point for _, share in SHARES for point in share}.difference(covered, [excluded]), set())
             self.assertGreater(covered["last to fail was killed"] + covered["first back was killed"], 2)
 
+    def test_logs_that_meet_count_only_if_a_reply_can_tell_them_apart(self):
+        for missed, held, counts in (("-1 add s b", "t", True), ("-1 add s b", "s", False), ("sleep 1", "t", False)):
+            lines = "0 start 2 1; 1 start 2 2; 1 kill; %s; 0 kill; 1 start 2 3; -1 add %s c; 0 start 2 4"
+            walk = Walk(CommitScript(0), (lines % (missed, held)).split("; "))
+            self.assertEqual("news comes last" in walk.coverage.points, counts)
+
     def test_crashes_alone_keep_to_the_handout(self):
         for seed in (3, 4):
             walk = Walk(CommitScript(seed), generate("commit", seed, None, ["crash"])[1:])
             self.assertFalse({"kill", "crashBeforeVote"} & {Step(line).verb for line in walk.lines})
-            self.assertNotIn("unknown song is deleted", walk.coverage.points)
+            self.assertFalse({"unknown song is deleted", "late start"} & walk.coverage.points)
 
 
 if __name__ == "__main__":

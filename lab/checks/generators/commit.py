@@ -56,6 +56,8 @@ class CommitScript(Script):
     def search(self):   # type: () -> Walk
         founders, share = self.in_turn(SHARES)
         points = [point for point in share if self.is_possible(point)]
+        if "late start" in share and "late start" not in points:
+            founders += 1
         for _ in range(SEARCHES):
             walk = Walk(self, self.lines)
             walk.start(*self.shuffled(range(self.size))[:founders])
@@ -78,7 +80,8 @@ class CommitScript(Script):
         """Returns what a script with crashes alone omits. `crashBeforeVote` came with the vote by length."""
         if "kill" in self.faults:
             return []
-        return ["unknown song is deleted", "long URL"] + ([] if self.commit.votes_by_length else ["crashBeforeVote"])
+        omitted = ["unknown song is deleted", "long URL", "late start"]
+        return omitted + ([] if self.commit.votes_by_length else ["crashBeforeVote"])
 
     def extended(self, prefix, point):      # type: (Walk, str) -> Walk
         """Returns a walk that goes on from the prefix until it covers the point, or the prefix if none is found."""
@@ -133,14 +136,20 @@ class Walk(CommitScript):
         step = Step(" ".join(map(str, words)))
         if step.fault and step.fault not in self.faults or not self.commit.allows(step):
             return False
-        is_void = step.verb == "delete" and NONE in self.commit.expected(step.text).values
-        if ("unknown song is deleted" if is_void else step.verb) in self.beyond_handout():
+        if self.kind_of(step) in self.beyond_handout():
             return False
         self.coverage.note(step)
         self.seconds += self.duration(step)
         self.commit.apply(step)
         self.lines.append(step.line)
         return True
+
+    def kind_of(self, step):    # type: (Step) -> str
+        if step.verb == "delete" and NONE in self.commit.expected(step.text).values:
+            return "unknown song is deleted"
+        if step.verb == "start" and self.commit.history and step.server not in self.commit.starts:
+            return "late start"
+        return step.verb
 
     def participants(self):     # type: () -> list[int]
         return [server for server in self.servers() if server != self.commit.coordinator]

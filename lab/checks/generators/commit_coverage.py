@@ -1,7 +1,8 @@
 """Measures which cases of the commit lab's assignment a script covers.
 
 A *cover point* names a situation, not the way to it. It counts only once replies can show a mistake in it:
-a crash when its victim has recovered, and a NO when the same servers have voted again.
+a crash when its victim has recovered, a NO when the same servers have voted again, and a meeting of logs
+when they differ, since any way to merge equal logs is right.
 """
 from checks.commit import CHANGES, NONE, SHORT_URL, CommitChecker, next_in_turn, point_of, recipients
 from checks.model import Step
@@ -9,10 +10,13 @@ from checks.model import Step
 # For each of ten seeds in a row: how many servers begin, and the points that it aims at. Total failures come last,
 # since they may leave the roles open.
 SHARES = [
-    (3, ["coordinator vetoes", "crashPartialPreCommit to others", "coordinator fails last", "last to fail was killed"]),
-    (2, ["crashPartialPreCommit to nobody", "crashAfterVote", "missed delete", "last to fail has only caught up"]),
+    (3, ["coordinator vetoes", "crashPartialPreCommit to others", "coordinator fails last", "last to fail was killed",
+         "first back is behind", "news comes last"]),
+    (2, ["crashPartialPreCommit to nobody", "crashAfterVote", "missed delete", "last to fail has only caught up",
+         "first back is behind", "news comes last"]),
     (3, ["participant vetoes", "crashPartialCommit to successor", "election wraps", "all are killed"]),
-    (3, ["crashBeforeVote", "crashPartialPreCommit to successor", "abort is replayed", "last goes on alone"]),
+    (3, ["crashBeforeVote", "crashPartialPreCommit to successor", "abort is replayed", "last goes on alone",
+         "news comes from a replayed log", "first back has only caught up"]),
     (2, ["unknown song is deleted", "late start", "crashVoteREQ to others", "all crash committable"]),
     (3, ["both roles veto", "crashPartialCommit to nobody", "coordinator is killed", "missed replacement",
          "election passes a lower id", "newcomer is elected"]),
@@ -35,6 +39,7 @@ class Coverage(object):
         self.killed = set()     # type: set[int]
         # The servers that have got from their peers what they missed, and have had no transaction since.
         self.caught_up = set()  # type: set[int]
+        self.replayer = None    # type: int | None  # the last to fail, if it was back first and is still up
         self.was_waiting = False    # the server that died last was waiting for the last to fail
         self.was_deserted = False   # the coordinator has lost its last participant since the last transaction
 
@@ -53,6 +58,8 @@ class Coverage(object):
     def note_deaths(self, servers):     # type: (set[int]) -> None
         self.at_commit = set()
         self.was_waiting = bool(self.checker.last_to_fail)
+        if self.replayer in servers:
+            self.replayer = None
         old = self.checker.coordinator
         left = self.checker.up - servers
         if left:
@@ -119,7 +126,7 @@ class Coverage(object):
         outcomes = checker.outcomes(step).values
         if not survivors:
             return those({
-                "all are killed": checker.doomed == checker.up,
+                "all are killed": checker.doomed == checker.up and len(checker.up) > 1,
                 "all crash committable": outcomes == {"commit"} and bool(checker.armed_with("crashPartialPreCommit")),
             })
         if checker.coordinator is None:
@@ -152,19 +159,35 @@ class Coverage(object):
             points = {kind + " is replayed" for kind in log if last == {server}} | those({
                 "last to fail was killed": last == {server} and server in self.killed and "add" in log,
                 "last to fail has only caught up": last == {server} and server in self.caught_up,
+                "first back has only caught up": server not in last and server in self.caught_up,
+                "first back is behind": server not in last and self.is_behind(server),
                 "first back was killed": server not in last and server in self.killed and "add" in log,
                 "first back is uncertain": server not in last and "uncertain" in self.at_start.get(server, ()),
                 "first back fails again": server not in last and server == checker.starts[-1] and self.was_waiting,
             })
+            self.replayer = server if last == {server} else None
         self.killed.discard(server)
         if last <= checker.up | {server}:
-            if any(point.startswith("missed") for point in self.at_start.get(server, ())):
+            if self.is_behind(server):
                 self.caught_up.add(server)
             for back in checker.up | {server}:
                 points |= self.at_start.pop(back, set())
-            if checker.holds_add and len(checker.up) > 1 and last == {server}:
-                points.add("two wait for the last")
+            is_awaited = last == {server} and bool(checker.up)
+            points |= those({
+                "news comes last": is_awaited and all(map(self.is_behind, checker.up)),
+                "two wait for the last": is_awaited and checker.holds_add and len(checker.up) > 1,
+                "news comes from a replayed log": checker.up == {self.replayer} and self.is_behind(server),
+            })
         return points
+
+    def is_behind(self, server):    # type: (int) -> bool
+        """Whether a server's log surely lacks a change, which no held `add` is about to hide."""
+        checker = self.checker
+        ended = checker.ended.get(server, 0)
+        songs = {each.song for each in checker.history[ended:]}
+        if checker.holds_add:
+            songs.discard(checker.history[-1].song)
+        return any(checker.expected(song, ended).values.isdisjoint(checker.expected(song).values) for song in songs)
 
 
 def those(conditions):      # type: (dict[str, bool]) -> set[str]

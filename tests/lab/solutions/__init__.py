@@ -286,6 +286,37 @@ BUGS = {
         "veto_asks_nobody": [(" and own_vote:", ":"), ("if self.ask(", "if own_vote and self.ask(")],
         # The outcome is not named in the assignment's words.
         "ack_in_capitals": [('"ack abort"', '"ack COMMIT"')],
+        # An order to vote NO is never cleared.
+        "no_vote_sticks": [("        self.votes_no = False\n        return yes", "        return yes")],
+        # Termination commits if all survivors are uncertain, since none of them is known to object.
+        "all_uncertain_commits": [("        elif undecided:", """        elif len(undecided) == len(logs):
+            self.commit(history, undecided[0]["open"])
+        elif undecided:""")],
+        # A participant that dies between its YES and its acknowledgement aborts the transaction.
+        "death_after_yes_aborts": [
+            ("        own_vote = self.vote(update)",
+             "        own_vote = self.vote(update)\n        voters = self.participants()"),
+            ('''            self.commit(self.log["history"], update)
+            self.reply("ack commit")''', '''            self.record(committable=True)
+            self.ask("crashPartialPreCommit", "pre_commit", self.log["history"], update)
+            complete = voters <= set(self.answers)
+            self.decide([*self.log["history"], update if complete else None])
+            self.reply("ack commit" if complete else "ack abort")'''),
+        ],
+        # The coordinator votes against deleting a song that it does not have.
+        "unknown_delete_aborts": [("own_vote = self.vote(update)", """own_vote = self.vote(update)
+        if not update[1] and not dict(filter(None, self.log["history"])).get(update[0]):
+            own_vote = False""")],
+        # An add that comes during the wait for the last server to fail is forgotten.
+        "waiting_add_dropped": [
+            ("self.wait_until(self.has_last_to_fail)",
+             "self.wait_until(self.has_last_to_fail)\n            self.requests.clear()"),
+        ],
+        # A new coordinator takes its own history for the newest, and hands it to all others.
+        "coordinator_history_wins": [('max((log["history"] for log in logs), key=len)', 'self.log["history"]')],
+        # What a server gets from its peers is stored only with its next step.
+        "catching_up_not_stored": [("up=up, history=history, open=None, committable=False)",
+                                    'up=up, open=None, committable=False)\n        self.log["history"] = history')],
     },
 }
 
