@@ -1,6 +1,6 @@
 """The checker of the Paxos lab.
 
-It assumes no leader. Slots may begin at any number, and some may stay without a message. A message that was
+It assumes no leader. Slots may begin at any number, and have no message or a batch. A message that was
 proposed twice may win two. A server that missed decisions in a fault may catch up with the next decision.
 """
 import re
@@ -39,6 +39,8 @@ class PaxosChecker(Checker):
     def __init__(self):     # type: () -> None
         Checker.__init__(self)
         self.messages = {}      # type: dict[str, Message]
+        # For each slot, the first message that was acknowledged in it, and all that had been sent by then.
+        self.decisions = {}     # type: dict[int, tuple[str, set[str]]]
         self.era = 0
         self.caught_up = False  # the majority must know every decision
         # The last log of each life of a server. Each is a prefix of the longest.
@@ -115,12 +117,12 @@ class PaxosChecker(Checker):
         if message is None:
             raise Violation(VALIDITY, claim + ", which nobody sent")
         self.check_quorum(message, ACKNOWLEDGED, claim)
-        for rival in self.messages:
-            if rival != number and slot in self.messages[rival].slots:
-                raise Violation(AGREEMENT, "%s in slot %d, in which message %s was acknowledged: a slot has one message"
-                                % (claim, slot, rival))
+        first, candidates = self.decisions.setdefault(slot, (number, set(self.messages)))
+        if number not in candidates:
+            raise Violation(AGREEMENT, "%s in slot %d, in which message %s was acknowledged before that was sent:"
+                            " a slot is decided once" % (claim, slot, first))
         message.slots.add(slot)
-        message.is_undisturbed |= message.era == self.era
+        message.is_undisturbed |= message.era == self.era and not self.dying()
 
     def check_quorum(self, message, name, claim):   # type: (Message, str, str) -> None
         if 2 * len(message.witnesses) <= self.size:

@@ -50,11 +50,19 @@ class Checker(unittest.TestCase):
             expected = None if slot > 5 else "agreement" if slot == 5 else "acknowledged unless soon"
             self.check(("1 msg 2 b; 1 ack 2 %d; 1 get chatLog -> chatLog a,b" % slot, expected))
 
+    def test_messages_that_were_open_together_may_share_a_slot(self):
+        batch = "1 msg 2 b; 2 msg 3 c; 1 ack 2 6; 2 ack 3 6; "
+        self.check(
+            (batch + "1 get chatLog -> chatLog a,c,b", None),
+            (batch + "0 msg 3 c; 0 ack 3 6", None),
+            (batch + "1 get chatLog -> chatLog a,b,c; 2 get chatLog -> chatLog a,c", "agreement"),
+            (batch + "0 msg 4 d; 0 ack 4 6", "agreement"))
+
     def test_a_message_may_win_a_second_slot(self):
         self.check(
             ("1 msg 2 b; 1 ack 2 6; 2 msg 1 a; 2 ack 1 7; 2 get chatLog -> chatLog a,b", None),
             ("1 msg 2 b; 1 kill; 0 msg 3 c; 0 ack 3 7; 2 ack 2 8; 2 get chatLog -> chatLog a,b,c", None),
-            ("1 msg 2 b; 1 ack 2 6; 2 msg 1 a; 2 ack 1 6", "agreement"))
+            ("0 crashDecision; 1 msg 2 b; 2 msg 3 c; 2 ack 3 7; 1 ack 2 8; 2 get chatLog -> chatLog a,b,c", None))
 
     def test_progress_needs_a_sure_majority_and_a_server_that_has_the_message(self):
         self.check(
@@ -69,6 +77,20 @@ class Checker(unittest.TestCase):
 
 
 class Generator(unittest.TestCase):
+    def test_the_handout_repeats_what_was_sent_between_a_fault_and_the_next_decision(self):
+        for seed in range(12):
+            script = PaxosScript(seed)
+            script.faults = frozenset(["crash"])
+            is_calm, safe = False, set()
+            for step in map(Step, script.write()):
+                if step.fault or step.verb == "start":
+                    is_calm, safe = False, set()
+                elif step.verb == "msg" and is_calm:
+                    safe.add(step.words[0])
+                elif step.verb == "waitForAck":
+                    self.assertTrue(step.server >= 0 or step.text in safe, (seed, step.line))
+                    is_calm = True
+
     def test_any_faults_are_repaired_in_time_and_every_log_is_judged(self):
         choices = [kinds for count in range(1, 6) for kinds in itertools.combinations(FAULTS, count)]
         for seed, kinds in enumerate(choices):

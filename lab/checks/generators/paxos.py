@@ -14,8 +14,9 @@ if MYPY:
 
 SIZES = (3, 3, 4, 3, 3, 5, 3, 4, 3, 1)
 BURST = 24
-SECONDS = 56        # for the walk, and for restarting those that it leaves down
+SECONDS = 58        # for the walk, and for restarting those that it leaves down
 LINES = 250         # ends a walk whose steps take no time
+CATCH_UP_MS = 500   # for a server that returns,
 BALLOT_MS = 200     # for a leader's ballot,
 ELECTION_MS = 2200  # and for one that must first notice that it leads
 
@@ -28,6 +29,9 @@ class PaxosScript(Script):
         self.quorum = self.size // 2 + 1
         self.away = self.shuffled(range(self.size))     # not in the group, the longest first
         self.pending = []       # type: list[str]  # the messages that no line has waited for
+        self.turn = 3 * seed    # of the ways to begin a change of leaders, so that a few seeds have all
+        self.calm_era = -1      # that of the last decision
+        self.calm = set()       # type: set[str]  # the messages that followed a decision, with no fault between
         self.last_leader = -1   # of the last decision
         # A guess, which alternates: where one server leads, it is mostly the lowest id or the highest.
         self.lowest_leads = self.chance(0.5)
@@ -38,7 +42,7 @@ class PaxosScript(Script):
         if step.verb == "start":
             return self.start_seconds(step.server)
         if step.verb == "get" and not previous.is_read:
-            return 3.0 if any(" start " in line for line in self.lines[-8:]) else 1.2
+            return 3.0 if any(" start " in line for line in self.lines[-8:]) else 2.0 if self.pending else 1.2
         if step.verb == "waitForAck" and not self.paxos.caught_up and previous.verb == "msg":
             return 0.7
         if step.fault == "crash" and previous.verb == "waitForAck":
@@ -57,8 +61,9 @@ class PaxosScript(Script):
             self.gather(max(self.quorum - 1, 1))
             self.lose_majority()
         self.gather(self.quorum if self.chance(0.2) else self.size)
+        self.wait_unaided()
         self.decide()
-        faults = [(8, self.change_leaders)] + self.swarm([
+        faults = [(10, self.change_leaders)] + self.swarm([
             (1, self.exclude), (0.5, self.stop_group), (1.3, self.duel), (0.3, self.lose_majority),
             (0.5, self.lose_acceptor)])
         fault = self.in_turn([self.stop_group, self.change_leaders, self.change_leaders])
@@ -67,6 +72,8 @@ class PaxosScript(Script):
         while self.has_time():
             fault()
             self.gather(self.quorum)
+            if self.chance(0.3):
+                self.wait_unaided()
             self.work()
             if self.chance(0.2):
                 self.read()
@@ -106,19 +113,29 @@ class PaxosScript(Script):
         word = word or self.weighted([(20, plain), (3, plain.title()), (1, "0%d" % self.count), (1, plain * 12)])
         self.do(server, "msg", number, word)
         self.pending.append(number)
+        if self.calm_era == self.paxos.era:
+            self.calm.add(number)
         return number
 
     def wait(self, numbers):    # type: (Iterable[str]) -> None
         """Repeating a message would hide a proposer that gives up, but the course's master does so near a fault."""
         for number in list(numbers):
-            message = self.paxos.messages[number]
-            is_calm = self.paxos.caught_up and message.era == self.paxos.era
+            is_recent = self.paxos.messages[number].era == self.paxos.era
+            is_calm = is_recent and number in self.calm
             if self.is_handout() and not is_calm or not self.do(-1, "waitForAck", number):
                 self.do(self.pick(sorted(self.paxos.majority()) or self.group()), "waitForAck", number)
             self.pending.remove(number)
+            if is_recent:
+                self.calm_era = self.paxos.era
         if not self.paxos.majority():   # a held link leaves progress open
             self.do("sleep", ELECTION_MS)
         self.last_leader = self.leader()
+
+    def wait_unaided(self):     # type: () -> None
+        """Waits for the group's open messages before a new request can wake a proposer that is stuck."""
+        for number in list(self.pending):
+            if self.paxos.allows(Step("-1 waitForAck " + number)):
+                self.wait([number])
 
     def work(self):     # type: () -> None
         """Has at least one new message decided, which shows what a fault has done."""
@@ -200,40 +217,88 @@ class PaxosScript(Script):
             if kind:
                 self.separate(server, kind)
 
+    def restart_group(self):    # type: () -> None
+        group = self.group()
+        self.stop_group()
+        for server in group:
+            self.join(server)
+
     def change_leaders(self):   # type: () -> None
         """Interrupts leaders one after the other, so that their ballots are for the same slot.
 
         Most is at stake if the earlier ones leave values behind, and the last has decided with a bare majority.
         Those that remain of that may have to tell the next majority from their disks.
         """
+        openings = [self.stall_proposal, self.stall_promises, self.change_followers, self.restart_followers,
+                    self.stall_proposal, self.change_followers, self.stall_promises]
         for _ in range(self.pick([1, 1, 1, 2])):
             if len(self.group()) > self.quorum:
-                self.interrupt(self.weighted([(1, 0), (2, 1)]))   # a stable leader has phase 1 behind it
+                self.turn += 1
+                openings[self.turn % len(openings)]()
+                self.gather(self.quorum)
         self.thin(self.quorum)
         self.interrupt(self.weighted([(1, 1), (10, 2)]))
-        if self.chance(0.3):
-            remaining = self.group()
-            self.stop_group()
-            for server in remaining:
-                self.join(server)
+        if self.chance(0.25):
+            self.restart_group()
         self.lowest_leads = not self.lowest_leads
 
+    def stall_proposal(self):   # type: () -> None
+        self.interrupt(1)
+
+    def stall_promises(self):   # type: () -> None
+        """The leader has time to try higher ballots. A stable one has phase 1 behind it, and stalls in phase 2."""
+        self.interrupt(0)
+        if self.chance(0.7):
+            self.do("sleep", ELECTION_MS)
+            self.last_leader = self.leader()
+
+    def change_followers(self):     # type: () -> None
+        """One leader fails with two majorities, and must not add up what it got from them."""
+        self.thin(self.quorum)
+        self.begin_ballot(1, self.fault(hold=1))
+        self.thin(1)
+        self.gather(self.quorum)
+        self.last_leader = -1
+        self.interrupt(1)
+
+    def restart_followers(self):    # type: () -> None
+        """The next leader has missed a ballot, which is known only to servers that have restarted since."""
+        for _ in self.group()[self.quorum:]:
+            self.separate(self.leader())
+        self.decide()
+        self.interrupt(1)
+        self.restart_group()
+        self.gather(self.quorum)
+        self.do("sleep", CATCH_UP_MS)
+
     def interrupt(self, phases):    # type: (int) -> None
-        """Takes the leader away when so many phases of a ballot have reached its followers."""
+        """Takes the leader away within a ballot."""
+        kind = self.fault(hold=14, crash=1.5, kill=0.7)
+        self.begin_ballot(phases, kind)
+        self.separate(self.leader(), self.fault(cut=1) if kind == "hold" else kind)
+        self.last_leader = -1
+
+    def begin_ballot(self, phases, kind):   # type: (int, str | None) -> None
+        """Lets the leader complete so many phases. Of the first, its questions may be held, or the answers."""
         leader = self.leader()
         hearers = self.followers()[:int(self.chance(0.1))]      # of the next phase
-        kind = self.fault(hold=14, crash=1.5, kill=0.7)
         if kind == "hold":
+            holds_answers = not phases and self.chance(0.7)
             for server in self.followers():
-                self.hold(leader, server, phases + (server in hearers))
+                sender, receiver = (server, leader) if holds_answers else (leader, server)
+                self.hold(sender, receiver, phases + (server in hearers))
         elif kind == "crash":
             self.do(leader, LEADER_POINTS[phases], *hearers)
         elif kind == "kill":
             self.do(leader, "kill after", phases * len(self.followers()) + 1)
         self.propose(leader)
-        self.do("sleep", BALLOT_MS if leader == self.last_leader else ELECTION_MS)
-        self.separate(leader, self.fault(cut=1) if kind == "hold" else kind)
-        self.last_leader = -1
+        if leader == self.last_leader:
+            self.do("sleep", BALLOT_MS)
+        elif self.chance(0.6):
+            self.do("sleep", ELECTION_MS)
+        else:   # this takes as long, and shows the logs while a slot is open
+            self.do("sleep", BALLOT_MS)
+            self.read()
 
     def hold(self, sender, receiver, count):    # type: (int, int, int) -> None
         self.do(sender, "hold", receiver, *(["after", count] if count else []))

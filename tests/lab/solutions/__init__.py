@@ -167,6 +167,57 @@ BUGS = {
     def write(self):""")],
         # An acknowledgement has the message's id in the place of its slot.
         "id_for_slot": [("{len(self.log) - 1}", "{value[0]}"), ("{decided.index(message)}", "{message}")],
+        # A repeated message is recognised by its word, instead of its id.
+        "equal_words_merged": [
+            ("[known for known, _ in self.log]", "[known for _, known in self.log]"),
+            ("if message in decided:", "if word in decided:"),
+            ("decided.index(message)", "decided.index(word)"),
+        ],
+        # A ballot is a counter without the leader's id, so two leaders can use the same one.
+        "ballots_not_unique": [("(self.ballot // self.n + 1) * self.n + self.pid", "self.ballot + 1")],
+        # A decision for a later slot is appended, although one before it is missing.
+        "gap_closed_up": [
+            ("if first <= len(self.log) <", "if len(self.log) <"),
+            ("values[len(self.log) - first:]", "values[max(0, len(self.log) - first):]"),
+        ],
+        # A peer that has fallen silent is no longer counted in the size of the group.
+        "majority_of_the_living": [
+            ("self.n = n", "self.n = n\n        self.heard = {}"),
+            ("sender, length):", "sender, length):\n        self.heard[sender] = time.monotonic()"),
+            ("        self.attempt = Attempt(",
+             """        dead = sum(time.monotonic() - heard > 1 for heard in self.heard.values())
+        self.majority = (self.n - dead) // 2 + 1
+        self.attempt = Attempt("""),
+        ],
+        # A ballot is replaced when it is outbid or the master asks, but not when its messages are lost.
+        "no_retry_on_silence": [
+            ("if time.monotonic() >= self.retry_at:",
+             "if time.monotonic() >= self.retry_at and (not self.attempt or self.ballot > self.attempt.ballot):"),
+            ("        if not self.attempt:", "        if not self.attempt or time.monotonic() >= self.retry_at:"),
+        ],
+        # The chat log also shows what the server has only accepted.
+        "accepted_shown_as_decided": [
+            ("def do_get(self, _):", "def do_get(self, _):\n        pending = self.accepted.get(str(len(self.log)))"),
+            ("for _, word in self.log)", "for _, word in self.log + (pending or [])[1:])"),
+        ],
+        # A leader acknowledges as soon as it has the promises, before anybody has accepted.
+        "ack_after_phase_one": [
+            ('            self.broadcast("crashP2a"', '''            self.reply(f"ack {attempt.value[0]} {slot}")
+            self.broadcast("crashP2a"'''),
+        ],
+        # The acceptances for a slot are counted across ballots, so one acceptor can count several times.
+        "accepts_counted_across_ballots": [
+            ("self.n = n", "self.n = n\n        self.votes = {}"),
+            ("attempt.accepts.add(sender)", "self.votes[slot] = self.votes.get(slot, 0) + 1"),
+            ("len(attempt.accepts) == self.majority", "self.votes[slot] >= self.majority"),
+        ],
+        # The file has what was accepted, but not what was promised.
+        "promises_not_stored": [("[self.log, self.promised,", "[self.log, {},")],
+        # An answer to an earlier ballot counts for the current one.
+        "stale_answers_counted": [
+            ("self.attempt.ballot == ballot == promised", "ballot == promised"),
+            ("slot, ballot, attempt.value)", "slot, attempt.ballot, attempt.value)"),
+        ],
     },
     "chain": {
         # The head never tells the master that an update is stable.
