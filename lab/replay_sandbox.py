@@ -25,6 +25,7 @@ def open_page(options, argv):   # type: (Namespace, list[str]) -> None
     program = submissions.own_program()
     if not program:
         sys.exit("grading.py: --browser needs target/release/chatroom: run ./build")
+    argv = ["--output=" + options.output] + argv    # the program has its own copy of the lab, with another default
     os.environ[OPTIONS] = json.dumps([texts.raw(word).decode("latin-1") for word in argv])
     os.execv(program, [program, "up", "--script=" + options.script, "--servers=" + options.submission[0]])
 
