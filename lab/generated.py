@@ -2,6 +2,8 @@
 Python 2.7 and 3."""
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
 import threading
 
@@ -28,11 +30,26 @@ ATTEMPTS = 3        # of a candidate that fails while the machine stands still
 FOR_SHORTER = 15
 FOR_STEADIER = 90
 RACY_REPLAYS = 5
+LINK_FAULTS = ("cut", "hold")
+PROBE = "import namespaces; namespaces.unshare(namespaces.NEW_NETWORK); namespaces.set_up_network()"
 
 
 def write_lines(path, lines):   # type: (str, list[str]) -> None
     with open(path, "w") as out:
         out.writelines(line + "\n" for line in lines)
+
+
+def possible_faults(options):   # type: (Namespace) -> list[str]
+    """Returns the kinds that a master can apply here. A sandbox may give it namespaces that it lacks outside."""
+    probe = [sys.executable, "-E", "-c", PROBE]
+    commands = [probe, [sys.executable, "sandbox.py", "--"] + probe] if options.submission else [probe]
+    with open(os.devnull, "w") as null:
+        if any(subprocess.call(each, cwd=os.path.join(grading.HERE, "lab"), stderr=null) == 0 for each in commands):
+            return list(FAULTS)
+    kinds = [kind for kind in FAULTS if kind not in LINK_FAULTS]
+    grading.print_text("grading.py: without network namespaces no link can be cut or held, so the scripts are those of"
+                       " --faults %s" % ",".join(kinds), 2)
+    return kinds
 
 
 def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
@@ -41,7 +58,7 @@ def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     grading.make_folder(options.dir)
     names = ["seed-%d" % seed for seed in options.seeds]
     vote = options.vote or os.environ.get("CHATROOM_VOTE")
-    faults = options.faults or FAULTS
+    faults = options.faults or possible_faults(options)
     for name, seed in zip(names, options.seeds):
         write_lines(os.path.join(options.dir, name + ".input"), generate(options.lab, seed, vote, faults))
     return names

@@ -74,6 +74,13 @@ class Replays(Bench):
         self.assertIn(b"\nreply 0 alive x7\n", page.recv(1 << 16))
         self.assertFalse(os.path.exists(self.path("home", "escaped")))
 
+    def test_the_page_hides_the_output_of_the_grader_that_opens_it(self):
+        self.write("one.input", SCRIPT)
+        self.write("chatroom", "#!/bin/sh\nprintenv LAB_GRADER_OPTIONS\n", 0o755)
+        given = [self.path("one.input"), "--submission", self.archive, "--browser"]
+        carried = self.run_tool("grading.py", given, LAB_BINARY=self.path("chatroom"))[1]
+        self.assertEqual(grading.arguments(json.loads(carried.decode("ascii"))).output, self.path("test_output"))
+
     def test_reports_are_checked_before_any_build(self):
         os.symlink("nowhere/marks.csv", self.path("link.csv"))
         for name in ("ann", "process/marks.csv", "link.csv", "new/report.csv"):
@@ -82,6 +89,18 @@ class Replays(Bench):
             self.assertEqual(os.listdir(self.path("home", "out", "ann's lab")), [])
         self.mark("--marks", self.path("a", "b", "marks.csv"))
         self.assertEqual(os.listdir(self.path("a", "b")), ["marks.csv"])
+
+
+class WithoutNamespaces(Bench):
+    def test_scripts_have_no_faults_of_links_unless_they_are_chosen(self):
+        self.change("lab/namespaces.py", "getattr(LIBC, name, None)", "None")
+        self.change("lab/generated.py", "generate(options.lab, seed, vote, faults)",
+                    "[header('chat'), '# ' + ','.join(faults)]")
+        for given, kinds, warnings in (([], "crash,kill,pause,stranger", 1), (["--faults=cut"], "cut", 0)):
+            said = self.run_tool("grading.py", ["--lab=chat", "--seeds=1"] + given)[2]
+            self.assertEqual(said.count(b"without network namespaces"), warnings, said)
+            with open(self.path("test_output", "generated", "chat", "seed-0.input")) as script:
+                self.assertEqual(script.read().split()[-1], kinds)
 
 
 class Commands(unittest.TestCase):
