@@ -44,7 +44,7 @@ class MarkSheet(object):
         self.next_save = 0.0
         self.files = [(path, self.write_report)
                       for path in options.report]   # type: list[tuple[str, Callable[[str], None]]]
-        if options.marks is not None:
+        if options.marks:
             self.files.append((options.marks, self.write_marks))
         prepare([path for path, _ in self.files])
 
