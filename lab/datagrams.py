@@ -24,7 +24,7 @@ class Datagram(object):
         udp_at = 4 * words if version == 4 else 40
         self.port, length = struct.unpack_from("!2xHH", packet, udp_at)
         headers, payload = packet[:udp_at + 6], packet[udp_at + 8:]
-        self.size = len(payload)
+        self.payload = payload
         # IPv4 takes 0 for no checksum. That of IPv6 covers all from the addresses on, and two more fields.
         total = 0 if version == 4 else checksum(struct.pack("!HH", length, socket.IPPROTO_UDP) + headers[8:] + payload)
         self.packet = headers + struct.pack("!H", total) + payload

@@ -232,7 +232,7 @@ class Relays(object):
             is_held = self.strikes.is_held(pair)
             if owners:
                 self.used = True
-                self.strikes.note_message(pair, datagram.size)
+                self.strikes.note_message(pair, datagram.payload)
             if not is_held:
                 self.taps[node].deliver(datagram)
             elif owners and len(self.late[pair]) < HELD_DATAGRAMS:

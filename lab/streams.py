@@ -153,7 +153,7 @@ class Streams(object):
         if direction.buffer:
             direction.is_held = self.strikes.is_held(direction.pair) and now() >= direction.passes_until
             direction.passes_until = 0.0
-            self.strikes.note_message(direction.pair, len(direction.buffer))
+            self.strikes.note_message(direction.pair, direction.buffer)
         else:
             direction.reading = False
         if direction.is_held or not direction.reading:

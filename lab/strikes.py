@@ -1,16 +1,27 @@
 """Counts the messages between servers, for `kill after` and `hold`. Python 2.7 and 3.
 
 Messages are opaque: one is a datagram, or what a relay reads from a connection at once. A count begins at the
-master's next request and leaves out heartbeats, which are known by their size. A wrong count only moves a fault to
-another moment, so no verdict may depend on it.
+master's next request and leaves out the sizes of heartbeats. A heartbeat is a *kind* of message that the idle grid
+sends about as steadily as any, whereas retries come and go. A wrong count only moves a fault to another moment, so
+no verdict may depend on it.
 """
 import collections
+import re
 
 from stalls import now
 
 BUSY = 0.5      # for so many seconds after a request, messages are taken for its work
-MEMORY = 6.0    # a size that a link has carried twice within this time, outside such work, is a heartbeat's
-SAMPLES = 16    # how many of those messages are kept for each link; older ones are forgotten
+MEMORY = 12     # how many seconds with other messages are kept
+STEADY = 0.8    # the share of the steadiest kind's seconds in which a heartbeat occurs
+SAMPLES = 256   # how many kinds are kept for a second, and how many of its latest messages for a server
+
+
+def kind_of(message):   # type: (bytes) -> bytes
+    """Returns what stays the same while a message's counters grow: a text without them, or else its size."""
+    begin = message[:256]
+    if re.search(br"[^\s -~]", begin):
+        return str(len(message)).encode("ascii")
+    return re.sub(br"[-.0-9\s]", b"", begin)[:64]
 
 
 class Countdown(object):
@@ -40,7 +51,9 @@ class Strikes(object):
         self.kills = {}     # type: dict[int, Countdown]
         self.holds = {}     # type: dict[tuple[int, int], Countdown]  # by (from, to)
         self.idle_at = 0.0
-        self.samples = {}   # type: dict[tuple[int, int], collections.deque[tuple[float, int]]]  # time and size
+        self.second = -1
+        self.idle_kinds = collections.deque(maxlen=MEMORY)      # type: collections.deque[set[bytes]]  # by second
+        self.latest = {}    # type: dict[int, collections.deque[tuple[bytes, int]]]  # kinds and sizes, by sender
 
     def note_request(self):     # type: () -> None
         self.idle_at = now() + BUSY
@@ -50,20 +63,28 @@ class Strikes(object):
             countdown.begin(self.heartbeats(sender))
 
     def heartbeats(self, sender):   # type: (int) -> set[int]
-        since = now() - MEMORY
-        seen = collections.Counter((pair, size) for pair, samples in self.samples.items() if pair[0] == sender
-                                   for at, size in samples if at >= since)
-        return {size for (_, size), times in seen.items() if times > 1}
+        seconds = collections.Counter(kind for kinds in self.idle_kinds for kind in kinds)
+        least = max([2.0] + [STEADY * count for count in seconds.values()])
+        return {size for kind, size in self.latest.get(sender, ()) if seconds[kind] >= least}
 
     def is_held(self, pair):    # type: (tuple[int, int]) -> bool
         return pair in self.holds and not self.holds[pair].left
 
-    def note_message(self, pair, size):     # type: (tuple[int, int], int) -> None
+    def note_message(self, pair, message):      # type: (tuple[int, int], bytes) -> None
+        size = len(message)
         sender = pair[0]
         if sender in self.kills:
             self.kills[sender].count(size)
         if pair in self.holds:
             self.holds[pair].count(size)
-        at = now()
-        if at >= self.idle_at:
-            self.samples.setdefault(pair, collections.deque(maxlen=SAMPLES)).append((at, size))
+        kind = kind_of(message)
+        self.latest.setdefault(sender, collections.deque(maxlen=SAMPLES)).append((kind, size))
+        if now() >= self.idle_at:
+            self.note_idle(kind, int(now()))
+
+    def note_idle(self, kind, second):      # type: (bytes, int) -> None
+        if second != self.second:
+            self.second = second
+            self.idle_kinds.append(set())
+        if len(self.idle_kinds[-1]) < SAMPLES:
+            self.idle_kinds[-1].add(kind)

@@ -196,15 +196,29 @@ class Counting(unittest.TestCase):
             counter = strikes.Strikes()
             counter.note_request()
             counter.holds[0, 1] = strikes.Countdown(after)
-            for size in [work] * 5 + [beat] * chance.randint(3, 40):
+            for size in [work] * 5 + [beat] * chance.randint(6, 40):
                 time[0] += 0.25 if size == beat else 0.01
-                counter.note_message((0, 1), size)
+                counter.note_message((0, 1), b"\0" * size)
             counter.note_request()
             sizes = []
             while not counter.is_held((0, 1)) and len(sizes) < 99:
                 sizes.append(chance.choice([beat, work]))
-                counter.note_message((0, 1), sizes[-1])
+                counter.note_message((0, 1), b"\0" * sizes[-1])
             self.assertEqual((sizes.count(work), sizes[-1]), (after, work))
+
+    def test_a_retry_is_no_heartbeat_and_a_heartbeat_may_grow(self):
+        self.addCleanup(setattr, strikes, "now", strikes.now)
+        time = [0.0]
+        strikes.now = lambda: time[0]
+        counter = strikes.Strikes()
+        for tick in range(24):
+            if tick > 12:
+                counter.note_message((0, 1), b"prepare %d" % tick)
+            counter.note_message((0, 1), b"beat 9")
+            time[0] += 0.25
+        counter.note_request()
+        counter.note_message((0, 1), b"beat 10")
+        self.assertEqual(counter.heartbeats(0), {len(b"beat 9"), len(b"beat 10")})
 
 
 class Lines(unittest.TestCase):
