@@ -175,8 +175,8 @@ class ChatChecker(Checker):
 
     def check_view(self, server, listed):   # type: (int, list[str]) -> None
         if listed != [str(each) for each in range(self.size) if str(each) in listed]:
-            raise Violation(REPLIES, "server %d lists %s: expected ids of the grid, ascending and each once"
-                            % (server, quoted(",".join(listed))))
+            raise Violation(REPLIES, "server %d lists %s: expected ids of the grid, ascending, each once, and with"
+                            " only a comma between" % (server, quoted(",".join(listed))))
         late = []
         for peer in range(self.size):
             deadline = self.views.get((server, peer, self.state(server, peer)))
@@ -211,7 +211,8 @@ class ChatChecker(Checker):
             end = at + 1 + (same[0].text.count(",") if same else 0)
             text = ",".join(parts[at:end])
             if not same or text != same[0].text:
-                raise Violation(NO_CREATION, "server %d has %s, which nobody broadcast" % (server, quoted(text)))
+                raise Violation(NO_CREATION, "server %d has %s, a text of %d characters, which nobody broadcast"
+                                % (server, quoted(text), len(text)))
             if self.lives[server] not in same[0].audience:
                 raise Violation(EMPTY_START, "server %d has %s, which is older than its start"
                                 % (server, same[0].name()))

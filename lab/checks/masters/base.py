@@ -78,7 +78,8 @@ class Checked(Master):
             raise Uncheckable(b"Invalid command: " + self.line, "a running server has this port")
         if not self.checker.allows(self.step):
             raise Uncheckable(b"Invalid command: " + self.line,
-                              "the checker can't tell what correct servers do with it here: remove it, or `# check`")
+                              "the checker can't tell what correct servers do with it here: remove this line, or"
+                              " the line `# check`")
         if command.verb not in ("sleep", "start", "add_replica"):   # these have their own limits
             self.deadline = min(self.end_of_run, now() + STEP_LIMIT)
         super(Checked, self).before(command)
