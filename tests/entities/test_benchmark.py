@@ -34,8 +34,9 @@ class Benchmark(unittest.TestCase):
         done = bench("--only=python,rust-no-io", "--servers=1", "--seconds=0.05", "--rounds=1", "--cpu")
         self.assertEqual(done.returncode, 0, done.stderr)
         for title in ("Python, 1 server", "Rust, no I/O, 1 server"):
-            self.assertRegex(done.stdout, rf"\n\| {title} \|( [\d,]+ \|){{6}}\n")
-            self.assertRegex(done.stdout, rf"\n\| {title} \|( [\d,]+ = \d+ \+ \d+ \+ \d+ \|){{6}}\n")
+            self.assertRegex(done.stdout, rf"\n\| {title} \|( [\d,]+ \|){{9}}\n")
+            self.assertRegex(done.stdout, rf"\n\| {title} \|( [\d,]+; ([\d.]+|–) \|){{9}}\n")
+        self.assertRegex(done.stdout, r"\n\| increment, 1 client \|( [\d,]+ \|){4}\n")
 
     def test_lost_and_repeated_increments_are_noticed(self):
         # The one counter began at 1, and 64 calls may have been in flight.

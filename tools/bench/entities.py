@@ -1,32 +1,41 @@
 #!/usr/bin/env python3
-"""Compares entities with Restate, Durable Objects on workerd, and DBOS: calls a second over HTTP, in six workloads.
+"""Compares entities with Restate, Durable Objects on workerd, and DBOS: calls a second over HTTP, and their cost.
 
     ./build && cargo build --release -p chatroom-entity --example bench
     python3 tools/bench/entities.py
-    python3 tools/bench/entities.py --only python,python-no-io --servers 1 --rows many,hot --cpu
+    python3 tools/bench/entities.py --ratios
+    python3 tools/bench/entities.py --only python --servers 1 --build ../old/chatroom --build target/release/chatroom
     python3 tools/bench/entities.py --only python --servers 1 --rows compute --workers 1,2
 
 It needs Linux and wrk. The peers also need x86-64, npm, PostgreSQL's server, and either root or user namespaces: they
 are installed into --peers, and then everything runs in a network namespace with loopback alone. The program is
-target/release/chatroom or $CHATROOM_TEST_BINARY. All state is in $TMPDIR, which must be on a disk.
+target/release/chatroom or $CHATROOM_TEST_BINARY. All state is in $TMPDIR, which must be on a disk. Counting syncs
+needs perf, root, and ext4, XFS or Btrfs. The row `models` needs pydantic.
 
 The systems take turns, and begin each round with empty state. A client has one call in flight. Creating the entities
-and a warm-up are not measured. After each row, the stored state must agree with the number of replies.
+is not measured, and a warm-up counts only for the costs. After each row, the stored state must agree with the number
+of replies. The state of 2 KB is a cart of 20 lines, of which a call changes one. The hook looks a token up in memory.
 
 Each system syncs a change before it replies, and runs its handlers in one process. The peers have one node, even where
 we have three, and their telemetry is off. All programs and configurations are in subjects/.
 
     ours     `chatroom run` with its defaults. The subjects `-no-io` declare that their handlers do no I/O.
+             A cart's lines are dataclasses or structs.
     restate  Virtual objects in Python, served by Granian over HTTP/2. Reads are shared handlers, and a catalogue's
-             state is lazy. The server is tuned to one partition and no retention of journals.
-    workerd  Durable Objects in JavaScript, called by RPC, with SQLite on the local disk and no eviction.
+             state is lazy. The server is tuned to one partition and no retention of journals. A cart's lines are
+             dicts. It has no hook, so the handler checks the token.
+    workerd  Durable Objects in JavaScript, called by RPC, with SQLite on the local disk and no eviction. The Worker
+             before them checks the token.
     dbos     Python behind FastAPI and Uvicorn, on PostgreSQL with its defaults. A change is a workflow with one
-             transaction at READ COMMITTED, a relay has a child workflow, and a read is a transaction alone.
+             transaction at READ COMMITTED, a relay has a child workflow, and a read is a transaction alone. One
+             statement reads and changes an item, or a cart in JSONB. A dependency of FastAPI checks the token.
              `dbos-plain` has a workflow only for the relay. That is just as durable, but leaves little of DBOS.
 """
 from __future__ import annotations
 
 import argparse
+import importlib.util
+import itertools
 import math
 import signal
 import statistics
@@ -34,14 +43,16 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
+
+from syncs import counting_syncs
 
 # This import also finds the kit.
-from systems import PEERS, PORT, SUBJECTS, TIMEOUT, Failure, Ours, Peer, Running, isolate, serving, tool
+from systems import LOGIN, PEERS, PORT, SUBJECTS, TIMEOUT, Build, Failure, Ours, Peer, Running, isolate, serving, tool
 
 # isort: split
 from kit import ROOT, until
@@ -49,8 +60,12 @@ from kit import ROOT, until
 # As in subjects/.
 ITEMS, STRIDE = 2000, 7919
 OURS = ["python", "python-no-io", "rust", "rust-no-io"]
+ROLES = {"run": "gateway and supervisor", "serve": "server", "other": "worker"}
 # The warm-up before each row, as a share of its measured time.
-WARM_UP = 0.25
+WARM_UP = 0.1
+NUMBER = '{"number":%d}'
+
+Subject = TypeVar("Subject", bound="Ours | Peer")
 
 
 @dataclass(frozen=True)
@@ -61,17 +76,37 @@ class Row:
     type: str
     handler: str
     body: str = '{"by":1}'
+    # What differs in the whole application, which therefore starts anew: `hook` or `pydantic`.
+    variant: str = ""
 
 
-ROWS = {
+COMMON_ROWS = {
     "one": Row("increment, 1 client", 1, 16, "Counter", "add"),
     "many": Row("increment, 64 clients, 256 keys", 64, 256, "Counter", "add"),
     "hot": Row("increment, 64 clients, 1 key", 64, 1, "Counter", "add"),
     "read": Row("read, 64 clients", 64, 16, "Counter", "get", "{}"),
-    "large": Row(f"change 1 of {ITEMS:,} items, 16 clients", 16, 16, "Catalogue", "change", '{"number":%d}'),
+    "large": Row(f"change 1 of {ITEMS:,} items, 16 clients", 16, 16, "Catalogue", "change", NUMBER),
     "relay": Row("call another entity and wait, 64 clients", 64, 256, "Front", "relay"),
-    # Only ours in Python has this one.
+    "cart": Row("change a state of 2 KB, 64 clients", 64, 256, "Cart", "add"),
+    "update": Row("read and change an item, 16 clients", 16, 16, "Catalogue", "update", NUMBER),
+    "hook": Row("increment through the hook, 64 clients", 64, 256, "Counter", "add", variant="hook"),
+}
+# Only ours in Python has these.
+PYTHON_ROWS = {
+    "item": Row("read an item, 64 clients", 64, 16, "Catalogue", "get", NUMBER),
+    "ten": Row("read 10 neighbours by key, 64 clients", 64, 16, "Catalogue", "sum_ten", NUMBER),
+    "range": Row("read a range of 10 items, 64 clients", 64, 16, "Catalogue", "sum_range", NUMBER),
+    "models": Row("change 2 KB of pydantic models, 64 clients", 64, 256, "Cart", "add", variant="pydantic"),
     "compute": Row("compute for 1 ms, 64 clients", 64, 256, "Counter", "compute"),
+}
+ROWS = COMMON_ROWS | PYTHON_ROWS
+# Pairs of rows with the same clients and keys.
+RATIOS = {
+    "read and change an item ÷ only change it": ("update", "large"),
+    "read an item ÷ read a field": ("item", "read"),
+    "read 10 neighbours by key ÷ read a field": ("ten", "read"),
+    "read a range of 10 items ÷ read a field": ("range", "read"),
+    "20 pydantic models ÷ 20 dataclasses": ("models", "cart"),
 }
 
 
@@ -80,6 +115,8 @@ class Sample:
     rate: float
     # The processor time for one call, by role, in µs.
     cost: dict[str, float]
+    # The syncs for one call, if they could be counted.
+    syncs: float | None = None
 
 
 def call_each(system: Running, name: str, type_: str, handler: str, body: object) -> list[Any]:
@@ -90,9 +127,9 @@ def call_each(system: Running, name: str, type_: str, handler: str, body: object
 
 
 def create(system: Running, name: str) -> None:
-    """Creates the entities of a row. Each counter begins at 1."""
+    """Creates the entities of a row. Each count begins at 1."""
     row = ROWS[name]
-    if row.type == "Catalogue":
+    if row.type in ("Catalogue", "Cart"):
         call_each(system, name, row.type, "fill", {})
     else:
         call_each(system, name, row.type, "relay" if row.type == "Front" else "add", {"by": 1})
@@ -102,6 +139,8 @@ def load(system: Running, name: str, seconds: float) -> tuple[float, int]:
     """Runs wrk. Returns the calls a second, and the number of all replies."""
     row = ROWS[name]
     options = ["-t1", f"-c{row.clients}", f"-d{math.ceil(2 * seconds) + TIMEOUT}", f"--timeout={TIMEOUT}"]
+    if row.variant == "hook":
+        options.append(f"--header=Authorization: {LOGIN}")
     arguments = [seconds * WARM_UP, seconds, row.clients, row.keys, f"/{row.type}/{name}%d/{row.handler}", row.body]
     command = ["wrk", *options, f"-s{SUBJECTS / 'load.lua'}", f"http://{system.host}:{PORT}", "--", *map(str, arguments)]
     # wrk's lines, by their first words.
@@ -122,19 +161,44 @@ def load(system: Running, name: str, seconds: float) -> tuple[float, int]:
     return float(said["rate"]), int(said["replies"])
 
 
+def check_items(system: Running, name: str, replies: int) -> None:
+    """Checks the item that the second call to each catalogue has used."""
+    row = ROWS[name]
+    number = 2 * STRIDE
+
+    def is_expected(value: int) -> bool:
+        if row.handler == "change":
+            return value % ITEMS == number % ITEMS
+        if row.handler == "update":
+            # Each pass over all items adds 1.
+            return 2 <= value <= 2 + replies // (row.keys * ITEMS)
+        return value == 1
+
+    def all_agree() -> bool:
+        return all(is_expected(int(value)) for value in call_each(system, name, row.type, "get", {"number": number}))
+
+    until(all_agree, f"{name}: each catalogue agrees with its second call", TIMEOUT)
+
+
+def check_hook(system: Running) -> None:
+    try:
+        system.post("/Counter/stranger/add", {"by": 1}, login="Bearer weed")
+    except Failure as failure:
+        if "please log in" not in str(failure):
+            raise
+    else:
+        raise Failure("hook: a call with an unknown token succeeded: expected a refusal")
+
+
 def check(system: Running, name: str, replies: int) -> None:
     """Compares what is stored with the replies. Each client may have had one more call in flight."""
     row = ROWS[name]
+    if row.variant == "hook":
+        check_hook(system)
     if row.type == "Catalogue":
-        number = 2 * STRIDE
-
-        def is_changed() -> bool:
-            values = map(int, call_each(system, name, row.type, "get", {"number": number}))
-            return all(value > 0 and value % ITEMS == number % ITEMS for value in values)
-
-        until(is_changed, f"{name}: each catalogue has its second change", TIMEOUT)
+        check_items(system, name, replies)
         return
-    added = sum(call_each(system, name, "Counter", "get", {})) - row.keys
+    added = sum(call_each(system, name, "Counter" if row.type == "Front" else row.type, "get", {})) - row.keys
     least, most = (0, 0) if row.handler == "get" else (replies, replies + row.clients)
     if not least <= added <= most:
         raise Failure(f"{name}: the counters rose by {added} after {replies} replies: expected {least} to {most}")
@@ -142,11 +206,32 @@ def check(system: Running, name: str, replies: int) -> None:
 
 def measure(system: Running, name: str, seconds: float) -> Sample:
     create(system, name)
-    before = system.processor_times()
-    rate, replies = load(system, name, seconds)
-    cost = {role: (used - before[role]) * 1e6 / replies for role, used in system.processor_times().items()}
+    with counting_syncs(system.pids()) as stop_counting:
+        before = system.processor_times()
+        rate, replies = load(system, name, seconds)
+        cost = {role: (used - before[role]) * 1e6 / replies for role, used in system.processor_times().items()}
+        syncs = stop_counting()
     check(system, name, replies)
-    return Sample(rate, cost)
+    return Sample(rate, cost, None if syncs is None else syncs / replies)
+
+
+def measure_all(subject: Ours | Peer, rows: list[str], seconds: float) -> dict[str, Sample]:
+    """Measures the rows that a subject has, with one start for each variant."""
+    variants = defaultdict(list)
+    for row in rows:
+        if row in COMMON_ROWS or (isinstance(subject, Ours) and subject.is_python):
+            variants[ROWS[row].variant].append(row)
+    samples: dict[str, Sample] = {}
+    for variant, names in variants.items():
+        with serving(subject, variant) as system:
+            samples.update((name, measure(system, name, seconds)) for name in names)
+    return samples
+
+
+def print_table(caption: str, head: list[str], lines: Iterable[list[str]]) -> None:
+    print(f"\n{caption}\n")
+    for cells in [head, ["---"] + ["---:"] * (len(head) - 1), *lines]:
+        print(f"| {' | '.join(cells)} |")
 
 
 class Results:
@@ -166,21 +251,43 @@ class Results:
         rate = self.rate(subject, row)
         return f"{rate:,.0f} ({rate / best:.2f})" if best and isinstance(subject, Ours) else f"{rate:,.0f}"
 
+    def cost(self, subject: Ours | Peer, row: str) -> float:
+        return statistics.median(sum(sample.cost.values()) for sample in self.samples[subject, row])
+
     def cost_cell(self, subject: Ours | Peer, row: str) -> str:
-        samples = self.samples[subject, row]
-        parts = [statistics.median(it.cost.get(role, 0) for it in samples) for role in ("run", "serve", "other")]
-        shares = " + ".join(f"{part:.0f}" for part in parts)
-        return f"{sum(parts):,.0f} = {shares}" if isinstance(subject, Ours) else f"{sum(parts):,.0f}"
+        counts = [sample.syncs for sample in self.samples[subject, row] if sample.syncs is not None]
+        syncs = f"{statistics.median(counts):.2f}" if counts else "–"
+        return f"{self.cost(subject, row):,.0f}; {syncs}"
 
-    def print(self, caption: str, cell: Callable[[Ours | Peer, str], str]) -> None:
-        def line(first: str, others: Iterable[str]) -> None:
-            print(f"| {first} | {' | '.join(others)} |")
+    def print(self, caption: str, cell: Callable[[Subject, str], str], subjects: Sequence[Subject]) -> None:
+        lines = (
+            [subject.title, *(cell(subject, row) if self.samples[subject, row] else "–" for row in self.rows)]
+            for subject in subjects
+        )
+        print_table(caption, ["system", *(ROWS[row].title for row in self.rows)], lines)
 
-        print(f"\n{caption}\n")
-        line("system", (ROWS[row].title for row in self.rows))
-        line("---", ("---:" for _ in self.rows))
-        for subject in self.subjects:
-            line(subject.title, (cell(subject, row) if self.samples[subject, row] else "–" for row in self.rows))
+    def print_roles(self, subject: Ours) -> None:
+        lines = []
+        for row in self.rows:
+            if samples := self.samples[subject, row]:
+                parts = [statistics.median(sample.cost.get(role, 0) for sample in samples) for role in ROLES]
+                lines.append([ROWS[row].title, *(f"{part:,.0f}" for part in [*parts, self.cost(subject, row)])])
+        print_table(f"Processor time for one call in µs ({subject.title}):", ["workload", *ROLES.values(), "all"], lines)
+
+    def print_ratios(self, subjects: list[Ours]) -> None:
+        def cell(subject: Ours, row: str, base: str) -> str:
+            return f"{self.cost(subject, row) / self.cost(subject, base):.2f}" if self.samples[subject, row] else "–"
+
+        lines = ([title, *(cell(subject, *pair) for subject in subjects)] for title, pair in RATIOS.items())
+        print_table("Ratios of processor time:", ["calls", *(subject.title for subject in subjects)], lines)
+
+    def print_builds(self, subjects: list[Ours], base: Build) -> None:
+        def cell(subject: Ours, row: str) -> str:
+            old = replace(subject, build=base)
+            return "; ".join(f"{figure(subject, row) / figure(old, row):.2f}" for figure in (self.cost, self.rate))
+
+        others = [subject for subject in subjects if subject.build != base]
+        self.print(f"Processor time for one call; calls a second. Both are divided by those of {base.name}:", cell, others)
 
 
 def run(subjects: list[Ours | Peer], rows: list[str], rounds: int, seconds: float) -> Results:
@@ -190,9 +297,7 @@ def run(subjects: list[Ours | Peer], rows: list[str], rounds: int, seconds: floa
         first = turn * len(subjects) // rounds
         for subject in subjects[first:] + subjects[:first]:
             began = time.monotonic()
-            computes = isinstance(subject, Ours) and subject.is_python
-            with serving(subject) as system:
-                samples = {row: measure(system, row, seconds) for row in rows if row != "compute" or computes}
+            samples = measure_all(subject, rows, seconds)
             for row, sample in samples.items():
                 results.samples[subject, row].append(sample)
             rates = ", ".join(f"{row} {sample.rate:.0f}" for row, sample in samples.items())
@@ -220,15 +325,26 @@ def parse_arguments() -> argparse.Namespace:
         parser.add_argument(name, type=kind, default=default, help=f"{meaning} (default: %(default)s)")
 
     option("--only", some_of([*PEERS, *OURS]), ",".join([*PEERS, *OURS]), "the subjects")
-    option("--rows", some_of(ROWS), "one,many,hot,read,large,relay", "the workloads; Python also has `compute`")
+    option("--rows", some_of(ROWS), ",".join(COMMON_ROWS), f"the workloads; Python also has {','.join(PYTHON_ROWS)}")
     option("--servers", some_of(range(1, 10)), "1,3", "the numbers of our servers")
     option("--workers", some_of(range(1, 17)), "1", "the numbers of our workers")
-    option("--seconds", float, "2", "how long a row is measured")
+    option("--seconds", float, "5", "how long a row is measured")
     option("--rounds", int, "3", "how often; the tables have the medians")
     option("--peers", Path, str(ROOT / "target/peers"), "where the peers are installed")
     option("--rust", Path, str(ROOT / "target/release/examples/bench"), "the executable of subjects/on_chatroom.rs")
-    parser.add_argument("--cpu", action="store_true", help="also print the processor time for one call")
+    parser.add_argument("--build", type=Build.parse, action="append", metavar="PROGRAM[:PACKAGE]",
+                        help="our program, with the Python package that it embeds or the one in the folder PACKAGE; "
+                             "repeat it to compare builds with the first")
+    parser.add_argument("--cpu", action="store_true", help="also print the processor time of each of our processes")
+    parser.add_argument("--ratios", action="store_true",
+                        help="measure what reading items and pydantic add, by default in Python on one server")
+    if parser.parse_args().ratios:
+        parser.set_defaults(only="python", servers="1", rows=[])
     args = parser.parse_args()
+    if args.ratios:
+        args.rows = list(dict.fromkeys(itertools.chain(args.rows, *RATIOS.values())))
+    if "models" in args.rows and not importlib.util.find_spec("pydantic"):
+        parser.error(f"the row `models` needs pydantic: install it for {sys.executable}")
     if not 0 < args.seconds < math.inf or args.rounds < 1:
         parser.error(f"--seconds {args.seconds:g} --rounds {args.rounds}: expected both above 0")
     return args
@@ -238,9 +354,11 @@ def main() -> None:
     args = parse_arguments()
     peers = [PEERS[name](args.peers.resolve() / name.removesuffix("-plain")) for name in args.only if name in PEERS]
     apps = {"python": SUBJECTS / "on_chatroom.py", "rust": args.rust.resolve()}
+    builds = args.build or [Build()]
     ours = [
-        Ours(apps[name.removesuffix("-no-io")], not name.endswith("-no-io"), servers, workers)
+        Ours(apps[name.removesuffix("-no-io")], not name.endswith("-no-io"), servers, workers, build)
         for servers in args.servers for name in args.only if name in OURS for workers in args.workers
+        for build in builds
     ]
     tool("wrk", "the package wrk")
     subjects: list[Ours | Peer] = [*peers, *ours]
@@ -251,10 +369,15 @@ def main() -> None:
         isolate()
     results = run(subjects, args.rows, args.rounds, args.seconds)
     ratios = "; in brackets, divided by those of the best peer" if peers and ours else ""
-    results.print(f"Calls a second{ratios}:", results.rate_cell)
+    results.print(f"Calls a second{ratios}:", results.rate_cell, subjects)
+    results.print("Processor time in µs; syncs. Both are for one call, over all processes:", results.cost_cell, subjects)
     if args.cpu:
-        results.print("Processor time for one call in µs; ours is supervisor and gateway + servers + workers:",
-                      results.cost_cell)
+        for subject in ours:
+            results.print_roles(subject)
+    if args.ratios:
+        results.print_ratios(ours)
+    if len(builds) > 1:
+        results.print_builds(ours, builds[0])
 
 
 if __name__ == "__main__":

@@ -22,6 +22,8 @@ from kit import ENVIRONMENT, HOSTS, PROGRAM, until
 
 SUBJECTS = Path(__file__).resolve().with_name("subjects")
 PORT = 8080
+# The header `Authorization` that the hooks in subjects/ admit.
+LOGIN = "Bearer tulip"
 # In seconds, for a start and for a call.
 TIMEOUT = 90
 # The id of the user and the group that root gives to PostgreSQL.
@@ -42,9 +44,10 @@ def tool(name: str, source: str) -> str:
 class Running:
     """The processes of a system, which serves HTTP at `host`."""
 
-    def __init__(self, folder: Path, host: str) -> None:
+    def __init__(self, folder: Path, host: str, variant: str) -> None:
         self.folder = folder
         self.host = host
+        self.variant = variant
         self.log = folder / "log"
         # Each with the signal that ends it.
         self.processes: dict[subprocess.Popen[bytes], int] = {}
@@ -53,7 +56,7 @@ class Running:
         # No setting of the user's reaches a peer, such as a key for its makers' cloud.
         bare = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "DO_NOT_TRACK": "1",
                 "AWS_EC2_METADATA_DISABLED": "true"}
-        options.setdefault("env", bare)
+        options["env"] = {**options.get("env", bare), "BENCH_VARIANT": self.variant}
         with self.log.open("a") as log:
             process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                                        start_new_session=True, **options)
@@ -67,9 +70,10 @@ class Running:
         if status != 0:
             raise Failure(f"{command[0]} ended with status {status}")
 
-    def post(self, path: str, body: object, port: int = PORT) -> Any:
+    def post(self, path: str, body: object, port: int = PORT, login: str = LOGIN) -> Any:
+        headers = {"Content-Type": "application/json", "Authorization": login}
         with contextlib.closing(http.client.HTTPConnection(self.host, port, timeout=TIMEOUT)) as connection:
-            connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
+            connection.request("POST", path, json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read().decode()
         if response.status >= 300:
@@ -119,11 +123,38 @@ class Running:
 
 
 @dataclass(frozen=True)
+class Build:
+    """Our program, and the folder of a Python package to use in place of the one that it embeds."""
+
+    program: Path = PROGRAM
+    package: Path | None = None
+    # As the user wrote it. The default build has none, and finds its package as `chatroom run` always does.
+    name: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> Build:
+        program, _, package = text.partition(":")
+        return cls(Path(program).resolve(), Path(package).resolve() if package else None, text)
+
+    def check(self) -> None:
+        if not self.program.is_file():
+            raise Failure(f"{self.program} is missing: run ./build")
+        if self.package and not (self.package / "chatroom/__init__.py").is_file():
+            raise Failure(f"{self.package} lacks the package chatroom: expected a folder like cli/python")
+        if self.name and not self.package:
+            found = subprocess.run([sys.executable, "-Ec", "import chatroom._worker"], cwd="/", capture_output=True, check=False)
+            if found.returncode == 0:
+                raise Failure(f"{sys.executable} has chatroom installed, which would replace the package in {self.name}: "
+                              "use another Python, or name a package")
+
+
+@dataclass(frozen=True)
 class Ours:
     app: Path
     io: bool
     servers: int
     workers: int
+    build: Build = Build()
 
     @property
     def is_python(self) -> bool:
@@ -137,11 +168,12 @@ class Ours:
         parts.append("1 server" if self.servers == 1 else f"{self.servers} servers")
         if self.workers > 1:
             parts.append(f"{self.workers} workers")
+        if self.build.name:
+            parts.append(self.build.name)
         return ", ".join(parts)
 
     def prepare(self) -> None:
-        if not PROGRAM.is_file():
-            raise Failure(f"{PROGRAM} is missing: run ./build")
+        self.build.check()
         if not self.app.is_file():
             raise Failure(f"{self.app} is missing: run `cargo build --release -p chatroom-entity --example bench`")
 
@@ -150,10 +182,12 @@ class Ours:
         # Our workers get the same Python as the peers'.
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = {**ENVIRONMENT, "PATH": path, "BENCH_NO_IO": "0" if self.io else "1"}
+        if self.build.name:
+            environment["PYTHONPATH"] = str(self.build.package or "")
         options = ["--host", system.host, "--http", f"{system.host}:{PORT}", "--servers", str(self.servers)]
         if self.workers > 1:
             options += ["--workers", str(self.workers)]
-        system.start(PROGRAM, "run", shutil.copy(self.app, system.folder), *options, env=environment)
+        system.start(self.build.program, "run", shutil.copy(self.app, system.folder), *options, env=environment)
 
 
 @dataclass(frozen=True)
@@ -261,14 +295,14 @@ PEERS: dict[str, type[Peer]] = {"restate": Restate, "workerd": Workerd, "dbos": 
 
 
 @contextlib.contextmanager
-def serving(subject: Ours | Peer) -> Iterator[Running]:
+def serving(subject: Ours | Peer, variant: str) -> Iterator[Running]:
     """Runs a system in a new folder, and yields it once it has handled a call."""
     with tempfile.TemporaryDirectory(prefix="chatroom-bench-") as folder:
-        system = Running(Path(folder), "127.0.0.1")
+        system = Running(Path(folder), "127.0.0.1", variant)
         system.log.touch()
         try:
             subject.start(system)
-            system.wait_for(lambda: system.post("/Front/first/relay", {"by": 0}), "the first call succeeds")
+            system.wait_for(lambda: system.post("/Counter/first/add", {"by": 0}), "the first call succeeds")
             yield system
         except (Failure, OSError, AssertionError) as error:
             raise Failure(f"{subject.title}: {error}\nits log ends with:\n{system.log.read_text()[-3000:]}") from error

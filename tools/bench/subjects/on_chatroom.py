@@ -1,13 +1,53 @@
-"""The workloads of entities.py as entities in Python. With BENCH_NO_IO=1, they declare that they do no I/O."""
+"""The workloads of entities.py as entities in Python.
+
+With BENCH_NO_IO=1, they declare that they do no I/O. BENCH_VARIANT may be `hook` or `pydantic`.
+"""
 import os
 import time
-from typing import Any
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
 import chatroom
 from chatroom import Context
 
 ITEMS = 2000
+LINES = 20
+TITLE = "Darjeeling, first flush, loose leaves, 250 g"
+USERS = {"Bearer tulip": "ann"}
+VARIANT = os.environ.get("BENCH_VARIANT")
 DECLARATION: dict[str, Any] = {"io": False} if os.environ.get("BENCH_NO_IO") == "1" else {}
+
+if VARIANT == "hook":
+
+    @chatroom.authorize
+    def authorize(request: chatroom.Request) -> str:
+        user = USERS.get(request.headers.get("Authorization", ""))
+        if not user:
+            raise chatroom.Refused("please log in")
+        return user
+
+
+if TYPE_CHECKING or VARIANT != "pydantic":
+
+    @dataclass
+    class Line:
+        article: str
+        title: str
+        count: int
+        price: float
+
+else:
+    import pydantic
+
+    class Line(pydantic.BaseModel):
+        article: str
+        title: str
+        count: int
+        price: float
+
+
+def item(number: int) -> str:
+    return f"{number % ITEMS:04}"
 
 
 @chatroom.entity(**DECLARATION)
@@ -32,18 +72,46 @@ class Counter:
 
 
 @chatroom.entity(**DECLARATION)
+class Cart:
+    lines: list[Line] = []
+
+    def fill(self, ctx: Context) -> None:
+        self.lines = [Line(article=f"tea-{line:04}", title=TITLE, count=1, price=2.5) for line in range(LINES)]
+
+    def add(self, ctx: Context, by: int) -> int:
+        self.lines[0].count += by
+        return self.lines[0].count
+
+    @chatroom.query
+    def get(self, ctx: Context) -> int:
+        return self.lines[0].count
+
+
+@chatroom.entity(**DECLARATION)
 class Catalogue:
     items: chatroom.Map[str] = chatroom.Map()
 
     def fill(self, ctx: Context) -> None:
-        self.items.update((str(item), f"{0:64}") for item in range(ITEMS))
+        self.items.update((item(number), f"{1:64}") for number in range(ITEMS))
 
     def change(self, ctx: Context, number: int) -> None:
-        self.items[str(number % ITEMS)] = f"{number:64}"
+        self.items[item(number)] = f"{number:64}"
+
+    def update(self, ctx: Context, number: int) -> None:
+        key = item(number)
+        self.items[key] = f"{int(self.items[key]) + 1:64}"
 
     @chatroom.query
     def get(self, ctx: Context, number: int) -> str:
-        return self.items[str(number % ITEMS)]
+        return self.items[item(number)]
+
+    @chatroom.query
+    def sum_ten(self, ctx: Context, number: int) -> int:
+        return sum(int(self.items[item(number + offset)]) for offset in range(10))
+
+    @chatroom.query
+    def sum_range(self, ctx: Context, number: int) -> int:
+        return sum(map(int, self.items.values(start=item(number), limit=10)))
 
 
 @chatroom.entity(**DECLARATION)

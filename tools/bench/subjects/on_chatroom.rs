@@ -1,10 +1,12 @@
 //! The workloads of entities.py as entities in Rust. With `BENCH_NO_IO=1`, they declare that they
-//! do no I/O.
+//! do no I/O. `BENCH_VARIANT` may be `hook`.
 
-use chatroom_entity::{App, Context, Entity, LazyMap, Reply, Result, reply};
+use chatroom_entity::{App, Context, Entity, Error, LazyMap, Reply, Request, Result, reply};
 use serde::{Deserialize, Serialize};
 
 const ITEMS: u64 = 2000;
+const LINES: u64 = 20;
+const TITLE: &str = "Darjeeling, first flush, loose leaves, 250 g";
 
 #[derive(Default, Serialize, Deserialize)]
 struct Counter<const IO: bool> {
@@ -32,6 +34,48 @@ impl<const IO: bool> Entity for Counter<IO> {
     }
 }
 
+#[derive(Serialize, Deserialize)]
+struct Line {
+    article: String,
+    title: String,
+    count: u64,
+    price: f64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Cart<const IO: bool> {
+    lines: Vec<Line>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum CartCall {
+    Fill,
+    Add { by: u64 },
+    Get,
+}
+
+impl<const IO: bool> Entity for Cart<IO> {
+    const NAME: &str = "Cart";
+    const IO: bool = IO;
+    const QUERIES: &[&str] = &["get"];
+    type Call = CartCall;
+
+    fn handle(&mut self, _: &mut Context<Self>, call: CartCall) -> Result<Reply> {
+        match call {
+            CartCall::Fill => self.lines.extend((0..LINES).map(|line| Line {
+                article: format!("tea-{line:04}"),
+                title: TITLE.to_owned(),
+                count: 1,
+                price: 2.5,
+            })),
+            CartCall::Add { by } => self.lines[0].count += by,
+            CartCall::Get => {}
+        }
+        reply(self.lines.first().map(|line| line.count))
+    }
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Catalogue<const IO: bool> {
     items: LazyMap<String>,
@@ -42,6 +86,7 @@ struct Catalogue<const IO: bool> {
 enum CatalogueCall {
     Fill,
     Change { number: u64 },
+    Update { number: u64 },
     Get { number: u64 },
 }
 
@@ -52,16 +97,25 @@ impl<const IO: bool> Entity for Catalogue<IO> {
     type Call = CatalogueCall;
 
     fn handle(&mut self, _: &mut Context<Self>, call: CatalogueCall) -> Result<Reply> {
-        let item = |number: u64| (number % ITEMS).to_string();
+        let item = |number: u64| format!("{:04}", number % ITEMS);
         match call {
             CatalogueCall::Fill => {
                 for number in 0..ITEMS {
-                    self.items.insert(&item(number), format!("{:64}", 0))?;
+                    self.items.insert(&item(number), format!("{:64}", 1))?;
                 }
                 reply(())
             }
             CatalogueCall::Change { number } => {
                 self.items.insert(&item(number), format!("{number:64}"))?;
+                reply(())
+            }
+            CatalogueCall::Update { number } => {
+                let key = item(number);
+                let text = self.items.get(&key)?.unwrap_or_default();
+                let Ok(count) = text.trim_start().parse::<u64>() else {
+                    return Err(Error::refused("no such item"));
+                };
+                self.items.insert(&key, format!("{:64}", count + 1))?;
                 reply(())
             }
             CatalogueCall::Get { number } => reply(self.items.get(&item(number))?),
@@ -99,12 +153,23 @@ impl<const IO: bool> Entity for Front<IO> {
     }
 }
 
+fn authorize(request: &Request) -> Result<String> {
+    match request.headers.get("authorization").map(String::as_str) {
+        Some("Bearer tulip") => Ok("ann".to_owned()),
+        _ => Err(Error::refused("please log in")),
+    }
+}
+
 fn run<const IO: bool>() {
-    App::new()
+    let mut app = App::new()
         .entity::<Counter<IO>>()
+        .entity::<Cart<IO>>()
         .entity::<Catalogue<IO>>()
-        .entity::<Front<IO>>()
-        .run()
+        .entity::<Front<IO>>();
+    if std::env::var("BENCH_VARIANT").is_ok_and(|value| value == "hook") {
+        app = app.authorize(authorize);
+    }
+    app.run()
 }
 
 fn main() {

@@ -14,12 +14,15 @@ const worker :Workerd.Worker = (
   modules = [(name = "on_workerd.js", esModule = embed "on_workerd.js")],
   durableObjectNamespaces = [
     (className = "Counter", uniqueKey = "counter", enableSql = true, preventEviction = true),
+    (className = "Cart", uniqueKey = "cart", enableSql = true, preventEviction = true),
     (className = "Catalogue", uniqueKey = "catalogue", enableSql = true, preventEviction = true),
     (className = "Front", uniqueKey = "front", enableSql = true, preventEviction = true),
   ],
   durableObjectStorage = (localDisk = "disk"),
   bindings = [
+    (name = "VARIANT", fromEnvironment = "BENCH_VARIANT"),
     (name = "Counter", durableObjectNamespace = "Counter"),
+    (name = "Cart", durableObjectNamespace = "Cart"),
     (name = "Catalogue", durableObjectNamespace = "Catalogue"),
     (name = "Front", durableObjectNamespace = "Front"),
   ],
