@@ -1,7 +1,11 @@
 """tools/bench/entities.py runs, without its peers. It needs wrk, and `cargo build -p chatroom-entity --examples`."""
 
+import contextlib
+import io
+import os
 import subprocess
 import sys
+import tempfile
 import unittest
 
 from support import ENVIRONMENT, PROGRAM, ROOT
@@ -10,7 +14,8 @@ BENCH = ROOT / "tools/bench"
 sys.path.append(str(BENCH))
 
 import entities
-from systems import Failure, Ours, Restate, Workerd
+from syncs import counting_syncs, perf_command
+from systems import Build, Failure, Ours, Restate, Workerd
 
 
 def bench(*options, **variables):
@@ -25,7 +30,7 @@ class Stored:
     def __init__(self, value):
         self.value = value
 
-    def post(self, path, body):
+    def post(self, path, body, login=None):
         return self.value
 
 
@@ -46,6 +51,32 @@ class Benchmark(unittest.TestCase):
             with self.assertRaisesRegex(Failure, "after 100 replies: expected 100 to 164"):
                 entities.check(Stored(value), "hot", replies=100)
 
+    def test_lost_and_repeated_updates_of_an_item_are_noticed(self):
+        # Items begin at 1, and 40,000 calls to 16 catalogues reach each item once or twice.
+        agreeing = [value for value in range(5) if entities.items_agree(Stored(value), "update", replies=40_000)]
+        self.assertEqual(agreeing, [2, 3])
+
+    def test_a_hook_that_admits_everyone_is_noticed(self):
+        with self.assertRaisesRegex(Failure, "expected a refusal"):
+            entities.check(Stored(1), "hook", replies=0)
+
+    def test_syncs_are_counted_exactly_or_not_at_all(self):
+        with tempfile.TemporaryFile() as file, counting_syncs([os.getpid()]) as stop:
+            os.fsync(file)
+            os.fdatasync(file)
+            self.assertEqual(stop(), 2 if perf_command() else None)
+
+    def test_builds_are_divided_by_the_first_and_rows_by_their_plain_ones(self):
+        old, new = (Ours(BENCH / "app.py", io=True, servers=1, workers=1, build=Build.parse(name)) for name in "ab")
+        results = entities.Results([old, new], ["item"])
+        for subject, row, cost in ((old, "read", 100), (old, "item", 500), (new, "read", 50), (new, "item", 100)):
+            results.samples[subject, row] = [entities.Sample(1e6 / cost, {"run": 10, "serve": cost - 10})]
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            results.print_builds([old, new], old.build)
+            results.print_ratios([old, new])
+        self.assertIn("| Python, 1 server, b | 0.20; 5.00 |", printed.getvalue())
+        self.assertIn("| read an item ÷ read a field | 5.00 | 2.00 |", printed.getvalue())
+
     def test_the_ratio_divides_our_median_by_the_best_peers(self):
         ours = Ours(BENCH / "subjects/on_chatroom.py", io=True, servers=1, workers=1)
         rates = {Restate(ROOT): [100, 100, 900], Workerd(ROOT): [100, 400, 500], ours: [10, 1000, 2000]}
@@ -57,4 +88,5 @@ class Benchmark(unittest.TestCase):
     def test_what_is_missing_or_unknown_is_named(self):
         self.assertIn("error: wrk is not on the PATH", bench("--only=python", PATH="").stderr)
         self.assertIn("is missing: run `cargo build", bench("--only=rust", "--rust=absent").stderr)
+        self.assertIn("lacks the package chatroom", bench("--only=python", f"--build={PROGRAM}:absent").stderr)
         self.assertIn("'cold': expected some of one,many", bench("--only=python", "--rows=cold").stderr)

@@ -49,7 +49,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from syncs import counting_syncs
+from syncs import counting_syncs, perf_command
 
 # This import also finds the kit.
 from systems import LOGIN, PEERS, PORT, SUBJECTS, TIMEOUT, Build, Failure, Ours, Peer, Running, isolate, serving, tool
@@ -161,23 +161,17 @@ def load(system: Running, name: str, seconds: float) -> tuple[float, int]:
     return float(said["rate"]), int(said["replies"])
 
 
-def check_items(system: Running, name: str, replies: int) -> None:
+def items_agree(system: Running, name: str, replies: int) -> bool:
     """Checks the item that the second call to each catalogue has used."""
     row = ROWS[name]
     number = 2 * STRIDE
-
-    def is_expected(value: int) -> bool:
-        if row.handler == "change":
-            return value % ITEMS == number % ITEMS
-        if row.handler == "update":
-            # Each pass over all items adds 1.
-            return 2 <= value <= 2 + replies // (row.keys * ITEMS)
-        return value == 1
-
-    def all_agree() -> bool:
-        return all(is_expected(int(value)) for value in call_each(system, name, row.type, "get", {"number": number}))
-
-    until(all_agree, f"{name}: each catalogue agrees with its second call", TIMEOUT)
+    values = map(int, call_each(system, name, row.type, "get", {"number": number}))
+    if row.handler == "change":
+        return all(value % ITEMS == number % ITEMS for value in values)
+    if row.handler == "update":
+        # Each pass over all items adds 1.
+        return all(2 <= value <= 2 + replies // (row.keys * ITEMS) for value in values)
+    return all(value == 1 for value in values)
 
 
 def check_hook(system: Running) -> None:
@@ -196,7 +190,7 @@ def check(system: Running, name: str, replies: int) -> None:
     if row.variant == "hook":
         check_hook(system)
     if row.type == "Catalogue":
-        check_items(system, name, replies)
+        until(lambda: items_agree(system, name, replies), f"{name}: each catalogue agrees with its calls", TIMEOUT)
         return
     added = sum(call_each(system, name, "Counter" if row.type == "Front" else row.type, "get", {})) - row.keys
     least, most = (0, 0) if row.handler == "get" else (replies, replies + row.clients)
@@ -367,6 +361,8 @@ def main() -> None:
         subject.prepare()
     if peers:
         isolate()
+    if not perf_command():
+        print("warning: syncs are not counted, which needs perf, root, and $TMPDIR on ext4, XFS or Btrfs", file=sys.stderr)
     results = run(subjects, args.rows, args.rounds, args.seconds)
     ratios = "; in brackets, divided by those of the best peer" if peers and ours else ""
     results.print(f"Calls a second{ratios}:", results.rate_cell, subjects)

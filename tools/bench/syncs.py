@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 
 # These also see writes with O_DSYNC. A tracepoint of fsync itself would put every system call on the kernel's slow path.
+# The keys are the names that stat(1) has for the file systems.
 TRACEPOINTS = {"ext2/ext3": "ext4:ext4_sync_file_enter", "xfs": "xfs:xfs_file_fsync", "btrfs": "btrfs:btrfs_sync_file"}
 
 

@@ -142,8 +142,8 @@ class Build:
         if self.package and not (self.package / "chatroom/__init__.py").is_file():
             raise Failure(f"{self.package} lacks the package chatroom: expected a folder like cli/python")
         if self.name and not self.package:
-            found = subprocess.run([sys.executable, "-Ec", "import chatroom._worker"], cwd="/", capture_output=True, check=False)
-            if found.returncode == 0:
+            probe = [sys.executable, "-Ec", "import chatroom.aio"]
+            if subprocess.run(probe, cwd="/", capture_output=True, check=False).returncode == 0:
                 raise Failure(f"{sys.executable} has chatroom installed, which would replace the package in {self.name}: "
                               "use another Python, or name a package")
 

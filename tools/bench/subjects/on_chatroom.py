@@ -4,7 +4,7 @@ With BENCH_NO_IO=1, they declare that they do no I/O. BENCH_VARIANT may be `hook
 """
 import os
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import chatroom
@@ -73,7 +73,7 @@ class Counter:
 
 @chatroom.entity(**DECLARATION)
 class Cart:
-    lines: list[Line] = []
+    lines: list[Line] = field(default_factory=list)
 
     def fill(self, ctx: Context) -> None:
         self.lines = [Line(article=f"tea-{line:04}", title=TITLE, count=1, price=2.5) for line in range(LINES)]
