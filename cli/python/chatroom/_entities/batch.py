@@ -16,6 +16,7 @@ from . import protocol
 from .host import Host
 from .maps import Range
 from .protocol import Task
+from .read_ahead import AccessPattern
 
 # The most further reads that one read may cost, to learn whether the keys that earlier calls have changed are new.
 _MAX_PROBES = 16
@@ -101,6 +102,10 @@ class _Batch(Host):
 
     def emit(self, task: Task, event: str) -> None:
         self._host.emit(task, event)
+
+    def access_pattern(self, task: Task, name: str) -> AccessPattern | None:
+        # To merge a page with changes may take further reads.
+        return None if name in self._changes else self._host.access_pattern(task, name)
 
     def read(self, task: Task, request: Sequence[str]) -> list[str]:
         try:

@@ -75,7 +75,10 @@ class Context:
         self.traceparent = traceparent
         """The W3C `traceparent` of the chain of calls that this one belongs to, or empty."""
         self._scope, self._kind, self._instance = scope, kind, instance
-        self._maps = {name: vars(instance)[name] for name in kind.maps} if kind.maps else {}
+        self._maps: dict[str, maps.Map[Any]] = {}
+        for name in kind.maps:
+            items = self._maps[name] = instance.__dict__[name]
+            maps.connect(items, scope)
         self._date = int(task.date) if task.date else time.time_ns() // 1_000_000
         self._effects: list[protocol.Effect] = []
         self._starts = 0

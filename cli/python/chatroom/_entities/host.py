@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from .definition import EntityType
 from .logs import escape
 from .protocol import Task
+from .read_ahead import AccessPattern
 
 if TYPE_CHECKING:
     from .background_tasks import TaskFunction
@@ -61,6 +62,10 @@ class Host(ABC):
     @abstractmethod
     def read(self, task: Task, request: Sequence[str]) -> list[str]:
         """Waits for the answer to a `read`, and returns its code and the fields after that."""
+
+    def access_pattern(self, task: Task, name: str) -> AccessPattern | None:
+        """Returns how a task's handler reads a map, if it should read ahead. In a test, no run depends on another."""
+        return None
 
     @abstractmethod
     def emit(self, task: Task, event: str) -> None:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
 from .codec import ANY, INFERRED_WHOLE, Codec, Schemas, Unknown, marks, trust
+from .read_ahead import ReadAhead
 from .wire import Mismatch
 
 V = TypeVar("V")
@@ -22,6 +23,7 @@ _MARK = "$item_version"
 _FIRST_PAGE = 32
 # What follows a control character in a bound can't matter, since no key has one.
 _CONTROL = re.compile("[\x00-\x1f]")
+_IMMUTABLE = frozenset([str, int, float, bool, type(None)])
 
 
 class Source(Protocol):
@@ -29,9 +31,14 @@ class Source(Protocol):
 
     # Whether a change of an item would be stored.
     keeps_changes: bool
+    # Whether `check_change` would pass.
+    may_change: bool
 
     def read(self, *request: str) -> list[str]:
         """Returns the data for the fields of a `read`."""
+
+    def read_ahead(self, name: str) -> ReadAhead:
+        """Returns what looks up the keys of a map."""
 
     def check_change(self, what: str) -> None:
         """Raises unless the run may have effects now."""
@@ -68,6 +75,8 @@ class Versioned(Codec):
         self._upgrade = items._upgrade
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
+        if self._version == 1 and type(data) is not list:
+            return self._values.decode(data, unknown)
         version = 1
         if _has_version(data):
             _, version, data = data
@@ -118,7 +127,7 @@ class Map(MutableMapping[str, V]):
     | operation | cost |
     | --- | --- |
     | `map[key] = value`, `clear()` | no read |
-    | `map[key]`, `key in map`, `del map[key]` | one read, unless the call has fetched that key before |
+    | `map[key]`, `key in map`, `del map[key]` | at most one read; a call's neighbouring keys share reads |
     | `len(map)` | one read, and one for each key that the call has assigned without reading it |
     | iterating, in either direction | one read for each page of 32 to 1,000 items, when the loop gets to it |
 
@@ -143,28 +152,33 @@ class Map(MutableMapping[str, V]):
         # What has been fetched: each page with its range's count, and each item's JSON, or None if it is missing.
         self._pages: dict[tuple[Range, bool, int], tuple[int, list[str]]] = {}
         self._stored: dict[str, str | None] = {}
+        self._read_ahead: ReadAhead | None = None
         # The values that the call has read, and may change in place.
         self._read: dict[str, V] = {}
         self._assigned: dict[str, V] = {}
         self._removed: dict[str, None] = {}
+        # The keys that may need an effect, each with its JSON if the value can't change in place.
+        self._touched: dict[str, str | None] = {}
         self._is_cleared = False
         # The length at the last count, and whether it included each key that has changed since, if that is known.
         self._length: int | None = None
         self._uncounted: dict[str, bool | None] = {}
 
     def __getitem__(self, key: str) -> V:
-        if key not in self:
+        if not self.__contains__(key):
             raise KeyError(key)
         if key in self._assigned:
             return self._assigned[key]
-        if key not in self._read:
-            value = self._decode(key, self._unknown)
+        if key in self._read:
+            return self._read[key]
+        value, is_constant = self._decode(key, self._unknown)
+        if not is_constant:
+            self._touched.setdefault(key, None)
             if self._source is not None and not self._source.keeps_changes:
                 # A default that the decoding has generated is no change of the handler's.
                 self._stored[key] = self._encode(key, value, self._unknown)
-            # Another thread may have got the value meanwhile, and be changing it.
-            self._read.setdefault(key, value)
-        return self._read[key]
+        # Another thread may have got the value meanwhile, and be changing it.
+        return self._read.setdefault(key, value)
 
     def __contains__(self, key: object) -> bool:
         if not isinstance(key, str):
@@ -173,9 +187,10 @@ class Map(MutableMapping[str, V]):
 
     def __setitem__(self, key: str, value: V) -> None:
         self._check_change()
-        self._encode(wire.name(key, f"a key of {self._place}"), value, self._unknown)
+        text = self._encode(wire.name(key, f"a key of {self._place}"), value, self._unknown)
         self._before_change(key)
         self._assigned[key] = value
+        self._touched[key] = text if type(value) in _IMMUTABLE else None
 
     def __delitem__(self, key: str) -> None:
         self._check_change()
@@ -183,7 +198,7 @@ class Map(MutableMapping[str, V]):
             raise KeyError(key)
         self._before_change(key)
         self._assigned.pop(key, None)
-        self._removed[key] = None
+        self._removed[key] = self._touched[key] = None
 
     def __len__(self) -> int:
         if self._length is None:
@@ -210,7 +225,7 @@ class Map(MutableMapping[str, V]):
         self._check_change()
         self._is_cleared = True
         self._length = 0
-        for table in (self._read, self._assigned, self._removed, self._uncounted):
+        for table in (self._read, self._assigned, self._removed, self._touched, self._uncounted):
             table.clear()
 
     @overload
@@ -291,12 +306,16 @@ class Map(MutableMapping[str, V]):
     def _is_stored(self, key: str) -> bool:
         if self._is_cleared:
             return False
-        if key not in self._stored and wire.is_name(key):
-            self._page(Range(f"[{key}", f"[{key}"), False, 1)
-        return self._stored.setdefault(key, None) is not None
+        if key in self._stored:
+            return self._stored[key] is not None
+        if self._source is None or not wire.is_name(key):
+            return False
+        if self._read_ahead is None:
+            self._read_ahead = self._source.read_ahead(self._name)
+        return self._stored.setdefault(key, self._read_ahead.get(key)) is not None
 
     def _check_change(self) -> None:
-        if self._source is not None:
+        if self._source is not None and not self._source.may_change:
             self._source.check_change(f"a change of {self._place}")
 
     def _before_change(self, key: str) -> None:
@@ -305,13 +324,15 @@ class Map(MutableMapping[str, V]):
         self._read.pop(key, None)
         self._removed.pop(key, None)
 
-    def _decode(self, key: str, unknown: Unknown) -> V:
+    def _decode(self, key: str, unknown: Unknown) -> tuple[V, bool]:
+        """Returns a stored value, and whether it is sure to remain what is stored."""
         assert self._source is not None
         try:
-            value: V = trust.run(trust.STORED, self._codec.decode, marks.loads(self._stored[key] or "", ""), unknown)
+            data = marks.loads(self._stored[key] or "", "")
+            value: V = trust.run(trust.STORED, self._codec.decode, data, unknown)
         except Mismatch as error:
             self._source.give_up(error.within(f"{self._place}[{key!r}]"))
-        return value
+        return value, value is data and type(data) in _IMMUTABLE
 
     def _encode(self, key: str, value: V, unknown: Unknown) -> str:
         try:
@@ -324,14 +345,14 @@ class Map(MutableMapping[str, V]):
             return False
         # Other code may have spelled the same value differently.
         unknown: Unknown = {}
-        return text != self._encode(key, self._decode(key, unknown), unknown)
+        return text != self._encode(key, self._decode(key, unknown)[0], unknown)
 
 
 def load(owner: str, name: str, codec: Codec, data: object) -> Map[Any]:
     """Returns a field's map, into which the items that a state has under its name are moved."""
     items: Map[Any] = Map()
     items._name, items._place, items._codec = name, f"{owner}.{name}", codec
-    if not isinstance(data, Mapping):
+    if not isinstance(data, (dict, Mapping)):
         raise wire.expected("an object", data, items._place)
     for key, item in data.items():
         try:
@@ -350,11 +371,11 @@ def connect(items: Map[Any], source: Source) -> None:
 def changes(items: Map[Any]) -> list[protocol.Effect]:
     """Returns the effects that store what has been done to a map."""
     effects: list[protocol.Effect] = [protocol.Clear(items._name)] if items._is_cleared else []
-    for key in sorted({*items._read, *items._assigned, *items._removed}):
+    for key in sorted(items._touched):
         if key in items._removed:
             effects.append(protocol.Remove(items._name, key))
             continue
-        text = items._encode(key, items[key], items._unknown)
+        text = items._touched[key] or items._encode(key, items[key], items._unknown)
         if key in items._assigned or items._is_changed(key, text):
             effects.append(protocol.Put(items._name, key, text))
     return effects

@@ -296,6 +296,14 @@ def encode_effects(effects: Iterable[Effect]) -> str:
     return "\t".join(fields)
 
 
+def encode_success(result: str | None, effects: Sequence[Effect], state: str | None) -> str:
+    """As `encode_effects`, without objects for the two that most calls have. A call without a `result` defers."""
+    text = "defer" if result is None else f"return\t{OK}\t{result}"
+    if effects:
+        text = f"{text}\t{encode_effects(effects)}"
+    return text if state is None else f"{text}\tstate\t{state}"
+
+
 def parse_effects(text: str) -> list[Effect]:
     """Reverses `encode_effects`."""
     fields = iter(text.split("\t"))

@@ -130,6 +130,8 @@ class Signature:
 
     def receive(self, text: str, origin: str) -> dict[str, Any]:
         """Returns the arguments of a call by their names, with the defaults."""
+        if text == "{}" and not self.parameters.codecs:
+            return {}
         if origin not in (protocol.CLIENT, protocol.QUERY):
             return self.load_passed(text, trust.ACCEPTED if origin == protocol.ENTITY else trust.STORED)
         # Whatever a client says of itself, its call must pass the checks of this code.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType, coroutine
 from typing import Any
 
-from . import background_tasks, hook, maps, protocol, shared, wire
+from . import background_tasks, hook, protocol, shared, wire
 from .codec import Codec, Unknown, marks, trust
 from .context import LATER, Context
 from .definition import EntityType, Handler
@@ -81,17 +81,18 @@ def _start(host: Host, task: Task) -> Answer:
         # The servers have this type, so the task was meant for the code before or after a deploy.
         return again(task, wire.expected(" or ".join(host.code.types), task.type, "type"))
     handler = kind.handlers.get(task.handler)
-    if task.origin == protocol.QUERY and (handler is None or handler.is_internal or not handler.is_query):
+    origin = task.origin
+    if origin == protocol.QUERY and (handler is None or handler.is_internal or not handler.is_query):
         return again(task, f"{kind.name}.{task.handler} is no query in this code")
     arguments: dict[str, Any] = {}
     results: tuple[Result[Any], ...] = ()
     if task.handler != protocol.UPGRADE:
-        if handler is None or not _is_reachable(handler, task.origin):
-            known = [name for name, other in kind.handlers.items() if _is_reachable(other, task.origin)]
+        if handler is None or not _is_reachable(handler, origin):
+            known = [name for name, other in kind.handlers.items() if _is_reachable(other, origin)]
             problem = f"{kind.name} has no handler {task.handler!r}: expected {' or '.join(known) or 'no call'}"
             return _reject(host, task, protocol.NOT_FOUND, Mismatch(problem))
         try:
-            arguments = handler.receive(task.arguments, task.origin)
+            arguments = handler.receive(task.arguments, origin)
             if handler.result is not None:
                 results = (_result(host, handler.result, task),)
         except Mismatch as error:
@@ -107,14 +108,14 @@ def _start(host: Host, task: Task) -> Answer:
 
 
 def _upgrade(kind: EntityType, task: Task) -> str:
-    effects: list[Effect] = [protocol.Return(protocol.OK, "null")]
+    effects: list[Effect] = []
     if task.state:
         unknown: Unknown = {}
         instance = kind.load(task.state, unknown)
         effects += kind.map_changes(instance)
         if (state := kind.dump(instance, unknown)) != task.state:
             effects.append(protocol.State(state))
-    return _done(task, effects)
+    return _done(task, "null", effects, None)
 
 
 def _is_reachable(handler: Handler, origin: str) -> bool:
@@ -149,9 +150,9 @@ def _reject(host: Host, task: Task, code: str, error: Mismatch) -> str:
     return again(task, error)
 
 
-def _done(task: Task, effects: list[Effect]) -> str:
-    text = wire.bounded(protocol.encode_effects(effects), protocol.MAX_REPORT, "the effects of the call")
-    return protocol.done(task, text)
+def _done(task: Task, result: str | None, effects: list[Effect], state: str | None) -> str:
+    text = protocol.encode_success(result, effects, state)
+    return protocol.done(task, wire.bounded(text, protocol.MAX_REPORT, "the effects of the call"))
 
 
 def _check_unchanged(
@@ -202,18 +203,18 @@ class _Call(Run):
         arguments: dict[str, Any],
     ) -> None:
         Run.__init__(self, host, task)
-        self._kind, self._handler, self._results, self._arguments = kind, handler, results, arguments
+        self._kind = kind
+        self._handler = handler
+        self._results = results
+        self._arguments = arguments
         self._unknown: Unknown = {}
-        self._instance = kind.load(task.state, self._unknown)
-        self._before = task.state or ("" if kind.has_generated_default else kind.dump(self._instance))
+        self._instance = instance = kind.load(task.state, self._unknown)
+        self._before = task.state or ("" if kind.has_generated_default or handler.is_query else kind.dump(instance))
         # The known fields of the state that the handler left and its changes of maps, if they have been computed.
         self._outcome: tuple[str, list[Effect]] | None = None
-        self._scope = Scope(host, task, is_query=handler.is_query)
-        self._span = Span(host, task) if TRACER in sys.modules else None
-        traceparent = task.trace if self._span is None else self._span.traceparent
-        self._context = Context(self._scope, kind, self._instance, traceparent)
-        for items in self._context._maps.values():
-            maps.connect(items, self._scope)
+        self._scope = scope = Scope(host, task, handler.is_query)
+        self._span = span = Span(host, task) if TRACER in sys.modules else None
+        self._context = Context(scope, kind, instance, task.trace if span is None else span.traceparent)
         self._initial = self._context._fields() if handler.is_query else None
         is_inspected = host.is_test or next(handler.calls) % _INSPECTION_INTERVAL == 0
         self._shared = shared.Snapshot(kind.shared) if is_inspected else None
@@ -239,13 +240,13 @@ class _Call(Run):
             raise Retry(self._scope.obstacle)
         self._inspect_classes()
         self._context._check_started()
-        effects = [self._reply(value)]
+        result = self._result(value)
+        effects = self._context._effects
         span = self._span
         if span is not None and self._task.trace not in ("", span.traceparent) and not self._handler.is_query:
-            effects.append(protocol.Trace(span.traceparent))
-        effects += self._context._effects
-        effects += self._changes()
-        answer = _done(self._task, effects)
+            effects = [protocol.Trace(span.traceparent), *effects]
+        changes, state = self._changes()
+        answer = _done(self._task, result, effects + changes, state)
         if span is not None:
             span.end()
         self._release()
@@ -256,8 +257,8 @@ class _Call(Run):
             for warning, fails_test in self._shared.warnings(self._arguments.values()):
                 self._host.warn(self._task, warning, fails_test=fails_test)
 
-    def _changes(self) -> list[Effect]:
-        """Returns the effects on the state and the maps."""
+    def _changes(self) -> tuple[list[Effect], str | None]:
+        """Returns the effects on the maps or a deletion, and the state if it must be stored."""
         for name, items in self._context._maps.items():
             if vars(self._instance).get(name) is not items:
                 place = f"{self._kind.name}.{name}"
@@ -265,33 +266,34 @@ class _Call(Run):
         if self._initial is not None:
             self._check_fields(self._initial, "expected no change in a query")
             self._kind.check_attributes(self._instance)
-            return []
+            return [], None
         if (final := self._context._final_state) is not None:
             self._check_fields(final, "expected no change after ctx.delete(), which would discard it")
-            return [protocol.Delete()]
+            return [protocol.Delete()], None
         changes = self._kind.map_changes(self._instance) if self._context._maps else []
         state = self._kind.dump(self._instance, self._unknown)
         if not self._unknown:
             self._outcome = state, changes
         # Only a key with a state is listed.
         if state != self._before or (changes and not self._task.state):
-            return [*changes, protocol.State(state)]
-        return changes
+            return changes, state
+        return changes, None
 
     def _check_fields(self, earlier: dict[str, Any], problem: str) -> None:
         for name, data in self._context._fields().items():
             if data != earlier[name]:
                 raise Mismatch(problem, f"{self._kind.name}.{name}")
 
-    def _reply(self, value: object) -> Effect:
+    def _result(self, value: object) -> str | None:
+        """Returns the JSON of the reply, unless that is deferred."""
         try:
             if self._context._is_deferred:
                 if value is not None and value is not LATER:
                     raise wire.expected("chatroom.LATER or None after ctx.defer()", value)
-                return protocol.Defer()
+                return None
             if value is LATER:
                 raise Mismatch("expected a call of ctx.defer() before chatroom.LATER is returned")
-            return protocol.Return(protocol.OK, self._handler.dump_result(value, self._task))
+            return self._handler.dump_result(value, self._task)
         except Mismatch as error:
             raise error.within(f"the result of {self._handler.place}()") from None
 

@@ -56,7 +56,7 @@ def expected(what: str, found: object, path: str = "") -> Mismatch:
 
 def is_name(text: str) -> bool:
     """Returns whether `name` accepts a text."""
-    return bool(text) and not _UNPRINTABLE.search(text) and len(text.encode()) <= MAX_NAME
+    return (text.isprintable() or not _UNPRINTABLE.search(text)) and 0 < len(text.encode()) <= MAX_NAME
 
 
 def count(number: object, place: str, lowest: int, highest: int = (1 << 63) - 1) -> int:
