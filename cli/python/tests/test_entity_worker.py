@@ -1,7 +1,9 @@
 """The worker process, with the test as its supervisor."""
 
+import json
 import os
 import py_compile
+import random
 import shutil
 import socket
 import subprocess
@@ -130,6 +132,7 @@ WORKING = """
 import asyncio, atexit, sys, threading, time, chatroom
 
 crowd = threading.Barrier(200)
+lock = threading.Lock()
 atexit.register(print, "the end", file=sys.stderr)
 
 @chatroom.task
@@ -172,6 +175,16 @@ class T:
     def spin(self, ctx):
         while True:
             pass
+
+    def total(self, ctx, keys: list[str]):
+        return sum(self.items.get(key, 0) for key in keys)
+
+    def total_locked(self, ctx, keys: list[str]):
+        with lock:
+            return self.total(ctx, keys)
+
+    async def total_in_thread(self, ctx, keys: list[str]):
+        return await asyncio.to_thread(self.total, ctx, keys)
 
     def modules(self, ctx):
         return [name for name in sys.modules if "telemetry" in name]
@@ -419,6 +432,39 @@ class T:
         for n in reversed(range(1, 30)):
             self.assertEqual(self.ask(f"data\t{n}\tok\t1\ta\t{n}"), f"done {n} return ok {n}")
         self.assertEqual(self.ask("data\t0\tunavailable\tgone"), "again 0 can't read items: unavailable: gone")
+
+    def test_each_call_gets_its_own_items_on_any_thread(self):
+        self.start(WORKING, version="2")
+        chance = random.Random(1)
+        stored = [f"{n:03}" for n in range(0, 900, 3)]
+        for handlers in (["total"], ["total", "total_locked", "total_in_thread"]):
+            tasks = []
+            answers = set()
+            for number in range(50):
+                keys = [f"{chance.randrange(900):03}" for _ in range(chance.choice([0, 1, 1, 3, 25]))]
+                tasks.append(task(chance.choice(handlers), json.dumps({"keys": keys}), number=number))
+                answers.add(f"done {number} return ok {sum(number + int(key) for key in keys if key in stored)}")
+            lines = tasks
+            while answers:
+                line = self.ask(*lines)
+                lines = []
+                if not line.startswith("read"):
+                    answers.remove(line)
+                    continue
+                _, number, _, _, low, high, direction, limit = line.split(" ")
+                found = [key for key in stored if low[1:] <= key <= (high[1:] or "999")]
+                page = sorted(found, reverse=direction == "desc")[: int(limit)]
+                items = "".join(f"\t{key}\t{int(number) + int(key)}" for key in page)
+                lines = [f"data\t{number}\tok\t{len(found)}{items}"]
+
+    def test_an_open_read_holds_up_neither_the_pong_nor_the_exit(self):
+        self.start(WORKING, version="2")
+        self.assertEqual(self.ask(task("get"))[:6], "read 1")
+        self.assertEqual(self.ask("ping"), "pong")
+        self.assertEqual(self.ask(task("get", number=2))[:6], "read 2")
+        self.socket.shutdown(socket.SHUT_RDWR)
+        self.assertEqual(self.process.wait(TIMEOUT), 0)
+        self.assertEqual(self.log.read_text(), "the end\n")
 
     def test_an_answer_to_a_read_overtakes_a_backlog(self):
         self.start(WORKING, version="2")

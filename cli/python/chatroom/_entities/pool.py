@@ -13,11 +13,16 @@ busy, it sends the finished answers every few milliseconds, and looks at what th
 Two kinds of call do not hold up the leader at all. Background tasks, and the calls of a handler that often blocks, get
 a thread each, since waiting for the monitor would start only one in each tick. Coroutines go to the event loop.
 
+A round trip to the server costs far more than a switch of threads. So a leader whose handler reads only queues the
+`read`, passes the lead on if there is other work, and is *suspended* until it gets the lead back with its data. The
+reads of many calls then travel together, and still only one thread wants the interpreter lock.
+
 These invariants hold:
 
-- **There is one leader.** When a task ends, its leader may be replaced at the same moment. Both threads then try
-  to claim the `_Run`, and only the winner leads on or appoints a leader.
-- **Only the leader receives**, or the monitor between its claim and the appointment. So that needs no lock.
+- **There is one leader.** When a task ends or reads, its leader may be replaced at the same moment. Both threads
+  then try to claim the `_Run`, and only the winner leads on or appoints a leader.
+- **Only the leader receives**, or the monitor between its claim and the appointment. So that needs no lock. Data
+  overtakes the tasks that have been received.
 - **A leader can always be replaced.** It begins a task only while there is a spare thread. Otherwise it declines
   the task, which then waits in the supervisor, where its deadline does not run.
 - **No answer waits for a handler.** Whoever queues an answer also sends it before running another handler, or
@@ -34,7 +39,9 @@ import functools
 import threading
 import time
 import weakref
+from collections import defaultdict
 from collections.abc import Callable, Sequence
+from queue import SimpleQueue
 from socket import socket as Socket
 from typing import NoReturn
 
@@ -45,10 +52,11 @@ from .coroutines import Coroutines
 from .host import Code, Host, Types
 from .process import exit_if_forked, exit_soon
 from .protocol import Task
+from .read_ahead import AccessPattern
 from .run import Answer
 from .supervisor import Supervisor
 from .task import start
-from .threads import Threads
+from .threads import Threads, thread_limit
 
 # Times are in seconds. How often the monitor looks at a busy leader.
 _TICK = 0.005
@@ -61,6 +69,10 @@ _MAX_SILENCE = 1.0
 _MAX_STARTING = 8
 # How long a coroutine may hold up the event loop for the answer to a read. Then its call is tried again.
 _MAX_LOOP_WAIT = 1.0
+# Each suspended call has a thread. Beyond this many, a leader waits a tick for data before it takes another.
+_MAX_SUSPENDED = 32
+# A suspended call waits behind other tasks. After this many such waits, it reads as any other thread does.
+_MAX_SUSPENSIONS = 16
 # After this long, a batch begins no further call.
 _BATCH_TIME = 0.01
 
@@ -99,14 +111,17 @@ class _Scores:
         """Has the next call of a handler without a score measured."""
         self._add(task, 1)
 
-    def measure(self, task: Task, leader: Activity | None, run: Callable[[], Answer]) -> Answer:
+    def measure(self, task: Task, thread: _Thread, leader: Activity | None, run: Callable[[], Answer]) -> Answer:
         """Runs a call on this thread, and scores it. A leader's wait for a processor is not the handler's."""
+        if self.of(task) == 1:
+            # One call settles a suspicion, however many begin while it is suspended.
+            self._add(task, -1)
         # Other threads compete for the interpreter lock anyway.
         preempted = leader.preempted() if leader else 0
         began, cpu_before = time.monotonic(), time.thread_time()
         answer = run()
         cpu = time.thread_time() - cpu_before
-        waited = time.monotonic() - began - cpu
+        waited = time.monotonic() - began - cpu - thread.read_time
         if leader and waited > self.SLOW:
             waited -= leader.preempted() - preempted
         if cpu > self._COMPUTES:
@@ -129,17 +144,35 @@ class _Scores:
 
 
 class _Run:
-    """A task on a leader's thread."""
+    """A task on a leader's thread, until it ends or reads."""
+
+    __slots__ = ("began", "claim", "task", "thread")
 
     def __init__(self, task: Task, thread: Activity) -> None:
         self.task = task
         self.thread = thread
         self.began = time.monotonic()
-        self._claim = threading.Lock()
+        # Whoever acquires this decides which thread leads next.
+        self.claim = threading.Lock()
 
-    def claim(self) -> bool:
-        """Returns true to the first caller, who then decides which thread leads next."""
-        return self._claim.acquire(blocking=False)
+
+class _Thread:
+    """What the pool knows of one thread and its present task."""
+
+    def __init__(self) -> None:
+        self.activity = Activity()
+        # Its latest run as a leader.
+        self.run: _Run | None = None
+        # The task's reads that have suspended it, or would have on a leader. Their time is not held against it.
+        self.suspensions = 0
+        self.read_time = 0.0
+        # It gets the lead back with the data for its `read`.
+        self.data: SimpleQueue[list[str]] = SimpleQueue()
+
+
+class _Current(threading.local):
+    def __init__(self) -> None:
+        self.thread = _Thread()
 
 
 class Pool(Host):
@@ -153,10 +186,16 @@ class Pool(Host):
         self._threads = Threads()
         self._coroutines = Coroutines(self._threads, self._supervisor, self._wake_monitor)
         self._scores = _Scores(code.types)
+        # At most one for each type, handler and map of the code.
+        self._patterns: defaultdict[tuple[str, str, str], AccessPattern] = defaultdict(AccessPattern)
         # The cancellations of the background tasks that have not ended, by the number of their task.
         self._cancellations: weakref.WeakValueDictionary[str, Cancellation] = weakref.WeakValueDictionary()
         # What the leader runs now.
         self._leading: _Run | None = None
+        self._current = _Current()
+        # By the number of the task that has read.
+        self._suspended: dict[str, _Thread] = {}
+        self._max_suspended = min(_MAX_SUSPENDED, thread_limit() // 4)
         # The unfinished runs that were computing when their threads lost the lead.
         self._computing: set[_Run] = set()
         self._starting = threading.Semaphore(_MAX_STARTING)
@@ -184,15 +223,62 @@ class Pool(Host):
         self._report(task, error)
 
     def read(self, task: Task, request: Sequence[str]) -> list[str]:
+        thread = self._current.thread
+        line = protocol.read(task, request)
+        if thread.suspensions >= _MAX_SUSPENSIONS:
+            return self._ask(task, line)
+        began = time.monotonic()
+        if thread.run is not None and thread.run.claim.acquire(False):
+            data = self._read_as_leader(thread, task, line)
+        else:
+            thread.suspensions += 1
+            data = self._ask(task, line)
+        thread.read_time += time.monotonic() - began
+        return data
+
+    def access_pattern(self, task: Task, name: str) -> AccessPattern:
+        return self._patterns[task.type, task.handler, name]
+
+    def emit(self, task: Task, event: str) -> None:
+        self._supervisor.send(protocol.emit(task, event))
+
+    def _ask(self, task: Task, line: str) -> list[str]:
         timeout = None
         if self._coroutines.is_current_thread():
             # A loop that waits for its supervisor is not hung, however many coroutines do so in a row.
             self._coroutines.release_held()
             timeout = _MAX_LOOP_WAIT
-        return self._supervisor.ask(task.number, protocol.read(task, request), timeout)
+        return self._supervisor.ask(task.number, line, timeout)
 
-    def emit(self, task: Task, event: str) -> None:
-        self._supervisor.send(protocol.emit(task, event))
+    def _read_as_leader(self, thread: _Thread, task: Task, line: str) -> list[str]:
+        """Lets other threads lead until the data has come."""
+        self._leading = None
+        self._suspended[task.number] = thread
+        try:
+            self._supervisor.queue(line)
+            self._supervisor.wait()
+            if len(self._suspended) >= self._max_suspended:
+                self._supervisor.wait_for_data(_TICK)
+                self._keep_alive()
+            successor = self._resume()
+            if successor is None:
+                self._threads.run(self._lead)
+            thread.suspensions += successor is not thread
+            return thread.data.get()
+        except SystemExit:
+            # The socket has closed, which is no failure of the handler. This waits for the end of the process.
+            return thread.data.get()
+        finally:
+            self._suspended.pop(task.number, None)
+            self._begin_run(thread, task)
+
+    def _resume(self) -> _Thread | None:
+        """Passes the lead to a suspended thread whose data has come, if there is one."""
+        while data := self._supervisor.take_data():
+            if thread := self._suspended.get(data.pop(0)):
+                thread.data.put(data)
+                return thread
+        return None
 
     def _watch(self, run: _Run) -> None:
         """Waits for a tick, and replaces the leader if its task holds up the others."""
@@ -202,20 +288,26 @@ class Pool(Host):
                 return
             # This precedes the claim, right after which the run may end and remove itself.
             self._computing.add(run)
-        if not run.claim():
+        if not run.claim.acquire(False):
             self._computing.discard(run)
             return
         self._leading = None
         if is_blocked:
             self._scores.note_blocked(run.task)
         self._keep_alive()
+        if self._suspended:
+            self._supervisor.wait_for_data(0)
         self._threads.run(self._lead)
 
     def _lead(self) -> None:
-        """Takes one message after the other, until the monitor has appointed another leader."""
-        thread = Activity()
+        """Takes one message after the other, until another thread leads."""
+        thread = self._current.thread
         while True:
             line = self._supervisor.receive()
+            if line is None:
+                if self._resume():
+                    return
+                continue
             if line == protocol.PING:
                 self._pong()
                 continue
@@ -230,22 +322,28 @@ class Pool(Host):
                 self._hand_off(task, self._cancellations.setdefault(task.number, Cancellation()))
             elif (score := self._scores.of(task)) > _Scores.THRESHOLD:
                 self._hand_off(task)
-            elif not self._run_as_leader(_Run(task, thread), score):
+            elif not self._run_as_leader(thread, task, score):
                 self._supervisor.flush()
                 return
 
-    def _run_as_leader(self, run: _Run, score: int) -> bool:
-        """Runs a task under the monitor's eyes, and returns whether this thread still leads."""
-        self._leading = run
+    def _begin_run(self, thread: _Thread, task: Task) -> _Run:
+        run = self._leading = thread.run = _Run(task, thread.activity)
         if not self._wake_monitor.is_set():
             self._wake_monitor.set()
+        return run
+
+    def _run_as_leader(self, thread: _Thread, task: Task, score: int) -> bool:
+        """Runs a task under the monitor's eyes, and returns whether this thread still leads."""
+        began = self._begin_run(thread, task).began
         if score:
-            answer = self._scores.measure(run.task, run.thread, functools.partial(self._start, run.task))
+            answer = self._scores.measure(task, thread, thread.activity, functools.partial(self._start, thread, task))
         else:
-            answer = self._start(run.task)
-        if self._answer(answer, run.began) > _Scores.SLOW and not score:
-            self._scores.note_slow(run.task)
-        if not run.claim():
+            answer = self._start(thread, task)
+        if self._answer(answer, began) - thread.read_time > _Scores.SLOW and not score:
+            self._scores.note_slow(task)
+        run = thread.run
+        assert run is not None
+        if not run.claim.acquire(False):
             self._computing.discard(run)
             return False
         self._leading = None
@@ -259,10 +357,14 @@ class Pool(Host):
     def _run_alone(self, task: Task, cancellation: Cancellation | None) -> None:
         self._starting.release()
         began = time.monotonic()
-        self._answer(self._scores.measure(task, None, functools.partial(self._start, task, cancellation)), began)
+        thread = self._current.thread
+        run = functools.partial(self._start, thread, task, cancellation)
+        self._answer(self._scores.measure(task, thread, None, run), began)
         self._supervisor.flush()
 
-    def _start(self, task: Task, cancellation: Cancellation | None = None) -> Answer:
+    def _start(self, thread: _Thread, task: Task, cancellation: Cancellation | None = None) -> Answer:
+        thread.suspensions = 0
+        thread.read_time = 0.0
         if task.further and batch.is_batch(self, task):
             return batch.run(self, task, start, _BATCH_TIME)
         return start(self, task, cancellation)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import select
 import sys
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
-from socket import MSG_DONTWAIT
 from socket import socket as Socket
 from typing import NoReturn
 
@@ -17,13 +17,15 @@ from . import protocol
 
 # The most bytes that are read at once.
 _CHUNK = 256 << 10
+_DATA = f"{protocol.DATA}\t"
 
 
 class Supervisor:
     """Any thread may write or `ask`, but only one at a time may receive. A thread that finds the socket closed exits.
 
     Whoever receives also reads the socket, until the first `ask`. From then on a thread of its own does, so that
-    an answer never waits behind tasks, or for the thread that waits for it.
+    an answer never waits behind tasks, or for the thread that waits for it. The `data` for a `read` that was only
+    queued goes to the receiver.
     """
 
     def __init__(self, socket: Socket, on_close: Callable[[], None]) -> None:
@@ -31,6 +33,7 @@ class Supervisor:
         self._socket = socket
         self._on_close = on_close
         self._received: deque[str] = deque()
+        self._data: deque[str] = deque()
         # `recv` would map and unmap this much memory each time.
         self._buffer = memoryview(bytearray(_CHUNK))
         self._partial = b""
@@ -45,20 +48,35 @@ class Supervisor:
         # By the number of the task that has asked.
         self._answers: dict[str, SimpleQueue[list[str]]] = {}
 
-    def receive(self) -> str:
-        """Returns the next line. Sends what is queued before it waits for one."""
-        while not self._received:
+    def receive(self) -> str | None:
+        """Returns the next line, or None if there is data to take first."""
+        if not self._received:
+            self.wait()
+        return None if self._data else self._received.popleft()
+
+    def wait(self) -> None:
+        """Returns once there is a line or data. Sends what is queued before it waits."""
+        while not (self._received or self._data):
             self.flush()
-            self._read(may_wait=True)
-        return self._received.popleft()
+            self._read(None)
+
+    def wait_for_data(self, seconds: float) -> None:
+        """As `wait`, for a limited time in which other lines don't count."""
+        if not self._data:
+            self.flush()
+            end = time.monotonic() + seconds
+            while not self._data and self._read(max(0, end - time.monotonic())):
+                pass
+
+    def take_data(self) -> list[str] | None:
+        """Returns the fields of the next `data` from the task's number on, if one has been received."""
+        return self._data.popleft().split("\t")[1:] if self._data else None
 
     def take_early(self, line: str) -> bool:
         """Removes this line from those that have arrived, and returns whether it was among them. Never waits."""
-        try:
-            while line not in self._received:
-                self._read(may_wait=False)
-        except (BlockingIOError, Empty):
-            return False
+        while line not in self._received:
+            if not self._read(0):
+                return False
         self._received.remove(line)
         return True
 
@@ -112,40 +130,48 @@ class Supervisor:
     def _read_forever(self) -> None:
         with self._reading:
             while True:
-                if lines := self._read_socket(0):
+                if lines := self._read_socket(None):
                     self._batches.put(lines)
 
-    def _read(self, *, may_wait: bool) -> None:
-        if self._has_reader or not self._reading.acquire(blocking=False):
-            self._received.extend(self._batches.get(may_wait))
-            return
-        try:
-            self._received.extend(self._read_socket(0 if may_wait else MSG_DONTWAIT))
-        finally:
-            self._reading.release()
+    def _read(self, timeout: float | None) -> bool:
+        """Returns whether anything has arrived in time."""
+        lines: list[str] | None
+        if self._has_reader or not self._reading.acquire(False):
+            try:
+                lines = self._batches.get(timeout=timeout)
+            except Empty:
+                return False
+        else:
+            try:
+                lines = self._read_socket(timeout)
+            finally:
+                self._reading.release()
+        for line in lines or ():
+            (self._data if line.startswith(_DATA) else self._received).append(line)
+        return lines is not None
 
-    def _read_socket(self, flags: int) -> list[str]:
-        """Passes on each `data`, and returns the other lines."""
+    def _read_socket(self, timeout: float | None) -> list[str] | None:
+        """Passes on the answers to `ask`, and returns the other lines, or None after the timeout."""
+        # A thread that waits in `recv` also wakes whenever the supervisor has read an answer.
+        if not self._poll.poll(timeout and timeout * 1000):
+            return None
         try:
-            if not flags:
-                # A thread that waits in `recv` also wakes whenever the supervisor has read an answer.
-                self._poll.poll()
-            size = self._socket.recv_into(self._buffer, 0, flags)
+            size = self._socket.recv_into(self._buffer)
         except ConnectionError:
             size = 0
         if not size:
             self._close()
         complete, _, self._partial = (self._partial + self._buffer[:size]).rpartition(b"\n")
         lines = complete.decode(errors="replace").split("\n") if complete else []
-        return [line for line in lines if not self._deliver(line)] if self._has_reader else lines
+        return [line for line in lines if not self._deliver(line)] if self._answers else lines
 
     def _deliver(self, line: str) -> bool:
-        if not line.startswith(f"{protocol.DATA}\t"):
+        if not line.startswith(_DATA):
             return False
         _, number, *fields = line.split("\t")
         if (answer := self._answers.get(number)) is not None:
             answer.put(fields)
-        return True
+        return answer is not None
 
     def _close(self) -> NoReturn:
         self.is_closed = True

@@ -5,8 +5,8 @@ from __future__ import annotations
 import _thread
 import re
 import threading
+from collections import deque
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
 
 from .process import crash
 from .protocol import MAX_WINDOW
@@ -45,7 +45,9 @@ class Threads:
     """Runs each job on an idle thread or a new one. If there is neither, the job waits."""
 
     def __init__(self) -> None:
-        self._jobs: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        self._jobs: deque[Callable[[], object]] = deque()
+        # Each sleeping thread waits for one of these. The latest wakes first: its memory is warm, and others can end.
+        self._sleepers: list[threading.Lock] = []
         self._lock = threading.Lock()
         self._limit = thread_limit()
         self._count = 0
@@ -71,19 +73,30 @@ class Threads:
         self.has_spare()
         with self._lock:
             self._spare -= 1
-        self._jobs.put(job)
+            self._jobs.append(job)
+            sleeper = self._sleepers.pop() if self._sleepers else None
+        if sleeper is not None:
+            sleeper.release()
 
-    def _work(self) -> None:
+    def _next_job(self, wake: threading.Lock) -> Callable[[], object] | None:
+        """Waits for a job, or returns None if the thread should end."""
         while True:
-            try:
-                job = self._jobs.get(timeout=_IDLE)
-            except Empty:
+            with self._lock:
+                if self._jobs:
+                    return self._jobs.popleft()
+                self._sleepers.append(wake)
+            while not wake.acquire(True, _IDLE):
                 with self._lock:
-                    if self._spare > 1:
+                    if self._spare > 1 and wake in self._sleepers:
+                        self._sleepers.remove(wake)
                         self._spare -= 1
                         self._count -= 1
-                        return
-                continue
+                        return None
+
+    def _work(self) -> None:
+        wake = threading.Lock()
+        wake.acquire()
+        while job := self._next_job(wake):
             try:
                 job()
             except SystemExit:
