@@ -13,7 +13,8 @@ use chatroom_manifest::Manifest;
 use hyper::HeaderMap;
 use hyper::header::COOKIE;
 use prometheus_client::collector::Collector;
-use serde_json::{Map, Value, json};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -218,19 +219,18 @@ impl Question<'_> {
             Action::Events => ("events", "", "{}", "", "{}"),
             Action::Find(equal) => ("find", "", "{}", "", equal),
         };
-        let mut headers = Map::new();
-        for name in self.headers.keys() {
-            let values = self.headers.get_all(name).into_iter();
-            let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
-            let joined = values
-                .into_iter()
-                .collect::<Vec<_>>()
-                .join(if name == COOKIE { "; " } else { ", " });
-            headers.insert(name.to_string(), joined.into());
+        let mut headers: BTreeMap<&str, Cow<'_, str>> = BTreeMap::new();
+        for (name, value) in self.headers {
+            let value = String::from_utf8_lossy(value.as_bytes());
+            let separator = if name == COOKIE { "; " } else { ", " };
+            headers
+                .entry(name.as_str())
+                .and_modify(|earlier| earlier.to_mut().extend([separator, &value]))
+                .or_insert(value);
         }
-        let headers = Value::Object(headers);
-        let [entity_type, key, handler, body] =
-            [self.entity_type, self.key, handler, body].map(|text| json!(text));
+        let headers = serde_json::to_string(&headers).expect("its keys are strings");
+        let [entity_type, key, handler, body] = [self.entity_type, self.key, handler, body]
+            .map(|text| serde_json::to_string(text).expect("it is a string"));
         // The hook gets the very text that the handler or the index will get.
         format!(
             r#"{{"action":"{action}","type":{entity_type},"key":{key},"handler":{handler},"arguments":{arguments},"where":{equal},"headers":{headers},"body":{body}}}"#
@@ -242,6 +242,7 @@ impl Question<'_> {
 mod tests {
     use super::*;
     use futures_lite::future::poll_once;
+    use serde_json::{Value, json};
     use std::sync::mpsc;
 
     fn with_hook(authorizes: bool) -> Arc<Manifest> {
@@ -297,6 +298,31 @@ mod tests {
                 }
             });
         }
+    }
+
+    #[test]
+    fn the_values_of_a_repeated_header_are_joined() {
+        let pairs = [
+            ("cookie", "a=1"),
+            ("via", "\"x\""),
+            ("cookie", "b=2"),
+            ("via", "y"),
+        ];
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(name, value.parse().unwrap());
+        }
+        let question = Question {
+            action: Action::Events,
+            entity_type: "A",
+            key: "k",
+            headers: &headers,
+        };
+        let asked: Value = serde_json::from_str(&question.to_json()).unwrap();
+        assert_eq!(
+            asked["headers"],
+            json!({ "cookie": "a=1; b=2", "via": "\"x\", y" })
+        );
     }
 
     #[test]

@@ -7,12 +7,12 @@ use crate::events::COMMENT;
 use crate::metrics::Counted;
 use crate::probe::{Probe, Probed};
 use crate::response::{Body, Failure, Response};
-use crate::routes::Site;
+use crate::routes::{Site, decode};
 use crate::stream::Socket;
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use chatroom_tls::Role;
-use futures_lite::future::{or, poll_once};
+use futures_lite::future::or;
 use futures_lite::{StreamExt, stream};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
@@ -20,13 +20,16 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use std::cell::Cell;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 /// The size in bytes at which an unfinished request head is refused, and at which a connection with
@@ -45,8 +48,9 @@ pub(crate) struct Client {
     probe: Probe,
     /// Notified when the gateway needs the memory of the client's unread output.
     pub(crate) evicted: Arc<Notify>,
-    /// Tells an open call why it gets no result.
-    give_up: watch::Sender<&'static str>,
+    has_open_call: Cell<bool>,
+    /// Why the open call gets no result.
+    given_up: Cell<Option<&'static str>>,
 }
 
 impl Client {
@@ -57,7 +61,8 @@ impl Client {
             comment: Notify::new(),
             probe: Probe::default(),
             evicted: Arc::default(),
-            give_up: watch::Sender::default(),
+            has_open_call: Cell::new(false),
+            given_up: Cell::new(None),
         })
     }
 
@@ -76,24 +81,7 @@ impl Client {
         role: Result<Role, Failure>,
         distrusted: impl Future<Output = ()>,
     ) {
-        let service = service_fn(|request| async {
-            let observation = self.site.observe(&request, self.peer);
-            let origin = self.site.origins.of(request.headers()).cloned();
-            self.probe.awaits_read.set(self.site.is_read(&request));
-            let response = match &role {
-                Ok(role) => self.respond(request, *role).await,
-                Err(refusal) => Err(refusal.clone()),
-            };
-            self.probe.awaits_read.set(false);
-            let mut response = response.unwrap_or_else(Failure::into_response);
-            self.site.origins.share(origin, &mut response);
-            observation.end(response.status());
-            if poll_once(self.site.stopped()).await.is_some() {
-                let close = HeaderValue::from_static("close");
-                response.headers_mut().insert(CONNECTION, close);
-            }
-            Ok::<_, Infallible>(response.map(|body| self.track(body)))
-        });
+        let service = service_fn(|request| self.respond(request, &role));
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -121,24 +109,54 @@ impl Client {
             drained.is_err().then_some("the gateway is stopping")
         };
         if let Some(reason) = or(distrusted, served).await
-            && self.give_up.send(reason).is_ok()
+            && self.has_open_call.get()
         {
+            self.given_up.set(Some(reason));
             connection.as_mut().graceful_shutdown();
             let _ = timeout(LAST_RESPONSE, connection).await;
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>, role: Role) -> Result<Response, Failure> {
-        if request.method() != Method::POST {
-            return self.site.respond(request, role, &self.evicted).await;
-        }
-        let mut reason = self.give_up.subscribe();
-        let given_up = async {
-            let _ = reason.changed().await;
-            let message = format!("{}, and the call has no result yet", *reason.borrow());
-            Err(Failure::new(Code::Uncertain, message))
+    async fn respond(
+        self: &Rc<Self>,
+        request: Request<Incoming>,
+        role: &Result<Role, Failure>,
+    ) -> Result<Response, Infallible> {
+        let site = &self.site;
+        let (head, body) = request.into_parts();
+        let decoded = decode(head.uri.path());
+        let segments: Vec<&str> = decoded.iter().flatten().map(|segment| &**segment).collect();
+        let observation = site.observe(&head.method, &segments, self.peer);
+        self.probe.awaits_read.set(site.is_read(&head, &segments));
+        self.has_open_call.set(head.method == Method::POST);
+        let response = match role {
+            Ok(role) => {
+                let segments = decoded.as_ref().map(|_| &*segments);
+                let response = pin!(site.respond(&head, segments, body, *role, &self.evicted));
+                or(response, poll_fn(|_| self.poll_given_up().map(Err))).await
+            }
+            Err(refusal) => Err(refusal.clone()),
         };
-        or(self.site.respond(request, role, &self.evicted), given_up).await
+        self.has_open_call.set(false);
+        self.probe.awaits_read.set(false);
+        let mut response = response.unwrap_or_else(Failure::into_response);
+        let origin = site.origins.of(&head.headers).cloned();
+        site.origins.share(origin, &mut response);
+        observation.end(response.status());
+        if site.is_stopping() {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
+        Ok(response.map(|body| self.track(body)))
+    }
+
+    /// This needs no waker, since [`serve`](Self::serve) polls the connection after it gives up.
+    fn poll_given_up(&self) -> Poll<Failure> {
+        let Some(reason) = self.given_up.get() else {
+            return Poll::Pending;
+        };
+        let message = format!("{reason}, and the call has no result yet");
+        Poll::Ready(Failure::new(Code::Uncertain, message))
     }
 
     /// Counts a body as this client's unread output, and lets an event stream carry probes.
@@ -174,8 +192,9 @@ mod tests {
     use crate::{Application, Options, block_on};
     use chatroom_client::Config;
     use clap::{Args, Command, FromArgMatches};
-    use futures_lite::future::pending;
+    use futures_lite::future::{pending, poll_once};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::sync::watch;
 
     #[test]
     fn a_request_that_crosses_the_stop_gets_the_last_response() {

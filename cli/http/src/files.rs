@@ -10,7 +10,6 @@ use crate::response::{self, Body, Failure, Response};
 use bytes::Bytes;
 use chatroom_client::entities::Code;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderName};
-use std::borrow::Cow;
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
@@ -115,7 +114,7 @@ impl Directory {
         false
     }
 
-    pub(crate) async fn get(&self, segments: &[Cow<'_, str>]) -> Result<Response, Failure> {
+    pub(crate) async fn get(&self, segments: &[&str]) -> Result<Response, Failure> {
         let mut name = segments.join("/");
         if name.is_empty() || name.ends_with('/') {
             name.push_str("index.html");

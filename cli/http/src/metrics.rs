@@ -3,20 +3,19 @@
 //! Neither holds text that a client has chosen. Keys, queries and headers may be secrets, and made-up
 //! names would add series without bound, so a type or a handler is named only if the code declares it.
 
-use crate::routes::decode;
 use crate::tls::Certificates;
 use chatroom_manifest::Manifest;
 use hyper::{Method, StatusCode};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::{Instant, UNIX_EPOCH};
-use std::{fmt, mem};
 
 /// The bounds of the histograms' buckets, in seconds.
 const BOUNDS: [f64; 14] = [
@@ -27,7 +26,7 @@ const CLIENT_LEFT: u16 = 499;
 
 #[derive(Debug)]
 pub(crate) struct Metrics {
-    requests: Family<[(&'static str, String); 4], Counter>,
+    requests: Family<Labels, Counter>,
     durations: Family<[(&'static str, &'static str); 1], Histogram>,
     pub(crate) hook_durations: Histogram,
     pub(crate) connections: Gauge,
@@ -111,19 +110,19 @@ impl Drop for Counted {
     }
 }
 
-/// What may be recorded of a request's method and path.
+/// What may be recorded of a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct Labels {
     route: &'static str,
-    entity_type: String,
+    r#type: String,
     handler: String,
+    status: u16,
 }
 
 impl Labels {
-    pub(crate) fn new(method: &Method, path: &str, manifest: Option<&Manifest>) -> Self {
+    pub(crate) fn new(method: &Method, segments: &[&str], manifest: Option<&Manifest>) -> Self {
         let declared = |name: &str| manifest?.types.get(name);
-        let decoded = decode(path).unwrap_or_default();
-        let segments: Vec<&str> = decoded.iter().map(|segment| &**segment).collect();
-        let (route, entity_type, handler) = match (method, &segments[..]) {
+        let (route, entity_type, handler) = match (method, segments) {
             (&Method::POST, &[entity_type, _, handler]) => ("call", entity_type, handler),
             (&Method::GET, &[entity_type, _, "calls", _]) => ("result", entity_type, ""),
             (&Method::GET, &[entity_type, _, "events"]) => ("events", entity_type, ""),
@@ -139,9 +138,10 @@ impl Labels {
         };
         Self {
             route,
-            entity_type: entity_type.into(),
+            r#type: entity_type.into(),
             // The library does not escape a label's value.
             handler: handler.replace(['"', '\\'], "_"),
+            status: CLIENT_LEFT,
         }
     }
 }
@@ -153,7 +153,6 @@ pub(crate) struct Observation<'a> {
     /// The client's address, if there is an access log.
     logged_peer: Option<SocketAddr>,
     began: Instant,
-    status: u16,
 }
 
 impl<'a> Observation<'a> {
@@ -167,33 +166,28 @@ impl<'a> Observation<'a> {
             labels,
             logged_peer,
             began: Instant::now(),
-            status: CLIENT_LEFT,
         }
     }
 
     pub(crate) fn end(mut self, status: StatusCode) {
-        self.status = status.as_u16();
+        self.labels.status = status.as_u16();
     }
 }
 
 impl Drop for Observation<'_> {
     fn drop(&mut self) {
-        let route = self.labels.route;
-        let entity_type = mem::take(&mut self.labels.entity_type);
-        let handler = mem::take(&mut self.labels.handler);
-        let status = self.status;
+        let Labels {
+            route,
+            r#type,
+            handler,
+            status,
+        } = &self.labels;
         let seconds = self.began.elapsed().as_secs_f64();
         if let Some(peer) = self.logged_peer {
-            tracing::info!(route, "type" = entity_type, handler, status, seconds, %peer, "HTTP request");
+            tracing::info!(route, "type" = r#type, handler, status, seconds, %peer, "HTTP request");
         }
-        let labels = [
-            ("route", route.into()),
-            ("type", entity_type),
-            ("handler", handler),
-            ("status", status.to_string()),
-        ];
-        self.metrics.requests.get_or_create(&labels).inc();
-        let durations = self.metrics.durations.get_or_create(&[("route", route)]);
+        self.metrics.requests.get_or_create(&self.labels).inc();
+        let durations = self.metrics.durations.get_or_create(&[("route", *route)]);
         durations.observe(seconds);
     }
 }

@@ -126,12 +126,17 @@ impl Site {
     /// Begins to measure a request.
     pub(crate) fn observe(
         &self,
-        request: &hyper::Request<Incoming>,
+        method: &Method,
+        segments: &[&str],
         peer: SocketAddr,
     ) -> Observation<'_> {
         let manifest = self.application.manifest().ok();
-        let labels = Labels::new(request.method(), request.uri().path(), manifest.as_deref());
+        let labels = Labels::new(method, segments, manifest.as_deref());
         Observation::begin(self.metrics(), labels, self.has_access_log.then_some(peer))
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopped.has_changed().is_err()
     }
 
     /// Waits until the gateway is told to stop.
@@ -172,26 +177,28 @@ impl Site {
     }
 
     /// Returns whether a request has no effect.
-    pub(crate) fn is_read(&self, request: &hyper::Request<Incoming>) -> bool {
-        if request.method() == Method::POST
-            && let Ok([entity_type, _, handler]) = decode(request.uri().path()).as_deref()
+    pub(crate) fn is_read(&self, head: &Parts, segments: &[&str]) -> bool {
+        if head.method == Method::POST
+            && let &[entity_type, _, handler] = segments
             && let Ok(manifest) = self.application.manifest()
-            && let Some(entity_type) = manifest.types.get(&**entity_type)
-            && let Some(handler) = entity_type.handlers.get(&**handler)
+            && let Some(entity_type) = manifest.types.get(entity_type)
+            && let Some(handler) = entity_type.handlers.get(handler)
         {
-            return handler.query && !calls::prefers_async(request.headers());
+            return handler.query && !calls::prefers_async(&head.headers);
         }
-        request.method().is_safe()
+        head.method.is_safe()
     }
 
-    /// Answers a request. Notifies `evicted` if its client must leave to free memory.
+    /// Answers a request, whose path was [decoded](decode) to `segments`. Notifies `evicted` if its
+    /// client must leave to free memory.
     pub(crate) async fn respond(
         self: &Rc<Self>,
-        request: hyper::Request<Incoming>,
+        head: &Parts,
+        segments: Result<&[&str], &Failure>,
+        body: Incoming,
         role: Role,
         evicted: &Arc<Notify>,
     ) -> Result<Response, Failure> {
-        let (head, body) = request.into_parts();
         let method = &head.method;
         let path = head.uri.path();
         // A load balancer sends any Host header or none, and these tell a foreign page nothing.
@@ -206,32 +213,43 @@ impl Site {
         if self.tls.is_none() {
             check_host(&head.headers, &self.hosts)?;
         }
-        if let Some(response) = self.origins.preflight(&head) {
+        if let Some(response) = self.origins.preflight(head) {
             return Ok(response);
         }
-        let decoded = decode(path)?;
-        let segments: Vec<_> = decoded.iter().map(|segment| &**segment).collect();
-        match (method, &segments[..]) {
-            (&Method::POST, &[entity_type, key, handler]) => {
-                self.check_call(&head, role)?;
-                return calls::call(self, [entity_type, key, handler], &head.headers, body).await;
-            }
-            (&Method::GET, [entity_type, key, "events"]) => {
-                self.check_origin(&head.headers)?;
-                return events::subscribe(self, entity_type, key, &head).await;
-            }
-            _ => {}
+        let segments = segments.map_err(Failure::clone)?;
+        if let (&Method::POST, &[entity_type, key, handler]) = (method, segments) {
+            self.check_call(head, role)?;
+            return calls::call(self, [entity_type, key, handler], &head.headers, body).await;
+        }
+        // Without the box, each call would copy a future as large as that of the largest route.
+        Box::pin(self.respond_to_other(head, segments, body, role, evicted)).await
+    }
+
+    /// Answers a request that is no call.
+    async fn respond_to_other(
+        self: &Rc<Self>,
+        head: &Parts,
+        segments: &[&str],
+        body: Incoming,
+        role: Role,
+        evicted: &Arc<Notify>,
+    ) -> Result<Response, Failure> {
+        let method = &head.method;
+        let path = head.uri.path();
+        if let (&Method::GET, [entity_type, key, "events"]) = (method, segments) {
+            self.check_origin(&head.headers)?;
+            return events::subscribe(self, entity_type, key, head).await;
         }
         // The other routes came after `--static`, so they hide no file.
         let mut no_file = None;
         if let (&Method::GET | &Method::HEAD, Some(directory)) = (method, &self.directory) {
-            match directory.get(&decoded).await {
+            match directory.get(segments).await {
                 Err(failure) if failure.status == StatusCode::NOT_FOUND => no_file = Some(failure),
                 found => return found,
             }
         }
         let unknown = || Failure::new(Code::NotFound, format!("{method} {path}: {EXPECTED}"));
-        match (method, &segments[..]) {
+        match (method, segments) {
             (&Method::GET | &Method::HEAD, ["chatroom.js"]) => {
                 let body = Body::File(Some(Bytes::from_static(MODULE)));
                 Ok(response::ok("text/javascript; charset=utf-8", body))
@@ -242,10 +260,10 @@ impl Site {
             }
             (&Method::GET | &Method::POST, ["events"]) => {
                 self.check_origin(&head.headers)?;
-                merged::subscribe(self, &head, body, evicted).await
+                merged::subscribe(self, head, body, evicted).await
             }
             (&Method::GET, &[entity_type, key, "calls", id]) => {
-                self.check_call(&head, role)?;
+                self.check_call(head, role)?;
                 calls::result(self, [entity_type, key, id], &head.headers).await
             }
             (_, &[entity_type]) => {
@@ -256,14 +274,14 @@ impl Site {
                     return Err(no_file.unwrap_or_else(unknown));
                 };
                 if method != Method::GET {
-                    return Ok(wrong_method(&head, "GET"));
+                    return Ok(wrong_method(head, "GET"));
                 }
                 self.check_origin(&head.headers)?;
-                find::find(self, entity_type, indexes, &manifest, &head).await
+                find::find(self, entity_type, indexes, &manifest, head).await
             }
-            (_, [_, _, "events"]) if no_file.is_none() => Ok(wrong_method(&head, "GET, POST")),
-            (_, [_, _, _]) if no_file.is_none() => Ok(wrong_method(&head, "POST")),
-            (_, [_, _, "calls", _]) if no_file.is_none() => Ok(wrong_method(&head, "GET")),
+            (_, [_, _, "events"]) if no_file.is_none() => Ok(wrong_method(head, "GET, POST")),
+            (_, [_, _, _]) if no_file.is_none() => Ok(wrong_method(head, "POST")),
+            (_, [_, _, "calls", _]) if no_file.is_none() => Ok(wrong_method(head, "GET")),
             _ => Err(no_file.unwrap_or_else(unknown)),
         }
     }
@@ -338,6 +356,9 @@ pub(crate) fn parse_form(form: &str) -> Result<Vec<(String, String)>, Failure> {
 }
 
 fn percent_decoded<'a>(text: &'a str, place: &str) -> Result<Cow<'a, str>, Failure> {
+    if !text.contains('%') {
+        return Ok(text.into());
+    }
     percent_decode_str(text).decode_utf8().map_err(|_| {
         let message = format!("{text:?} in the {place}: expected percent-encoded UTF-8");
         Failure::new(Code::Invalid, message)
