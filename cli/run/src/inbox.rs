@@ -18,6 +18,9 @@ pub(crate) struct Inbox<E> {
     waker: Arc<UnixStream>,
     sender: mpsc::Sender<E>,
     events: mpsc::Receiver<E>,
+    /// Whether an event has caused a wakeup that will also deliver the next ones.
+    is_woken: Arc<AtomicBool>,
+    child_exit: Arc<AtomicBool>,
     stop: Arc<AtomicBool>,
     hangup: Arc<AtomicBool>,
     had_terminal: bool,
@@ -30,6 +33,8 @@ impl<E: Send + 'static> Inbox<E> {
         waker.set_nonblocking(true)?;
         let stop = Arc::default();
         let hangup = Arc::default();
+        let child_exit = Arc::default();
+        flag::register(SIGCHLD, Arc::clone(&child_exit))?;
         flag::register(SIGHUP, Arc::clone(&hangup))?;
         // A second Ctrl-C ends the process at once.
         flag::register_conditional_default(SIGINT, Arc::clone(&stop))?;
@@ -47,6 +52,8 @@ impl<E: Send + 'static> Inbox<E> {
             waker,
             sender,
             events,
+            is_woken: Arc::default(),
+            child_exit,
             stop,
             hangup,
             had_terminal,
@@ -57,10 +64,13 @@ impl<E: Send + 'static> Inbox<E> {
     pub(crate) fn poster(&self) -> impl Fn(E) + Send + Sync + use<E> {
         let sender = self.sender.clone();
         let waker = Arc::clone(&self.waker);
+        let is_woken = Arc::clone(&self.is_woken);
         move |event| {
             // These fail only if the supervisor is exiting, or already has wakeups to read.
             let _ = sender.send(event);
-            let _ = (&*waker).write(&[0]);
+            if !is_woken.swap(true, SeqCst) {
+                let _ = (&*waker).write(&[0]);
+            }
         }
     }
 
@@ -75,7 +85,15 @@ impl<E: Send + 'static> Inbox<E> {
     pub(crate) fn take_events(&mut self) -> Vec<E> {
         // Bytes that remain only cause another wakeup.
         let _ = self.wakeups.read(&mut [0; 256]);
+        if !self.is_woken.swap(false, SeqCst) {
+            return Vec::new();
+        }
         self.events.try_iter().collect()
+    }
+
+    /// Returns whether SIGCHLD has arrived.
+    pub(crate) fn take_child_exit(&self) -> bool {
+        self.child_exit.swap(false, SeqCst)
     }
 
     /// Returns whether SIGHUP has asked for a reload. That of a closing terminal asks to stop.

@@ -553,7 +553,7 @@ impl Pool {
             && let Some(task) = self.fresh.pop(&worker.pace, |flow| admits(worker, flow))
         {
             // The server may have sent it for the code before a deploy.
-            let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.names()[0]);
+            let is_allowed = |manifest: &Arc<Manifest>| manifest.is_free_of_io(task.entity_type());
             if task.is_early && !self.mains.manifest.as_ref().is_some_and(is_allowed) {
                 self.claims.hand_back(io, task, "the type may do I/O");
             } else {

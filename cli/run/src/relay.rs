@@ -13,7 +13,7 @@ use crate::program::{Code, Mode, Program};
 use crate::task::Task;
 use crate::workers::{Source, WorkerId, Workers};
 use chatroom_entity_protocol::{
-    self as protocol, Effect, Fields, OriginKind, Outcome, Report, SOURCES, ToWorker,
+    self as protocol, Effect, OriginKind, Outcome, Report, SOURCES, ToWorker,
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGKILL, SIGTERM};
@@ -140,8 +140,11 @@ impl Relay {
         }
         self.orphans.retain(Session::has_processes);
 
-        let mut owners = vec![Owner::Wakeups];
-        let mut sockets = vec![PollFd::new(wakeups, PollFlags::IN)];
+        let count = 1 + self.workers.len() + self.connections.len();
+        let mut owners = Vec::with_capacity(count);
+        let mut sockets = Vec::with_capacity(count);
+        owners.push(Owner::Wakeups);
+        sockets.push(PollFd::new(wakeups, PollFlags::IN));
         for (id, worker) in &self.workers {
             if let Some(socket) = &worker.socket {
                 let mut flags = PollFlags::empty();
@@ -224,9 +227,8 @@ impl Relay {
     /// Fails a call to a type that only keeps background tasks. A worker would let it wait for
     /// other code.
     fn pass_call(&mut self, pool: &mut Pool, claim: Claim, task: Task) {
-        let entity_type = Fields::new(&task.fields).text();
         if let Some(manifest) = pool.manifest()
-            && let Err(reason) = manifest.check_has_entities(entity_type)
+            && let Err(reason) = manifest.check_has_entities(task.entity_type())
             && let Some(server) = self.connections.get_mut(&claim.connection)
         {
             let effects =

@@ -276,7 +276,9 @@ impl Supervisor {
             for event in self.inbox.take_events() {
                 self.handle(event)?;
             }
-            self.relay.reap(&mut self.schedulers);
+            if self.inbox.take_child_exit() {
+                self.relay.reap(&mut self.schedulers);
+            }
             if self.inbox.take_reload() {
                 info!("reloading the code");
                 self.schedulers.pool.reload(&mut self.relay);

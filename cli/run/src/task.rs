@@ -1,7 +1,7 @@
 //! A task: a call of an entity on one state, which a worker has to run.
 
 use crate::pool::Claim;
-use chatroom_entity_protocol::{self as protocol, OriginKind};
+use chatroom_entity_protocol::{self as protocol, Fields, OriginKind};
 use chatroom_serve::output::shell_word;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
@@ -76,6 +76,10 @@ impl Task {
     /// Returns whether it never comes again.
     pub(crate) const fn is_transient(&self) -> bool {
         self.is_tentative || matches!(self.origin, OriginKind::Query | OriginKind::Authorize)
+    }
+
+    pub(crate) fn entity_type(&self) -> &str {
+        Fields::new(&self.fields).text()
     }
 
     /// Returns the entity's type, its key, and the handler.
