@@ -3,6 +3,7 @@
 The writer lets pydantic write the value, and reads it back. A field that differs is written again by its type alone,
 without its serializer or `exclude`. If it still differs, a validator converts it, and it is marked as verbatim.
 If only a type is lost, which the annotation does not tell a reader, the writer is warned.
+Most values of plain models need none of this, and `plain` converts them.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any
 
 from ..hints import title_of
 from ..wire import Mismatch, expected, spell
-from . import marks, trust
+from . import marks, plain, trust
 from .adapters import adapter_for, checking, dump, pydantic, schema_of
 from .base import REFERENCE, Codec, Extra, Schema, Schemas, Unknown
 from .changes import is_retyped, is_tidied, magnified, warn_once, warn_unless_tidied
@@ -40,11 +41,21 @@ class Model(Codec):
         self._reader = ModelReader(self.name, self._adapter, bare)
         self._is_plain = self._reader.validators.is_plain
 
+    @functools.cached_property
+    def _plain(self) -> plain.Converter | None:
+        if not (self._is_plain and self._layout):
+            return None
+        return plain.converter_for(self._adapter.core_schema, is_input=self._is_input)
+
     def classes(self) -> list[type]:
         """Returns the models and dataclasses within the type."""
         return self._reader.validators.classes
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
+        value = _attempt(self._plain.read, data) if self._plain else None
+        return self._decode(data, unknown) if value is None else value
+
+    def _decode(self, data: Any, unknown: Unknown) -> Any:
         read = self._reader.read_input if self._is_input else self._reader.read
         value = read(data, is_open=unknown is not None)
 
@@ -69,7 +80,9 @@ class Model(Codec):
         # A subclass would lose its type and its own fields.
         if self._layout and type(value) is not self._hint:
             raise expected(f"an instance of {title_of(self._hint)}", value)
-        data = trust.run(trust.WRITTEN, self._write, value)
+        data = _attempt(self._plain.write, value) if self._plain else None
+        if data is None:
+            data = trust.run(trust.WRITTEN, self._write, value)
         return self._with_unknown(value, data, unknown) if unknown else data
 
     def schema(self, schemas: Schemas) -> Schema:
@@ -289,6 +302,14 @@ class Model(Codec):
 
     def _read_fields(self, fields: dict[str, Any]) -> Any:
         return self._reader.read(fields["root"] if self._layout.is_root else fields)
+
+
+def _attempt(convert: plain.Function, subject: Any) -> Any:
+    """Returns None if a converter of plain models declines."""
+    try:
+        return convert(subject)
+    except Exception:  # noqa: BLE001 (the general way decides whether that is an error)
+        return None
 
 
 @functools.lru_cache(maxsize=1024)

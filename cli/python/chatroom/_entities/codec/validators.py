@@ -27,7 +27,7 @@ _SERIALIZING = ("serialization_exclude", "serialization_exclude_if", "serializat
 _DATA: ContextVar[Any] = ContextVar("chatroom.data")
 
 
-def _core() -> Any:
+def core() -> Any:
     return importlib.import_module("pydantic_core")
 
 
@@ -54,7 +54,7 @@ def _nodes(schema: Node) -> Iterator[Node]:
         _map_children(node, add)
 
 
-def _has_models(schema: Node) -> bool:
+def has_models(schema: Node) -> bool:
     return any(node["type"] in ("model", "definition-ref") for node in _nodes(schema))
 
 
@@ -118,7 +118,7 @@ class Validators:
         is_renamed = any(node.get(word) for node in nodes for word in _SERIALIZING)
         self.reads_clock = any("now_op" in node for node in nodes)
         self.is_strict = any(node.get("strict") or node.get("config", {}).get("strict") for node in nodes)
-        has_set_of_models = any(node["type"] in ("set", "frozenset") and _has_models(node) for node in nodes)
+        has_set_of_models = any(node["type"] in ("set", "frozenset") and has_models(node) for node in nodes)
         # Whether data and value have the same parts in the same order, as with a dataclass.
         self.is_plain = not (self.has_validators or self.has_serializers or is_renamed or has_set_of_models)
 
@@ -150,26 +150,26 @@ class Validators:
 
     def _build(self, is_lenient: bool) -> Any:
         derived = self._derive(self._schema, is_lenient)
-        schema = _core().core_schema.no_info_before_validator_function(lambda _: _DATA.get(), derived)
+        schema = core().core_schema.no_info_before_validator_function(lambda _: _DATA.get(), derived)
         # For a complete class, pydantic takes the validator that it has, whatever the schema says.
         complete = [kind for kind in self.classes if vars(kind).get("__pydantic_complete__")]
         try:
             for kind in complete:
                 kind.__pydantic_complete__ = False
-            return _core().SchemaValidator(schema)
+            return core().SchemaValidator(schema)
         finally:
             for kind in complete:
                 kind.__pydantic_complete__ = True
 
     def _derive(self, original: Node, is_lenient: bool, *, is_hooked: bool = False) -> Node:
-        schemas = _core().core_schema
+        schemas = core().core_schema
         model = _model_of(original)
         is_around = model is not None and original["type"] != "model"
         node = _map_children(original, lambda child: self._derive(child, is_lenient, is_hooked=is_around))
         reference = node.pop("ref", None)
         if is_lenient:
             node = self._lenient(node)
-        if node["type"] == "union" and not _has_models(node):
+        if node["type"] == "union" and not has_models(node):
             # In `float | Decimal`, only the rules for JSON take "1.5" for a decimal.
             parsed = schemas.no_info_before_validator_function(_as_json, schemas.json_schema(node))
             node = schemas.union_schema([parsed, node], mode="left_to_right")
@@ -181,7 +181,7 @@ class Validators:
         node.pop("now_op", None)
         if method := node.pop("post_init", None):
             call = (method, (None,)) if node["type"] == "model" else ("__post_init__", ())
-            after = _core().core_schema.no_info_after_validator_function
+            after = core().core_schema.no_info_after_validator_function
             return dict(after(functools.partial(_post_init, *call), node))
         # Beside a serializer, a validator that sees the raw data may be what decrypts it.
         kinds = ("function-after",) if self.has_serializers else ("function-after", "function-before", "function-wrap")
