@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Optional
 
 
@@ -46,6 +46,10 @@ class Codec(ABC):
     @abstractmethod
     def schema(self, schemas: Schemas) -> Schema:
         """Returns the JSON schema of the data."""
+
+    def passes(self, items: Collection[Any]) -> bool:
+        """Returns True only if both directions leave all these as they are, which spares a call for each."""
+        return False
 
     def as_key(self) -> Codec | None:
         """Returns the codec for these values as keys of an object, where JSON allows only strings."""

@@ -35,7 +35,7 @@ class Array(Codec):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         if type(data) is not list:
             raise expected(self.name, data)
-        items = each(itertools.repeat(self._item.decode), data, unknown)
+        items = data if self._item.passes(data) else each(itertools.repeat(self._item.decode), data, unknown)
         try:
             return self._kind(items)
         except TypeError:
@@ -48,7 +48,9 @@ class Array(Codec):
             raise expected(f"a {self._accepted.__name__}", value)
         if self._kind is collections.deque and value.maxlen is not None:
             raise expected("a deque without `maxlen`, which would not be stored", value)
-        items = each(itertools.repeat(self._item.encode), value, unknown)
+        items = list(value)
+        if not self._item.passes(items):
+            items = each(itertools.repeat(self._item.encode), items, unknown)
         return in_order(items) if self._kind in (set, frozenset) or isinstance(value, (set, frozenset)) else items
 
     def schema(self, schemas: Schemas) -> Schema:
@@ -111,6 +113,8 @@ class Dict(Codec):
     def _convert(self, pairs: Any, convert_key: Convert, convert_item: Convert, unknown: Unknown) -> Any:
         if not isinstance(pairs, self._accepted):
             raise expected(self.name, pairs)
+        if type(pairs) is dict and self._item.passes(pairs.values()) and self._key.passes(pairs):
+            return pairs.copy()
         converted = {}
         try:
             for key, item in pairs.items():

@@ -6,9 +6,9 @@ has become untrue. Every other reader of JSON skips spaces, and no common format
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
+from json.encoder import encode_basestring
 from typing import Any, ClassVar
 
 from .. import wire
@@ -19,12 +19,15 @@ UNSET = 1
 # Validation would change the field, so the reader takes it as it is.
 VERBATIM = 2
 
-_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"(\s*:\s?)?')
+_COLON = re.compile(r'"(\s*:\s?)')
 _MARKS = {" " * marks + ":": marks for marks in (UNSET, VERBATIM, UNSET | VERBATIM)}
+_NESTED = frozenset([list, dict])
 
 
 class Key(str):
     """A key with marks. It equals the key without them."""
+
+    __slots__ = ("item", "marks")
 
     marks: int
     # The data for which they were made. An `upgrade` or a validator may have replaced it since.
@@ -57,8 +60,7 @@ def with_verbatim(data: dict[str, Any], keys: list[str]) -> dict[str, Any]:
 
 
 def _quote(text: str) -> str:
-    quoted = json.encoder.encode_basestring(text)
-    return quoted + " " * text.marks if type(text) is Key else quoted
+    return encode_basestring(text) + " " * text.marks if type(text) is Key else encode_basestring(text)
 
 
 _encode = wire.encoder(_quote)
@@ -81,17 +83,23 @@ def loads(text: str, place: str) -> Any:
 
 def attach(data: Any, text: str) -> Any:
     """Returns parsed JSON with the marks of its text."""
-    return _attach(data, filter(None, _STRING.findall(text))) if " :" in text else data
+    if " :" not in text:
+        return data
+    if "\\" in text:
+        text = text.replace("\\\\", "").replace('\\"', "")
+    # One quote stands for each string.
+    outline = '"'.join(text.split('"')[::2])
+    return _attach(data, map(_MARKS.get, _COLON.findall(outline)))
 
 
-def _attach(data: Any, colons: Iterator[str]) -> Any:
+def _attach(data: Any, colons: Iterator[int | None]) -> Any:
     if type(data) is list:
         return [_attach(item, colons) for item in data]
     if type(data) is not dict:
         return data
     fields = {}
     for key, parsed in data.items():
-        marks = _MARKS.get(next(colons))
-        item = _attach(parsed, colons) if type(parsed) in (list, dict) else parsed
+        marks = next(colons)
+        item = _attach(parsed, colons) if type(parsed) in _NESTED else parsed
         fields[marked(key, marks, item) if marks else key] = item
     return fields

@@ -114,6 +114,7 @@ class Dataclass(Record):
         super().__init__(kind, title, identity)
         fields = dataclasses.fields(kind)
         self._not_in_init = [field.name for field in fields if not field.init]
+        self._declared = {"__orig_class__", *(field.name for field in fields)}
         self.validates = hasattr(kind, "__post_init__") or hasattr(kind, "__pydantic_validator__")
         self.is_input = False
         self.fields.defaults = {field.name: default for field in fields if (default := default_of(field))}
@@ -133,7 +134,7 @@ class Dataclass(Record):
         return value
 
     def _construct(self, value: Any, fields: dict[str, Any]) -> None:
-        later = {name: fields.pop(name) for name in self._not_in_init}
+        later = {name: fields.pop(name) for name in self._not_in_init} if self._not_in_init else {}
         try:
             value.__init__(**fields)
         except Exception as error:
@@ -175,8 +176,9 @@ class Dataclass(Record):
         if type(value) is not self.kind:
             raise expected(f"an instance of {self.kind.__name__}", value)
         data = self.fields.encode(value, unknown)
-        undeclared = getattr(value, "__dict__", {}).keys() - self.fields.codecs.keys() - {"__orig_class__"}
-        if undeclared or self.validates:
+        attributes = getattr(value, "__dict__", ())
+        if self.validates or not self._declared.issuperset(attributes):
+            undeclared = set(attributes) - self._declared
             # The object may have changed since its own validation, which the next reader repeats.
             reread = trust.run(trust.WRITTEN, self.decode, data, {})
             changed = changed_fields(value, reread, self.fields.codecs)

@@ -9,7 +9,7 @@ import json
 import math
 import operator
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from .. import wire
@@ -60,15 +60,16 @@ def _integer(data: Any) -> Any:
     return data.whole if type(data) is Number and data.whole is not None else data
 
 
+def _are_all(kind: type, items: Collection[Any]) -> bool:
+    return operator.countOf(map(type, items), kind) == len(items)
+
+
 class _Scalar(Codec):
     collation = "plain"
 
     def __init__(self, name: str, json_type: str) -> None:
         self.name = name
         self._json_type = json_type
-
-    def encode(self, value: Any, unknown: Unknown) -> Any:
-        return self.decode(value, unknown)
 
     def schema(self, schemas: Schemas) -> Schema:
         return {"type": self._json_type}
@@ -93,18 +94,29 @@ class _Exact(_Scalar):
             return value
         return self.decode(value.value if isinstance(value, enum.IntEnum) else value, unknown)
 
+    def passes(self, items: Collection[Any]) -> bool:
+        return _are_all(self._kind, items)
+
     def as_key(self) -> Codec | None:
         return _Numeral(self) if self._kind is int else None
 
 
 class _Float(_Scalar):
     def decode(self, data: Any, unknown: Unknown) -> Any:
+        if type(data) is float and math.isfinite(data):
+            return data
         try:
             if (type(data) is int or isinstance(data, float)) and math.isfinite(data):
                 return float(data)
         except OverflowError:
             pass
         raise expected(self.name, data)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return value if type(value) is float and math.isfinite(value) else self.decode(value, unknown)
+
+    def passes(self, items: Collection[Any]) -> bool:
+        return _are_all(float, items) and math.isfinite(sum(items))
 
 
 class _String(_Scalar):
@@ -119,6 +131,9 @@ class _String(_Scalar):
         if not value.isascii() and _SURROGATE.search(value):
             raise expected("a string without unpaired surrogates", value)
         return value
+
+    def passes(self, items: Collection[Any]) -> bool:
+        return _are_all(str, items) and all(map(str.isascii, items))
 
     def as_key(self) -> Codec:
         return self

@@ -85,8 +85,11 @@ class _Datetime(_Text):
     keywords: ClassVar[Schema] = {"format": "date-time"}
 
     def _parse(self, text: re.Match[str]) -> Any:
-        parts = text.groups()
-        return datetime.combine(date(*map(int, parts[:3])), _time(*parts[3:]))
+        try:
+            return datetime.fromisoformat(text[0].replace("Z", "+00:00"))
+        except ValueError:
+            parts = text.groups()
+            return datetime.combine(date(*map(int, parts[:3])), _time(*parts[3:]))
 
     def _format(self, value: Any) -> str:
         # Before they had standard time, zones had offsets with seconds, which RFC 3339 can't express.
@@ -105,7 +108,7 @@ class _Date(_Text):
         return isinstance(value, date) and not isinstance(value, datetime)
 
     def _parse(self, text: re.Match[str]) -> Any:
-        return date(*map(int, text.groups()))
+        return date.fromisoformat(text[0])
 
     def _format(self, value: Any) -> str:
         return date.isoformat(value)

@@ -76,11 +76,18 @@ class Union(Codec):
         collations = {member.collation for member in members if member is not NONE}
         self.collation = collations.pop() if len(collations) == 1 else None
         self._is_optional = len(members) == 2 and NONE in members
+        # What reads the scalars of an `Optional`, which leave nothing to choose.
+        self._only = members[1 - members.index(NONE)] if self._is_optional else None
         self.name = " or ".join(member.name for member in members)
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         if data is None and self._is_optional:
             return None
+        if self._only is not None and type(data) in SCALARS:
+            try:
+                return self._only.decode(data, unknown)
+            except Mismatch as error:
+                raise self._mismatch([error], data) from None
         search = _SEARCH.get()
         if search is None and self._branches(data):
             return self._decode_outermost(data, unknown)
