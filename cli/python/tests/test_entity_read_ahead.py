@@ -1,5 +1,6 @@
 """Reading ahead finds what single reads would, with few of them."""
 
+import enum
 import random
 import unittest
 
@@ -11,7 +12,7 @@ class Lookups(unittest.TestCase):
         self.pattern = AccessPattern()
         self.stored = {f"{n:04}": str(n) for n in range(2000)}
 
-    def call(self, numbers, max_page=1000):
+    def call(self, numbers, max_page=1000, key=str):
         """Checks the items that a call gets, and returns the limits of its reads."""
         limits = []
 
@@ -23,7 +24,7 @@ class Lookups(unittest.TestCase):
 
         items = ReadAhead(read, "items", self.pattern)
         for number in numbers:
-            self.assertEqual(items.get(f"{number:04}"), self.stored.get(f"{number:04}"))
+            self.assertEqual(items.get(key(f"{number:04}")), self.stored.get(f"{number:04}"))
         return limits
 
     def test_each_call_sees_the_items_of_its_time(self):
@@ -46,3 +47,8 @@ class Lookups(unittest.TestCase):
     def test_large_items_are_read_alone(self):
         self.stored = {f"{n:04}": "1" * 5000 for n in range(5, 10)}
         self.assertEqual(self.call(range(10)), [1] * 10)
+
+    def test_a_member_of_a_string_enum_stands_for_its_value(self):
+        keys = enum.Enum("Keys", {f"N{n}": f"{n:04}" for n in range(5)}, type=str)
+        for numbers in (range(5), range(4, -1, -1)):
+            self.call(numbers, key=keys)

@@ -44,6 +44,8 @@ class ReadAhead:
 
     def get(self, key: str) -> str | None:
         """Returns the JSON of an item, if it is stored."""
+        # A member of a `(str, Enum)` is stored under its value, but formatted as its name.
+        key = str.__str__(key)
         pattern = self._pattern
         if pattern is None:
             return self._read_item(key)
