@@ -190,3 +190,8 @@ class PlainModels(unittest.TestCase):
             value = make(rng)
             with self.subTest(seed=seed), mock.patch.object(ModelReader, "read", side_effect=AssertionError):
                 self.assertEqual(codec.decode(marks.loads(write(codec, value), ""), {}), value)
+
+    def test_an_early_pydantic_writes_computed_fields_itself(self) -> None:
+        general = mock.patch("chatroom._entities.codec.models.Model._write", return_value={"width": 0})
+        with general, mock.patch("pydantic.VERSION", "2.0.3"):
+            self.assertEqual(write(Builder().codec(Tree), Tree()), '{"width":0}')

@@ -33,6 +33,8 @@ _COLLECTIONS = {"list": list, "set": set, "frozenset": frozenset}
 _MODULES_OF_ATOMS = {"datetime", "decimal", "uuid", "pydantic.networks"}
 # Pydantic spells these alike as keys and as values.
 _KEYS = ("int", "uuid", "date", "enum", "literal", "any", "definition-ref")
+# These versions of pydantic may write computed fields in spite of `round_trip`, so callers expect them.
+_WRITING_COMPUTED_FIELDS = ("2.0", "2.1.", "2.2.", "2.3.", "2.4.")
 _SLOTS = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 # The words of a core schema and of its configuration that are heeded here, or mean nothing for exact values.
 _BARE = {"type", "ref", "metadata", "strict"}
@@ -233,6 +235,8 @@ class _Compiler:
         is_known = config.keys() <= _SETTINGS and config.get("extra_fields_behavior") != "allow"
         is_ordinary = issubclass(kind, pydantic().BaseModel) and kind.__new__ is object.__new__
         if not (is_known and is_ordinary) or node["schema"]["type"] != "model-fields" or depth == _MAX_DEPTH:
+            return _DECLINED
+        if node["schema"].get("computed_fields") and pydantic().VERSION.startswith(_WRITING_COMPUTED_FIELDS):
             return _DECLINED
         fields = {name: self.compile(field, config, depth + 1) for name, field in node["schema"]["fields"].items()}
         return _model(kind, fields, is_input=self._is_input)
