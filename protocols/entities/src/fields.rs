@@ -10,7 +10,25 @@ use core::ops::RangeInclusive;
 /// Returns whether a text can be a key, or the name of a route, handler, timer, client or tag.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
-    (1..=MAX_NAME).contains(&text.len()) && !text.contains(char::is_control)
+    let is_plain = || text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    (1..=MAX_NAME).contains(&text.len()) && (is_plain() || !text.contains(char::is_control))
+}
+
+/// Returns the index of the first tab. Most fields end before `str::find` would have begun to search.
+fn find_tab(text: &str) -> Option<usize> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let mut rest = text.as_bytes();
+    while let Some((word, after)) = rest.split_first_chunk() {
+        // Tabs become zeros, and the first zero is the first byte that borrows in the subtraction.
+        let word = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'\t'; 8]);
+        let borrows = word.wrapping_sub(ONES) & !word & (ONES << 7);
+        if borrows != 0 {
+            return Some(text.len() - rest.len() + borrows.trailing_zeros() as usize / 8);
+        }
+        rest = after;
+    }
+    let at = rest.iter().position(|byte| *byte == b'\t')?;
+    Some(text.len() - rest.len() + at)
 }
 
 /// A handler's name with its arguments.
@@ -74,7 +92,10 @@ impl<'a> Fields<'a> {
 
     /// Reads any field.
     pub fn text(&mut self) -> &'a str {
-        let (field, rest) = self.0.split_once('\t').unwrap_or((self.0, ""));
+        let (field, rest) = match find_tab(self.0) {
+            Some(at) => (&self.0[..at], &self.0[at + 1..]),
+            None => (self.0, ""),
+        };
         self.0 = rest;
         field
     }

@@ -2,8 +2,7 @@
 
 use crate::task::TaskId;
 use crate::words::messages;
-use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 
 messages! {
     /// What a supervisor reports of a task. A server checks it, and logs it with the task's ticket.
@@ -49,6 +48,6 @@ impl<'a> Report<'a> {
     /// Returns the message to a server.
     #[must_use]
     pub fn encode(self, task: TaskId) -> String {
-        format!("{}\t{task}\t{}", self.kind(), self.rest())
+        [self.kind().name(), &task.0.to_string(), self.rest()].join("\t")
     }
 }

@@ -2,7 +2,8 @@
 //! must come out the same after it is encoded and parsed again, and nothing may panic.
 
 use chatroom_entity_protocol::{
-    Command, Effect, EffectKind, Inbound, OperationKind, OriginKind, ReportKind, Syntax, Task,
+    Command, Effect, EffectKind, Fields, Inbound, OperationKind, OriginKind, ReportKind, Syntax,
+    Task, is_name,
 };
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -41,6 +42,18 @@ fn effect() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #[test]
+    fn fields_end_at_tabs_and_names_have_no_control_characters(
+        text in "([a ~é\u{249}]{0,12}[\t\t\u{8}\u{7f}\u{89}]?){0,6}",
+    ) {
+        let mut fields = Fields::new(&text);
+        for field in text.split('\t') {
+            prop_assert_eq!(fields.text(), field);
+            prop_assert_eq!(is_name(field), !field.is_empty() && !field.contains(char::is_control));
+        }
+        prop_assert!(fields.is_empty());
+    }
+
     #[test]
     fn requests(
         verb in prop_oneof![3 => operation(), 1 => select(&["types", "keys", "ping", "bye", "work", "find", "recent", "declare", "next"])],
