@@ -1,7 +1,9 @@
 //! The binary encoding of what servers send to each other and store: LEB128 varints, and
 //! length-prefixed byte strings.
 
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 
 /// The size in bytes of the chunks in which snapshots, key buckets and the cluster metadata are
 /// sent.
@@ -111,6 +113,13 @@ impl<'a> Read<'a> for &'a [u8] {
         *self = rest;
         Some(bytes)
     }
+}
+
+/// Like `to_string`, which would grow its buffer five times for a typical message.
+pub(crate) fn to_text(message: impl fmt::Display) -> String {
+    let mut text = String::with_capacity(256);
+    fmt::write(&mut text, format_args!("{message}")).expect("a string takes any text");
+    text
 }
 
 /// The size in bytes of a padded varint, which is filled in once the length of the bytes that

@@ -48,6 +48,7 @@ pub(crate) use connections::Waiter;
 pub(crate) use gauges::gauges;
 pub(crate) use server::Server;
 
+use crate::codec::to_text;
 use crate::directory::Directory;
 use crate::event::Cx;
 use crate::format::Format;
@@ -55,7 +56,7 @@ use crate::keys::GroupId;
 use crate::query::QueryResult;
 use crate::reply::Reply;
 use agenda::Agenda;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use batches::entity_of;
 use calls::{Calls, EntityRequest, Unlogged};
@@ -187,7 +188,7 @@ impl EntityHost {
             Ok(Inbound::Read { task, read }) => {
                 let result = read.and_then(|read| self.read(cx, server, client, task, read));
                 let result = &result.unwrap_or_else(|failure| failure.to_result());
-                send(cx, client, Data { task, result }.to_string().into());
+                send(cx, client, to_text(Data { task, result }).into());
             }
             Err(failure) => cx.refuse_with(client, ErrorCode::Invalid, &failure.reason),
         }

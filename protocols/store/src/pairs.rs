@@ -222,16 +222,12 @@ impl Pairs {
         self.replace(pair, |_| ()).is_none()
     }
 
-    /// Inserts a pair. If the key exists, overwrites it and returns `Some(read(old_value))`.
-    pub(crate) fn replace<T>(
-        &mut self,
-        pair: Pair<'_>,
-        read: impl FnOnce(&[u8]) -> T,
-    ) -> Option<T> {
+    /// Inserts a pair. If the key exists, overwrites it and returns `Some(read(old_pair))`.
+    pub fn replace<T>(&mut self, pair: Pair<'_>, read: impl FnOnce(Pair<'_>) -> T) -> Option<T> {
         let mut before = None;
         self.write(pair.key, |leaf| match leaf.find(pair.key) {
             Ok(at) => {
-                before = Some(read(leaf.get(at).value));
+                before = Some(read(leaf.get(at)));
                 leaf.replace(at, pair);
                 Growth::default()
             }
@@ -339,7 +335,9 @@ impl Pairs {
         }
     }
 
-    pub(crate) fn nth(&self, rank: usize) -> Option<Pair<'_>> {
+    /// Returns the pair at the index `rank` in key order.
+    #[must_use]
+    pub fn nth(&self, rank: usize) -> Option<Pair<'_>> {
         self.locate(rank).map(|(leaf, at)| leaf.get(at))
     }
 
@@ -412,7 +410,8 @@ mod tests {
             // At first most keys are added, and in the end all are removed.
             let (before, expected) = if (random >> 20) % 30_000 > round / 2 {
                 let value = [round as u8].repeat([0, 5, 256, 257, 300][round as usize % 5]);
-                let before = pairs.replace(Pair::new(&key, &value, round), <[u8]>::to_vec);
+                let before =
+                    pairs.replace(Pair::new(&key, &value, round), |old| old.value.to_vec());
                 (before, model.insert(key.clone(), (value, round)))
             } else {
                 (

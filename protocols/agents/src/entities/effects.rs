@@ -151,7 +151,13 @@ impl Entities {
         let mut starts = 0;
         let mut lineage = call.details.lineage;
         let trace;
-        if turn.format >= Format::V3 {
+        let begins_no_work = effects.iter().all(|effect| {
+            matches!(
+                effect,
+                Effect::Return(_) | Effect::State(_) | Effect::Put { .. }
+            )
+        });
+        if turn.format >= Format::V3 && !begins_no_work {
             trace = passed_on(call.id, lineage.trace, effects);
             lineage.trace = &trace;
         }

@@ -9,10 +9,9 @@ use super::sizes::size_of_call;
 use super::traces::{self, read_lineage, write_lineage};
 use super::{Bug, Entities};
 use crate::agent::{Address, Turn};
-use crate::codec::{Read, Write};
+use crate::codec::{Read, Write, to_text};
 use crate::format::Format;
 use alloc::boxed::Box;
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::{MAX_BACKOFF, MAX_CRASHES, MIN_BACKOFF};
@@ -202,7 +201,11 @@ impl<'a> Call<'a> {
                 invocation: read_invocation(&mut from)?,
                 caller: Caller::read(&mut from)?,
                 is_repaired: from.flag().unwrap_or(false),
-                details: Details::read(&mut from).unwrap_or_default(),
+                details: if from.is_empty() {
+                    Details::default()
+                } else {
+                    Details::read(&mut from).unwrap_or_default()
+                },
             })
         };
         read().expect("the call was encoded here")
@@ -280,6 +283,11 @@ impl Entities {
         self.records.read(&Kind::Head.key(key), Head::read)
     }
 
+    /// Returns how many calls of `key` run or wait.
+    pub(crate) fn mailbox_len(&self, key: &str) -> usize {
+        self.records.count(Kind::Call.key(key))
+    }
+
     fn oldest_number(&self, key: &str) -> Option<u64> {
         Some(number_of(self.records.first(&Kind::Call.key(key))?.key))
     }
@@ -312,10 +320,10 @@ impl Entities {
         let address = turn.address;
         let call = Call {
             // The epoch keeps ids distinct if a restore from backup takes the numbers back.
-            id: &format!(
+            id: &to_text(format_args!(
                 "{:x}-{:x}-{}-{number}",
                 address.agent, turn.epoch, address.bucket
-            ),
+            )),
             time: turn.now().as_micros() / 1_000,
             invocation,
             caller,
@@ -336,7 +344,7 @@ impl Entities {
             self.records
                 .add(Counter::Reserve, size_of_call(call.invocation));
         }
-        if self.head(key).is_none() {
+        if self.is_idle(key) {
             self.issue_ticket(key, Head::default());
         }
     }
@@ -431,8 +439,13 @@ impl Entities {
         Some(Task {
             crashes: self.head(key)?.crashes,
             state: self.state(key),
-            ..self.oldest_call(key)?.task(entity_type, key)
+            ..self.bare_task(entity_type, key)?
         })
+    }
+
+    /// Returns the oldest call of a key as a first attempt, without a state.
+    pub(crate) fn bare_task<'a>(&'a self, entity_type: &'a str, key: &'a str) -> Option<Task<'a>> {
+        Some(self.oldest_call(key)?.task(entity_type, key))
     }
 
     /// Moves the call `number` ahead of the stuck one, and lets it run.

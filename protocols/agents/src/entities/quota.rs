@@ -83,7 +83,7 @@ impl Entities {
         }
         let has_reserve =
             || turn.format >= Format::V3 && self.records.counter(Counter::Reserve) < reserve;
-        let calls = self.records.count(Kind::Call.key(key));
+        let calls = self.mailbox_len(key);
         let reason = if self.is_full(turn) && !has_reserve() {
             no_room(turn.used_by_others + self.used(), quota)
         } else if calls >= MAX_MAILBOX {

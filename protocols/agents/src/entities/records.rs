@@ -135,7 +135,13 @@ impl Kind {
     }
 
     pub(super) fn with(self, owner: &str, suffix: impl AsRef<[u8]>) -> Vec<u8> {
-        [&[self as u8], owner.as_bytes(), &[0], suffix.as_ref()].concat()
+        let suffix = suffix.as_ref();
+        let mut key = Vec::with_capacity(owner.len() + suffix.len() + 2);
+        key.push(self as u8);
+        key.extend_from_slice(owner.as_bytes());
+        key.push(0);
+        key.extend_from_slice(suffix);
+        key
     }
 
     pub(super) fn numbered(self, owner: &str, number: u64) -> Vec<u8> {
@@ -247,11 +253,8 @@ impl Records {
 
     pub(super) fn put_until(&mut self, key: &[u8], value: &[u8], deadline: u64) {
         let pair = Pair::new(key, value, deadline);
-        let (freed, before) = self
-            .pairs
-            .get(key)
-            .map_or((0, 0), |old| (size(old), old.tag));
-        self.pairs.insert(pair);
+        let old = self.pairs.replace(pair, |old| (size(old), old.tag));
+        let (freed, before) = old.unwrap_or((0, NO_DEADLINE));
         self.used = self.used + size(pair) - freed;
         self.move_deadline(key, before, deadline);
     }
@@ -320,8 +323,8 @@ impl Records {
     }
 
     pub(super) fn first(&self, prefix: &[u8]) -> Option<Pair<'_>> {
-        self.starting_at(prefix)
-            .next()
+        self.pairs
+            .nth(self.pairs.rank(prefix))
             .filter(|pair| pair.key.starts_with(prefix))
     }
 

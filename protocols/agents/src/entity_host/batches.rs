@@ -7,12 +7,13 @@
 use super::connections::send;
 use super::server::{Server, Shard};
 use crate::agent::BucketAddress;
+use crate::codec::to_text;
 use crate::entities::traces::trace_of;
 use crate::event::Cx;
 use crate::format::Format;
 use crate::keys::hash;
 use alloc::collections::BTreeMap;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::limits::MAX_BATCH;
 use chatroom_entity_protocol::{Assignment, Batch, Origin, Task, TaskId};
@@ -46,7 +47,7 @@ pub(super) fn send_task(
             call.lineage.trace = trace;
         }
     }
-    send(cx, supervisor, Assignment { id, task }.to_string().into());
+    send(cx, supervisor, to_text(Assignment { id, task }).into());
 }
 
 /// The busy entities whose batches are limited.

@@ -56,6 +56,10 @@ pub(super) struct Unlogged {
 }
 
 impl Unlogged {
+    pub(super) fn key(&self) -> &str {
+        str::from_utf8(Command::routing_key(self.command.as_bytes())).expect("the command is text")
+    }
+
     /// Returns the key and the call.
     pub(super) fn parse(&self) -> (&str, ClientCall<'_>) {
         let command = Command::parse(self.command.as_bytes(), Syntax::V3);

@@ -14,11 +14,12 @@ use super::reports::{Checker, Entry};
 use super::server::{Server, Shard};
 use super::supervisors::{Run, Supervisors, Work};
 use crate::agent::BucketAddress;
+use crate::codec::to_text;
 use crate::event::Cx;
 use crate::format::Format;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::{Batch, Command, EarlyRun, Effect, Operation, Origin, Task};
 use chatroom_machine::Conn;
@@ -154,7 +155,7 @@ impl EarlyRuns {
     /// Returns whether an entity's ticket should wait for an early run, which will probably void it.
     pub(super) fn covers(&self, address: BucketAddress, key: &str) -> bool {
         let early = self.runs.get(&entity_of(address, key));
-        early.is_some_and(|early| early.call.parse().0 == key)
+        early.is_some_and(|early| early.call.key() == key)
     }
 
     /// Returns whether the local replica still has the entity as a run has seen it.
@@ -216,7 +217,7 @@ impl EarlyRuns {
         let verdict = Verdict::of_effects(&parsed);
         let ended = Ended::new(&task, checker.run.began, cx.now(), verdict);
         Some(Entry {
-            command: Command::Early { key, run }.to_string(),
+            command: to_text(Command::Early { key, run }),
             growth,
             runs: [ended].into(),
         })

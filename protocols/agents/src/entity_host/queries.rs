@@ -23,6 +23,7 @@ use super::recent::{Ended, Verdict};
 use super::server::{Server, Shard};
 use super::supervisors::Supervisors;
 use crate::agent::BucketAddress;
+use crate::codec::to_text;
 use crate::entities::Entities;
 use crate::entities::traces::trace_of;
 use crate::event::Cx;
@@ -36,7 +37,7 @@ use backoff::Backoff;
 use chatroom_entity_protocol::read::{Data, Read};
 use chatroom_entity_protocol::reply::QUERY_RETRIES;
 use chatroom_entity_protocol::{
-    Assignment, Code, Effect, Failure, Operation, Outcome, Report, TaskId,
+    Assignment, Code, Effect, Failure, Operation, Outcome, Report, Task, TaskId,
 };
 use chatroom_machine::{Conn, Instant};
 use table::{Awaits, Open, Running, Table};
@@ -101,7 +102,11 @@ impl Queries {
             entity_type: Arc::clone(&server.directory().agents[request.agent].name),
             // Supervisors let the clients take turns, which they tell by the part before the dash.
             id: if server.format() >= Format::V4 {
-                format!("q{}.{}-{batch}", server.id(), waiter.client.slot())
+                to_text(format_args!(
+                    "q{}.{}-{batch}",
+                    server.id(),
+                    waiter.client.slot()
+                ))
             } else {
                 format!("q{}-{batch}", server.id())
             },
@@ -117,7 +122,8 @@ impl Queries {
             && shard.entities.injects_stale_queries()
             && let Some(observation) = shard.state.sight(address.bucket, &open.call.command, 0)
         {
-            self.table.insert(open, Awaits::Supervisor(observation));
+            self.table.insert(open, Awaits::Observation);
+            self.table.observe(batch, observation);
         } else {
             self.table.insert(open, Awaits::Observation);
         }
@@ -140,20 +146,20 @@ impl Queries {
         batch: u64,
         result: &QueryResult,
     ) {
-        let Some(mut open) = self.table.take_asking(batch) else {
+        if !self.table.awaits_observation(batch) {
             return;
-        };
+        }
         let QueryResult::Entity(observation) = result else {
-            return connections.fail(cx, &open.call.waiter, &out_of_reach());
+            return self.abort(cx, connections, batch, &out_of_reach());
         };
+        if !observation.is_logged && self.table.bytes_beside(batch) <= MAX_BYTES {
+            return self.table.observe(batch, observation.clone());
+        }
+        let (open, _) = self.table.remove(batch).expect("it is open");
         if observation.is_logged {
             self.diverted.push(open.call);
-        } else if self.table.bytes() > MAX_BYTES {
-            connections.fail(cx, &open.call.waiter, &self.overload());
         } else {
-            open.size += observation.state.len();
-            self.table
-                .insert(open, Awaits::Supervisor(observation.clone()));
+            connections.fail(cx, &open.call.waiter, &self.overload());
         }
     }
 
@@ -216,55 +222,32 @@ impl Queries {
         }
         let mut passed_over = Vec::new();
         while !supervisors.are_busy_with_queries(cx)
-            && let Some((open, observation)) = self.table.take_queued()
+            && let Some((open, observation)) = self.table.dequeue()
         {
-            let handler = open.call.parse().1.invocation.handler;
-            let candidates = declarations.with_query(&open.entity_type, handler);
-            let able = candidates.filter(|id| supervisors.takes_queries(*id, &open.entity_type));
-            let able: Vec<_> = able.into_iter().collect();
+            let number = open.number;
+            let task = open.task(observation.now / 1_000, &observation.state);
+            let candidates = declarations.with_query(task.entity_type, task.invocation.handler);
+            let able: Vec<_> = candidates
+                .filter(|id| supervisors.takes_queries(*id, task.entity_type))
+                .collect();
             match supervisors.assign_query(cx, &able) {
-                Some((client, id)) => self.run(cx, server, (client, id), open, &observation),
-                None if able.is_empty() => connections.fail(cx, &open.call.waiter, &lost()),
-                None => passed_over.push((open, observation)),
+                Some((supervisor, id)) => {
+                    let running = Running {
+                        supervisor,
+                        began: cx.now(),
+                        snapshot: snapshot(server, open.call.address, observation),
+                        needs_log: false,
+                    };
+                    send_query(cx, &running, id, task);
+                    self.table.run(number, id, running);
+                }
+                None if able.is_empty() => self.abort(cx, connections, number, &lost()),
+                None => passed_over.push(number),
             }
         }
-        for (open, observation) in passed_over {
-            self.table.insert(open, Awaits::Supervisor(observation));
+        for number in passed_over {
+            self.table.enqueue(number);
         }
-    }
-
-    fn run(
-        &mut self,
-        cx: &mut Cx<'_>,
-        server: &impl Server,
-        (client, id): (Conn, TaskId),
-        mut open: Open,
-        observation: &Observation,
-    ) {
-        let shard = server.local_shard(open.call.address);
-        let snapshot = match shard.filter(|shard| is_as_new(shard, open.call.address, observation))
-        {
-            Some(shard) => Some((observation.epoch, shard.entities.clone())),
-            None if observation.handled == 0 => Some((observation.epoch, Entities::default())),
-            None => None,
-        };
-        // The batch's number repeats after a restart, but the log's time does not.
-        open.id += &format!("-{:x}", observation.now);
-        let state = match &snapshot {
-            Some((_, entities)) => entities.state(open.call.parse().0),
-            None => &observation.state,
-        };
-        let mut task = open.task(observation.now / 1_000, state);
-        let trace = trace_of(task.id, task.lineage.trace);
-        task.lineage.trace = &trace;
-        send(cx, client, Assignment { id, task }.to_string().into());
-        let running = Running {
-            supervisor: client,
-            began: cx.now(),
-            snapshot,
-            needs_log: false,
-        };
-        self.table.insert(open, Awaits::Report(id, running));
     }
 
     /// Returns the result of a query's read, with a page of about `size` bytes. Returns `None` if the
@@ -283,7 +266,7 @@ impl Queries {
             Some(shard) if snapshot.injects_late_reads() => shard.entities,
             Some(_) | None => snapshot,
         };
-        Some(entities.read(*epoch, open.call.parse().0, read, size))
+        Some(entities.read(*epoch, open.call.key(), read, size))
     }
 
     /// Answers a query's client or begins its pause, and returns the run that has ended.
@@ -355,6 +338,35 @@ impl Queries {
             self.abort(cx, connections, number, &why);
         }
     }
+}
+
+/// Returns the epoch and a copy of a bucket, if this server has it as new as an observation.
+fn snapshot(
+    server: &impl Server,
+    address: BucketAddress,
+    observation: &Observation,
+) -> Option<(u64, Entities)> {
+    let shard = server.local_shard(address);
+    match shard.filter(|shard| is_as_new(shard, address, observation)) {
+        Some(shard) => Some((observation.epoch, shard.entities.clone())),
+        None if observation.handled == 0 => Some((observation.epoch, Entities::default())),
+        None => None,
+    }
+}
+
+/// Sends a task to its supervisor, with a trace and with the state of its snapshot.
+fn send_query(cx: &mut Cx<'_>, running: &Running, id: TaskId, observed: Task<'_>) {
+    let trace = trace_of(observed.id, observed.lineage.trace);
+    let mut task = observed;
+    task.lineage.trace = &trace;
+    if let Some((_, entities)) = &running.snapshot {
+        task.state = entities.state(task.key);
+    }
+    send(
+        cx,
+        running.supervisor,
+        to_text(Assignment { id, task }).into(),
+    );
 }
 
 /// Returns why a query fails at this age, if it does.

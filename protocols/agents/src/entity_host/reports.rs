@@ -3,6 +3,7 @@
 use super::recent::{Ended, Verdict};
 use super::server::Shard;
 use super::supervisors::{Run, Supervisor};
+use crate::codec::to_text;
 use crate::directory::Agent;
 use crate::entities::OVERHEAD;
 use crate::entities::quota::{Growth, no_room};
@@ -68,7 +69,7 @@ impl Checker<'_> {
         let began = self.run.began;
         let now = cx.now();
         let first = entities
-            .task(&agent.name, key)
+            .bare_task(&agent.name, key)
             .filter(|_| entities.is_valid(ticket.number));
         let first_run = |verdict: Verdict<'_>| {
             first
@@ -77,12 +78,11 @@ impl Checker<'_> {
                 .collect::<Vec<_>>()
         };
         let encode = |report: Report<'_>| {
-            Command::Report {
+            to_text(Command::Report {
                 key,
                 ticket,
                 report,
-            }
-            .to_string()
+            })
         };
         let plain = |report: Report<'_>| Entry {
             command: encode(report),

@@ -99,9 +99,9 @@ impl KeyValue {
         } else {
             self.history.revision + 1 - self.base_revision
         };
-        let freed = self
-            .pairs
-            .replace(Pair::new(key, value, tag), |old| rules.pair_size(key, old));
+        let freed = self.pairs.replace(Pair::new(key, value, tag), |old| {
+            rules.pair_size(key, old.value)
+        });
         self.size = self.size + rules.pair_size(key, value) - freed.unwrap_or(0);
         self.record(key, Some(value));
     }

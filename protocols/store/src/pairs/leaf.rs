@@ -113,8 +113,12 @@ impl Leaf {
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         count_step();
         self.offsets[..self.len].binary_search_by(|offset| {
-            let other = Pair::decode_key(&mut self.bytes_at(*offset));
-            other.unwrap_or_default().cmp(key)
+            let other = Pair::decode_key(&mut self.bytes_at(*offset)).unwrap_or_default();
+            // The first byte often decides, which saves a call of `memcmp`.
+            match (other.first(), key.first()) {
+                (Some(left), Some(right)) if left != right => left.cmp(right),
+                _ => other.cmp(key),
+            }
         })
     }
 

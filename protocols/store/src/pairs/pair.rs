@@ -27,7 +27,18 @@ fn write_varint(mut number: u64, write: &mut impl FnMut(&[u8])) {
     write(&[number as u8]);
 }
 
+#[inline]
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
+    // Each step of a search reads a key's length, which nearly always has one byte.
+    if let [byte @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Some(u64::from(*byte));
+    }
+    read_long_varint(bytes)
+}
+
+#[inline(never)]
+fn read_long_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     let mut shift = 0;
     loop {
@@ -40,6 +51,7 @@ fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     }
 }
 
+#[inline]
 fn read_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(read_varint(bytes)?).ok()?;
     bytes.split_off(..length)

@@ -4,12 +4,14 @@ use crate::entities::Entities;
 use crate::entity_host::Waiter;
 use crate::entity_host::calls::Unlogged;
 use crate::query::Observation;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::{Origin, Task, TaskId};
 use chatroom_machine::{Conn, Instant};
+use core::fmt::Write;
 use core::ops::Bound::{Excluded, Unbounded};
 
 /// A client's call that has no reply yet.
@@ -64,7 +66,7 @@ pub(super) enum Awaits {
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    by_number: BTreeMap<u64, (Open, Awaits)>,
+    by_number: BTreeMap<u64, Box<(Open, Awaits)>>,
     /// A client may use a tag more than once.
     by_waiter: BTreeSet<(Waiter, u64)>,
     /// The queries that do not pause.
@@ -78,6 +80,11 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// Returns the size of all queries but one.
+    pub(super) fn bytes_beside(&self, number: u64) -> usize {
+        self.bytes - self.by_number[&number].0.size
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_number.len()
     }
@@ -100,11 +107,11 @@ impl Table {
         }
         self.by_waiter.insert((open.call.waiter.clone(), number));
         self.bytes += open.size;
-        self.by_number.insert(number, (open, awaits));
+        self.by_number.insert(number, Box::new((open, awaits)));
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<(Open, Awaits)> {
-        let (open, awaits) = self.by_number.remove(&number)?;
+        let (open, awaits) = *self.by_number.remove(&number)?;
         match awaits {
             Awaits::Observation => {}
             Awaits::Supervisor(_) => _ = self.queued.remove(&(open.call.waiter.client, number)),
@@ -117,31 +124,53 @@ impl Table {
         Some((open, awaits))
     }
 
-    /// Takes a query, if it still waits for its observation.
-    pub(super) fn take_asking(&mut self, number: u64) -> Option<Open> {
-        let (_, Awaits::Observation) = self.by_number.get(&number)? else {
-            return None;
-        };
-        self.remove(number).map(|(open, _)| open)
+    pub(super) fn awaits_observation(&self, number: u64) -> bool {
+        let query = self.by_number.get(&number);
+        query.is_some_and(|query| matches!(query.1, Awaits::Observation))
     }
 
-    /// Takes the next client's oldest query that waits for a supervisor.
-    pub(super) fn take_queued(&mut self) -> Option<(Open, Observation)> {
+    /// Lets a query that [awaits its observation](Self::awaits_observation) wait for a supervisor.
+    pub(super) fn observe(&mut self, number: u64, observation: Observation) {
+        let (open, awaits) = &mut **self.by_number.get_mut(&number).expect("it is open");
+        // The batch's number repeats after a restart, but the log's time does not.
+        _ = write!(open.id, "-{:x}", observation.now);
+        open.size += observation.state.len();
+        self.bytes += observation.state.len();
+        *awaits = Awaits::Supervisor(observation);
+        self.enqueue(number);
+    }
+
+    pub(super) fn enqueue(&mut self, number: u64) {
+        let (open, _) = &*self.by_number[&number];
+        self.queued.insert((open.call.waiter.client, number));
+    }
+
+    /// Returns the next client's oldest query that waits for a supervisor. It must then be run, removed
+    /// or enqueued again.
+    pub(super) fn dequeue(&mut self) -> Option<(&Open, &Observation)> {
         let after = self
             .last_turn
             .map_or(Unbounded, |client| Excluded((client, u64::MAX)));
         let next = self.queued.range((after, Unbounded)).next();
         let &(client, number) = next.or_else(|| self.queued.first())?;
         self.last_turn = Some(client);
-        let (open, Awaits::Supervisor(observation)) = self.remove(number)? else {
+        self.queued.remove(&(client, number));
+        let (open, Awaits::Supervisor(observation)) = &*self.by_number[&number] else {
             unreachable!("it is queued");
         };
         Some((open, observation))
     }
 
+    /// Notes that a supervisor has got a query that was [dequeued](Self::dequeue).
+    pub(super) fn run(&mut self, number: u64, task: TaskId, running: Running) {
+        let (_, awaits) = &mut **self.by_number.get_mut(&number).expect("it is open");
+        *awaits = Awaits::Report(task, running);
+        self.running.insert(task, number);
+    }
+
     pub(super) fn running_mut(&mut self, task: TaskId) -> Option<(&Open, &mut Running)> {
         let (open, Awaits::Report(_, running)) =
-            self.by_number.get_mut(self.running.get(&task)?)?
+            &mut **self.by_number.get_mut(self.running.get(&task)?)?
         else {
             unreachable!("it is running");
         };
@@ -184,7 +213,8 @@ impl Table {
 
     /// Counts a sweep, and returns the queries for which `expiry` then has a result.
     pub(super) fn age<T>(&mut self, expiry: fn(&Awaits, u32) -> Option<T>) -> Vec<(u64, T)> {
-        let expired = self.by_number.values_mut().filter_map(|(open, awaits)| {
+        let expired = self.by_number.values_mut().filter_map(|query| {
+            let (open, awaits) = &mut **query;
             open.sweeps += 1;
             Some((open.number, expiry(awaits, open.sweeps)?))
         });
