@@ -89,6 +89,8 @@ pub(crate) struct State {
     /// The cached total size of the buckets that share a quota, which each turn updates. Not stored in
     /// snapshots.
     used: Option<usize>,
+    /// The number of buckets of entities with a running delay, cached like `used`.
+    delayed: Option<usize>,
     /// The buckets that have changed since the server last looked for entities' calls to run, or
     /// `None` if any may have. Not stored in snapshots.
     pub(crate) changed: Option<BTreeSet<u16>>,

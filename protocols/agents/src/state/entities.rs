@@ -2,7 +2,7 @@
 //!
 //! A *bucket* holds the entities whose keys hash to it.
 
-use super::{Scope, State};
+use super::{Bucket, Scope, State};
 use crate::agent::BucketAddress;
 use crate::entities::quota::MESSAGE_LIMIT;
 use crate::entities::{Entities, RETENTION};
@@ -15,6 +15,12 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use chatroom_entity_protocol::{AgentCall, Code, Outcome, Wakeup, reply};
+
+impl Bucket {
+    pub(super) fn has_delays(&self) -> bool {
+        self.agent_as().is_none_or(Entities::has_delays)
+    }
+}
 
 impl State {
     pub(crate) fn entities(&self, bucket: u16) -> Option<&Entities> {
@@ -129,8 +135,22 @@ impl State {
     /// Returns whether a pending timer may end a delay that an application has chosen. Most timers of
     /// entities only remove what has expired, and may be late.
     pub(crate) fn has_delays(&self) -> bool {
-        let mut buckets = self.buckets.values();
-        buckets.any(|bucket| bucket.agent_as().is_none_or(Entities::has_delays))
+        match self.delayed {
+            Some(count) => count > 0,
+            None => self.buckets.values().any(Bucket::has_delays),
+        }
+    }
+
+    /// Returns how many buckets have a running delay.
+    pub(super) fn delayed(&self) -> usize {
+        let count = || {
+            self.buckets
+                .values()
+                .filter(|bucket| bucket.has_delays())
+                .count()
+        };
+        debug_assert!(self.delayed.is_none_or(|cached| cached == count()));
+        self.delayed.unwrap_or_else(count)
     }
 
     /// Returns whether this is a shard of entities whose servers check each result against its

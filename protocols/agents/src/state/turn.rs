@@ -82,12 +82,14 @@ impl State {
             None
         };
         let used = self.used();
+        let delayed = scope.agent.kind.is_entity().then(|| self.delayed());
         let buckets = self.buckets.len();
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());
         };
         bucket.unshare(scope)?;
         let used_by_others = used - bucket.used();
+        let delayed_others = delayed.map(|all| all - usize::from(bucket.has_delays()));
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
         let Source {
             sender, sent_in, ..
@@ -149,6 +151,7 @@ impl State {
         }
         effects.turns += 1;
         self.used = Some(used_by_others + bucket.used());
+        self.delayed = delayed_others.map(|others| others + usize::from(bucket.has_delays()));
         let answer = if effects.outputs.is_empty() {
             None
         } else {

@@ -27,6 +27,7 @@ impl State {
     /// to reset what is cached about them.
     pub(crate) fn reset_caches(&mut self) {
         self.used = None;
+        self.delayed = None;
         self.changed = None;
     }
 
