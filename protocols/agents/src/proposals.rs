@@ -5,6 +5,7 @@
 //! *stream*, in which each has a *position*: the sender's epoch and a sequence number. An *epoch*
 //! identifies one history of a state, and changes when the state is lost.
 
+mod linger;
 mod queue;
 
 use crate::bounds::Bounds;
@@ -17,6 +18,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_consensus::{Bytes, checksum};
 use chatroom_machine::{Duration, Instant};
+use linger::Linger;
 use queue::{Lane, Queue};
 
 /// How long an acknowledgement waits to share a value with other entries, which saves a disk write.
@@ -46,6 +48,8 @@ pub(crate) enum Pause {
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     queue: Queue,
+    /// Set while all of the queue may wait for the next value.
+    linger: Option<Linger>,
     /// The last message queued under this leadership, by (receiving bucket, sender).
     admitted: BTreeMap<(u16, Endpoint), Position>,
     /// Acknowledgements that wait to be logged, by (sending bucket, receiver). The oldest arrived
@@ -150,6 +154,8 @@ impl Proposals {
         (at, after): (Position, u64),
         applied: Position,
         entry: Vec<u8>,
+        now: Instant,
+        state: &State,
     ) {
         let lane = if from.is_agent() {
             Lane::Others
@@ -166,8 +172,18 @@ impl Proposals {
             applied.max(*known)
         };
         if known.admit(at, after) {
+            if self.queue.is_empty() {
+                self.linger = Some(Linger::new(now));
+            }
+            let linger = self.linger.take().filter(|_| lane == Lane::Clients);
+            self.linger = linger.and_then(|linger| linger.with(state, &entry));
             self.queue.push(lane, entry);
         }
+    }
+
+    /// Lets lingering calls go if a value that was applied has left one of them free to run.
+    pub(crate) fn review_linger(&mut self, state: &State) {
+        self.linger.take_if(|linger| linger.is_over(state));
     }
 
     pub(crate) const fn has_room(&self, entry: &[u8]) -> bool {
@@ -175,6 +191,7 @@ impl Proposals {
     }
 
     pub(crate) fn push(&mut self, entry: Vec<u8>) {
+        self.linger = None;
         self.queue.push(Lane::Others, entry);
     }
 
@@ -200,7 +217,7 @@ impl Proposals {
     }
 
     /// Returns when a value must be proposed even without new messages: for a delayed
-    /// acknowledgement, a timer or a state comparison.
+    /// acknowledgement, a lingering call, a timer or a state comparison.
     pub(crate) fn due(&self, state: &State) -> Option<Instant> {
         if let Some(until) = self.paused_until() {
             return Some(until);
@@ -219,7 +236,12 @@ impl Proposals {
         let timer =
             timer.and_then(|at| self.clock.when(at.min(self.last.saturating_add(step(at)))));
         let comparison = self.compare_at.filter(|_| !self.is_draining);
-        acks.into_iter().chain(timer).chain(comparison).min()
+        let linger = self.linger.as_ref().map(|linger| linger.until);
+        acks.into_iter()
+            .chain(linger)
+            .chain(timer)
+            .chain(comparison)
+            .min()
     }
 
     /// Proposes the time, unless the last value is recent.
@@ -236,7 +258,9 @@ impl Proposals {
         let frees_turns = self.in_flight.is_empty()
             && (state.has_pending_turns()
                 || state.has_postponed_messages() && !self.acks.is_empty());
-        (!self.queue.is_empty() || frees_turns) && !self.is_draining
+        let has_urgent_entries =
+            !self.queue.is_empty() && (self.linger.is_none() || self.queue.fills_value());
+        (has_urgent_entries || frees_turns) && !self.is_draining
             || self.wants_time
             || self.confirmations(state).next().is_some()
             || self.needs_format(state)
@@ -283,6 +307,7 @@ impl Proposals {
         }
         self.last = self.clock.time(now);
         self.wants_time = false;
+        self.linger = None;
         let mut value = Vec::with_capacity(self.queue.next_size() + 64);
         value.number(self.last);
         let is_audited = self.format.max(state.format) >= Format::V1;

@@ -433,8 +433,14 @@ impl Replica {
             // Messages between a store's own shards bypass backpressure, which could deadlock a key
             // migration.
             if !is_held_off || env.scope.is_sibling(from) {
-                self.proposals
-                    .admit((bucket, from), (at, after), applied, entry);
+                self.proposals.admit(
+                    (bucket, from),
+                    (at, after),
+                    applied,
+                    entry,
+                    env.now,
+                    &self.state,
+                );
             }
         } else if at.epoch < applied.epoch || from.is_agent() {
             // A server needs no acknowledgement in its current epoch: the reply serves as one.

@@ -38,6 +38,10 @@ impl Queue {
         MAX_VALUE.min(self.sizes.iter().sum())
     }
 
+    pub(super) fn fills_value(&self) -> bool {
+        self.next_size() == MAX_VALUE
+    }
+
     pub(super) const fn has_room(&self, lane: Lane, entry: &[u8]) -> bool {
         self.sizes[lane as usize] + entry.len() <= MAX_LANE
     }

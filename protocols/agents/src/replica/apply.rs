@@ -46,6 +46,7 @@ impl Replica {
             self.proposals.reset();
             self.reconfiguration = Reconfiguration::default();
         }
+        self.proposals.review_linger(&self.state);
         self.uncounted_messages += effects.turns;
         match applied {
             Ok(true) => self.proposals.follow_log(env.now, self.state.now),

@@ -3,6 +3,7 @@
 mod batches;
 mod data;
 mod fairness;
+mod linger;
 mod saved;
 mod work;
 

@@ -1,0 +1,69 @@
+//! Lets the calls of a busy entity share the sync of its next result.
+//!
+//! A call that can't run yet gains nothing from being logged at once, and the running call's result
+//! would wait behind its sync. So while a leader has only such calls to propose, they *linger* in its
+//! queue. They keep their order, and nobody has been told that they are accepted.
+
+use crate::format::Format;
+use crate::message::Entry;
+use crate::state::State;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_entity_protocol::Command;
+use chatroom_machine::{Duration, Instant};
+
+/// How long calls linger at most, since their entity's worker may be slow or absent.
+const MAX_LINGER: Duration = Duration::from_millis(10);
+/// How many calls linger at most. So many are worth a sync of their own.
+const MAX_CALLS: usize = 64;
+/// How many calls must be in the mailbox. The result of the first may be proposed already.
+const MIN_AHEAD: usize = 2;
+
+#[derive(Debug)]
+pub(super) struct Linger {
+    pub(super) until: Instant,
+    /// The bucket and the key of each call.
+    calls: Vec<(u16, String)>,
+}
+
+impl Linger {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            until: now + MAX_LINGER,
+            calls: Vec::new(),
+        }
+    }
+
+    /// Adds the calls of an encoded entry. Returns `None` if any of it should be proposed at once.
+    pub(super) fn with(mut self, state: &State, mut entry: &[u8]) -> Option<Self> {
+        if state.format < Format::V4 {
+            return None;
+        }
+        let Entry::Message(mut message) = Entry::read(&mut entry)? else {
+            return None;
+        };
+        let entities = state.entities(message.bucket)?;
+        loop {
+            let key = str::from_utf8(Command::routing_key(message.body)).ok()?;
+            let may_linger = self.calls.len() < MAX_CALLS
+                && entities.mailbox_len(key) >= MIN_AHEAD
+                && Command::parse(message.body, state.format.into())
+                    .is_ok_and(|command| command.call().is_some());
+            if !may_linger {
+                return None;
+            }
+            self.calls.push((message.bucket, key.into()));
+            if message.advance().is_none() {
+                return Some(self);
+            }
+        }
+    }
+
+    /// Returns whether one of the calls has no result left to wait for.
+    pub(super) fn is_over(&self, state: &State) -> bool {
+        self.calls.iter().any(|(bucket, key)| {
+            let entities = state.entities(*bucket);
+            entities.is_none_or(|entities| entities.is_idle(key))
+        })
+    }
+}
