@@ -98,11 +98,11 @@ class Chain(Master):
                     line = b" ".join(line.split()[:2])      # the course's master reads no further
                 kind, _, rest = line.partition(b" ")
                 if kind in (b"ack", b"resp", b"snapshot", b"status", b"error"):
-                    self.note_reply(server, kind, rest.strip(BLANKS))
+                    self.handle_reply(server, kind, rest.strip(BLANKS))
                 if line and kind not in (b"ack", b"resp", b"snapshot", b"status"):
                     self.fail(b"Invalid Response: " + line)
 
-    def note_reply(self, server, kind, rest):
+    def handle_reply(self, server, kind, rest):
         self.replies[server.pid, kind] = rest
 
     def wait(self, condition, seconds):

@@ -103,7 +103,8 @@ class Watched(Master):
         """Shows a line once the waits before it are over, so that it follows the replies to the last one."""
         is_partition = command.verb == self.verb and command.verb in ("cut", "heal")
         self.verb = ""
-        if not self.foreign and not is_partition:
+        is_holding = self.relays and self.relays.strikes.holds      # a longer hold could pass for a crash
+        if not (self.foreign or is_partition or is_holding):
             self.idle(PACE)
         super(Watched, self).before(command)
         if isinstance(self, labs.Commit) and command.verb.encode("ascii") not in FAULTS + (b"sleep",):

@@ -153,7 +153,7 @@ class StudentsServers(unittest.TestCase):
         two = "0 start 2 10000; 1 start 2 10001; "
         cls.chat = Replay("# check: chat; " + two + "0 broadcast two words; 1 get; 0 get",
                           hand_in(new_folder(), "chat", "first_word_only"))
-        cls.chain = Replay("# check: chain; addReplica 10000; addReplica 10001; add song url1; get song",
+        cls.chain = Replay("# check: chain; addReplica 10000; addReplica 10001; add song url1; crash 0; get song",
                            hand_in(new_folder(), "chain"))
         cls.udp = Replay(two + "0 broadcast hello; 1 get; 0 get",
                          submission(build="", process="#!" + sys.executable + UDP_SERVER))

@@ -28,6 +28,9 @@ class CheckedChain(Checked, Chain):
     def make_relays(self):      # type: () -> None
         self.options.cuts = OPTIONAL
         Checked.make_relays(self)
+
+    def prepare(self):      # type: () -> None
+        super(CheckedChain, self).prepare()
         if self.relays:
             # The checker relies on what a hold keeps back, and a receiver can wait for so short a time.
             self.relays.streams.first_message_grace = 0
@@ -109,8 +112,8 @@ class CheckedChain(Checked, Chain):
         self.send(self.replica(0), b"snapshot")
         self.sampled = set(self.model.up)
 
-    def note_reply(self, server, kind, rest):   # type: (Server, bytes, bytes) -> None
-        Chain.note_reply(self, server, kind, rest)
+    def handle_reply(self, server, kind, rest):   # type: (Server, bytes, bytes) -> None
+        Chain.handle_reply(self, server, kind, rest)
         if kind == b"ack":
             self.model.acknowledge(server.pid, decoded(rest))
             self.quiet_at = now() + AFTER_ACK
