@@ -29,8 +29,9 @@ def prepare(paths):     # type: (list[str]) -> None
             os.remove(target)
         elif os.path.isdir(path) or not os.access(path, os.W_OK):
             sys.exit("grading.py: the report %s cannot be written: expected a file that you may change" % path)
-        if targets.count(target) > 1:
-            sys.exit("grading.py: %s is named for two reports: expected a file for each" % path)
+    for target, path in dict(zip(targets, paths)).items():
+        if targets.count(target) > 1 and (os.path.isfile(path) or not os.path.exists(path)):
+            sys.stderr.write("warning: %s is named for several reports, and keeps only the last\n" % path)
 
 
 class MarkSheet(object):

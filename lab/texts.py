@@ -20,6 +20,10 @@ BEFORE_CHARS = 40   # of which this many stand before the place where two long l
 # shown (U+061C, U+200E, U+200F, U+202A to U+202E, U+2066 to U+2069).
 UNSAFE = re.compile(u"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 
+# Another kind of line end, and then the first word of a command: an id, an address, or a verb that needs neither.
+HIDDEN_COMMAND = re.compile(br"(?:[\0\r\v\f]|\xc2\x85|\xe2\x80[\xa8\xa9])[ \t]*"
+                            br"(?:-?\d[\d.:]*[ \t]|(?:add|addReplica|crash\w*|delete|exit|get|sleep|snapshot)\b)")
+
 
 def too_large(descriptor, name):    # type: (int, str) -> str | None
     """Returns the error for a file that is too large to be read, or None."""
@@ -76,8 +80,8 @@ def lines(data):    # type: (bytes) -> list[bytes]
 
 
 def is_comment(line):   # type: (bytes) -> bool
-    """Whether a stripped line may be skipped. Other kinds of line ends or encodings would hide commands in it."""
-    return line.startswith(b"#") and not re.search(b"[\0\r\v\f]|\xc2\x85|\xe2\x80[\xa8\xa9]", line)
+    """Whether a stripped line may be skipped. Other kinds of line ends can hide commands in it."""
+    return line.startswith(b"#") and not HIDDEN_COMMAND.search(line)
 
 
 def is_script(head):    # type: (bytes) -> bool

@@ -83,12 +83,17 @@ class Replays(Bench):
 
     def test_reports_are_checked_before_any_build(self):
         os.symlink("nowhere/marks.csv", self.path("link.csv"))
-        for name in ("ann", "process/marks.csv", "link.csv", "new/report.csv"):
+        for name in ("ann", "process/marks.csv", "link.csv"):
             said = self.mark("--marks", self.path(name), "--report", self.path("new", "report.csv"))
             self.assertIn(texts.raw(self.path(name.split("/")[0])), said)
             self.assertEqual(os.listdir(self.path("home", "out", "ann's lab")), [])
         self.mark("--marks", self.path("a", "b", "marks.csv"))
         self.assertEqual(os.listdir(self.path("a", "b")), ["marks.csv"])
+
+    def test_a_file_that_is_named_twice_gets_a_warning(self):
+        said = self.mark("--marks", self.path("both.csv"), "--report", self.path("both.csv"))
+        self.assertIn(b"both.csv is named for several reports", said)
+        self.assertGreater(os.path.getsize(self.path("both.csv")), 0)
 
 
 class WithoutNamespaces(Bench):
@@ -136,6 +141,18 @@ class SavedTexts(Bench):
             status, _, err = self.master(SCRIPT.replace("\n", end).encode("utf-8") + b"\n")
             self.assertEqual((status, b"line ends of Linux" in err), (1, True), err)
 
+    def test_any_other_comment_is_skipped(self):
+        for end in u"\r\0\v\f\x85\u2028\u2029":
+            status, _, err = self.master((u"# pasted%s from the handout%s\nexit\n" % (end, end)).encode("utf-8"))
+            self.assertEqual(status, 0, err)
+
     def test_a_header_that_does_not_count_gets_a_warning(self):
         for header in (b"# mine\n# check: chat\n", b"# check chat\n", b"# check:\xc2\xa0chat\n"):
             self.assertIn(b"is not checked", self.master(header)[2])
+
+
+class Options(Bench):
+    def test_released_abbreviations_keep_their_meaning(self):
+        for length in range(len("--f"), len("--fail-fast")):
+            self.assertTrue(grading.arguments(["--fail-fast"[:length], "--submission", LAB]).fail_fast)
+        self.assertIn(b"usage:", self.run_tool("grading.py", ["--h"])[1])
