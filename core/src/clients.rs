@@ -10,6 +10,7 @@ mod budget;
 mod connection_slots;
 mod fan_out;
 mod feed;
+mod held;
 mod wait_list;
 
 pub(crate) use connection_slots::SlotRequest;
@@ -124,6 +125,8 @@ pub(crate) struct Client {
     /// Unsent bytes that the node stores, as opposed to those that the protocol shares with it.
     queued_owned: usize,
     queued_shared: u64,
+    /// The size in bytes, with overhead, of the replies that wait for the disk.
+    held: usize,
     /// Whether the driver was told to stop reading.
     pub(crate) paused: bool,
     /// Whether the client is paused because peers lag, the disk lags or the protocol's queue is
@@ -147,9 +150,10 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Returns the size of the client's queued output in bytes, including the overhead per item.
+    /// Returns the size of the client's queued and held output in bytes, including the overhead per
+    /// item.
     pub(crate) fn queue_cost(&self) -> u64 {
-        self.queued_bytes() + (self.queued.len() * OVERHEAD) as u64
+        self.queued_bytes() + (self.queued.len() * OVERHEAD + self.held) as u64
     }
 
     /// Returns the number of queued bytes.
@@ -163,7 +167,7 @@ impl Client {
             Some(Item::Owned(_) | Item::Published(_)) => self.sent as usize,
             Some(Item::Shared { .. }) | None => 0,
         };
-        sent + self.queued_owned + self.queued.len() * OVERHEAD
+        sent + self.queued_owned + self.queued.len() * OVERHEAD + self.held
     }
 
     pub(crate) const fn waits_for_slot(&self) -> bool {
@@ -354,6 +358,7 @@ impl Clients {
             sent: 0,
             queued_owned: 0,
             queued_shared: 0,
+            held: 0,
             paused: false,
             blocked: false,
             throttled: false,
@@ -383,6 +388,7 @@ impl Clients {
         }
         self.queued_bytes -= client.queued_bytes();
         self.budget.input -= client.counted_input;
+        self.budget.output -= client.held;
         for item in client.queued {
             self.budget.output -= item.release(&mut self.feed);
         }
@@ -612,9 +618,11 @@ impl Clients {
     /// Queues a line for a client, given with its newline; as a frame if it reads frames.
     fn queue_line(&mut self, out: &mut Outputs, conn: Conn, line: &[u8]) {
         if self.frames_replies || self.is_framed(conn) {
-            self.queue_frame(out, conn, line)
+            let text = line.strip_suffix(b"\n").unwrap_or(line);
+            self.queue_in_order(out, conn, format!("{}-", text.len()).as_bytes());
+            self.queue_in_order(out, conn, text);
         } else {
-            self.queue(out, conn, line)
+            self.queue_in_order(out, conn, line);
         }
     }
 
@@ -761,6 +769,8 @@ impl Clients {
             client.sending = false;
             client.is_rationed = false;
             client.queued.shrink_to(IDLE_CAPACITY);
+        }
+        if client.queue_cost() == 0 {
             if let Some(reason) = client.dismissed {
                 self.end(out, conn, reason, false);
             } else if client.finished && !client.awaits_reply && client.unprocessed.is_empty() {

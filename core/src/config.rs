@@ -147,8 +147,9 @@ pub struct Config<O = ()> {
     /// unknown one: `192.0.2.1:10000,-`. The `status` reply passes the list on to clients. Empty by
     /// default, which omits it.
     pub clients: Box<str>,
-    /// The seed for the random jitter of reconnect delays. Defaults to 0. Servers may share a seed,
-    /// because each mixes in its id.
+    /// The seed for the jitter of reconnect delays, and for the protocol's [random
+    /// numbers](crate::Context::random). Defaults to 0. Servers may share a seed, because each
+    /// mixes in its id.
     pub seed: u64,
     /// A number that identifies this run of the server and differs after every restart, such as the
     /// process's start time.

@@ -132,6 +132,7 @@ mod injected_bugs;
 mod link;
 mod mesh;
 mod node;
+mod outbox;
 mod outputs;
 mod protocol;
 mod refusal;

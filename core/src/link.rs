@@ -147,6 +147,8 @@ pub(crate) struct Link {
     pub(crate) unprocessed: Vec<u8>,
     /// Whether the driver was told to send and has not sent everything.
     pub(crate) sending: bool,
+    /// The size in bytes, with overhead, of the messages for this session that wait for the disk.
+    pub(crate) held: usize,
 }
 
 impl Link {
@@ -190,6 +192,7 @@ impl Link {
             grace_until: None,
             unprocessed: Vec::new(),
             sending: false,
+            held: 0,
         }
     }
 

@@ -187,6 +187,8 @@ pub(crate) struct Mesh {
     retaining: usize,
     /// The number of pending bytes that are for a single link.
     unicast: usize,
+    /// The number of messages to peers that have waited for the disk so far.
+    held_count: u64,
     /// Changes that the node has yet to handle. Drained before each call from the driver returns.
     reports: VecDeque<Report>,
     /// When the timer for peers that have stopped reading last fired.
@@ -251,6 +253,7 @@ impl Mesh {
             stalls_checked: Instant::ZERO,
             retaining: 0,
             unicast: 0,
+            held_count: 0,
             reports: VecDeque::new(),
             lagging: 0,
             up: 0,

@@ -3,6 +3,7 @@
 //! the files, and calls the node with their events.
 
 mod calls;
+mod durable;
 mod erased;
 mod hosted;
 mod lifecycle;
@@ -243,7 +244,12 @@ impl<P: Protocol> Node<P> {
 
     /// Configures this node to run as a service inside a host node, which detects failures for it.
     /// Must be called before any other method.
-    pub(crate) const fn hosted(mut self) -> Self {
+    ///
+    /// The service's `name` and its number of `restarts` select its random numbers, because all
+    /// services have the seed, id and incarnation of their host.
+    pub(crate) fn hosted(mut self, name: &str, restarts: u64) -> Self {
+        let rng = &mut self.inner.out.rng;
+        rng.mix(name.bytes().map(u64::from).chain([restarts]));
         self.inner.mesh.disable_failure_detection();
         self
     }

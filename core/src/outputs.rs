@@ -6,8 +6,11 @@ use crate::config::Config;
 use crate::counters::Counters;
 use crate::event::{CloseReason, NodeEvent};
 use crate::gate::Gate;
+use crate::outbox::{Held, Outbox, Receiver};
+use crate::rng::Rng;
 use crate::slots::{Owner, Slots};
 use crate::timers::{Timer, Timers};
+use crate::volumes::Barrier;
 use alloc::collections::VecDeque;
 use chatroom_machine::{Action, Conn, Instant, ListenerId};
 use core::hash::{Hash, Hasher};
@@ -36,6 +39,9 @@ pub(crate) struct Outputs {
     pub(crate) shutdown: bool,
     /// Whether the protocol waits for room on a link.
     pub(crate) flush_when_sent: bool,
+    pub(crate) outbox: Outbox,
+    /// The protocol's random numbers. The mesh has its own, so that neither disturbs the other.
+    pub(crate) rng: Rng,
 }
 
 /// Excludes the counters: they are statistics on which no later behaviour depends. To a model
@@ -54,7 +60,10 @@ impl Hash for Outputs {
             crashed,
             shutdown,
             flush_when_sent,
+            outbox,
+            rng,
         } = self;
+        (outbox, rng).hash(state);
         (now, actions, slots, timers, flush_when_sent).hash(state);
         (gates, gates_changed, observe, crashed, shutdown).hash(state);
     }
@@ -62,6 +71,8 @@ impl Hash for Outputs {
 
 impl Outputs {
     pub(crate) fn new<O>(config: &Config<O>) -> Self {
+        let mut rng = Rng::new(config.seed);
+        rng.mix([config.id.into(), config.incarnation]);
         Self {
             now: Instant::ZERO,
             actions: VecDeque::new(),
@@ -75,6 +86,8 @@ impl Outputs {
             crashed: false,
             shutdown: false,
             flush_when_sent: false,
+            outbox: Outbox::default(),
+            rng,
         }
     }
 
@@ -121,6 +134,16 @@ impl Outputs {
 
     pub(crate) fn push(&mut self, action: Action<NodeEvent<()>>) {
         self.actions.push_back(action);
+    }
+
+    /// Adds a message or reply to the outbox.
+    pub(crate) fn hold(&mut self, barrier: Barrier, receiver: Receiver, bytes: &[u8]) {
+        let held = Held {
+            barrier,
+            receiver,
+            bytes: bytes.to_vec(),
+        };
+        self.outbox.push(&self.slots, held);
     }
 
     /// Moves the sends on open links behind all other actions, and keeps their order.

@@ -14,7 +14,7 @@ use crate::event::{CloseReason, NodeEvent};
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
 use crate::run::Run;
-use crate::volumes::Volumes;
+use crate::volumes::{Barrier, Volumes};
 use crate::warning::Warning;
 use alloc::borrow::ToOwned;
 use alloc::collections::VecDeque;
@@ -391,7 +391,7 @@ pub trait Protocol: Sized {
     /// [`Context::status`] and ending with that of [`Context::readiness`], if there is one.
     fn status(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn) {
         let line = format!("status {}{}\n", cx.status(), cx.readiness(self));
-        cx.reply(client, line.as_bytes());
+        cx.clients.queue_in_order(cx.out, client, line.as_bytes());
     }
 
     /// Returns why this server is not ready, as a clause for operators, or `None` if it is. Health
@@ -579,6 +579,28 @@ impl<E> Context<'_, E> {
         self.out.now
     }
 
+    /// Returns a pseudorandom number, for example for a timeout. It is not suitable for secrets.
+    ///
+    /// The sequence is determined by [`Config::seed`], the server's id, its
+    /// [incarnation](Config::incarnation) and, in [`Services`](crate::Services), the service. So it
+    /// differs between servers and after a restart, and repeats in a simulation or a replay.
+    pub const fn random(&mut self) -> u64 {
+        self.out.rng.next()
+    }
+
+    /// Returns a uniformly distributed [pseudorandom](Self::random) number from `low` to `high`,
+    /// inclusive.
+    ///
+    /// # Panics
+    /// If `low` is greater than `high`.
+    pub fn random_between(&mut self, low: u64, high: u64) -> u64 {
+        assert!(
+            low <= high,
+            "a random number from {low} to {high}: expected the lower bound first"
+        );
+        self.out.rng.uniform(low, high)
+    }
+
     /// Returns this server's id.
     #[must_use]
     pub const fn id(&self) -> u32 {
@@ -694,7 +716,51 @@ impl<E> Context<'_, E> {
         self.mesh.send(self.out, peer, body);
     }
 
-    /// Returns how many bytes are queued for a peer. Beyond [`Limits::lag`] its link is closed.
+    /// Sends `body` to one server once every record [stored](Self::store) so far is durable, in all
+    /// volumes, so that no crash can take back what the message promises.
+    ///
+    /// These messages and those of [`reply_when_durable`](Self::reply_when_durable) are released in
+    /// the order of the calls, after [`Protocol::stored`] and before [`Protocol::flush`]. If no
+    /// record or earlier output is waiting, the message is sent immediately. [`send`](Self::send)
+    /// and [`broadcast`](Self::broadcast) overtake held messages. A graceful shutdown waits for
+    /// them.
+    ///
+    /// As with `send`, the message belongs to the current session: it is dropped if the peer is
+    /// down, or goes down while the message is held. Held output counts towards
+    /// [`Limits::high_water`], which pauses clients. If more than [`Limits::lag`] bytes are already
+    /// held for the peer, its link is closed.
+    ///
+    /// # Messages to this server
+    /// `peer` may be this server's own id, which is how a leader counts its own vote or copy only
+    /// once it is durable. [`Protocol::message`] receives the message after the current method has
+    /// returned, with a `conn` that belongs to no connection and must not be used as an index. If
+    /// it returns an error, the node panics.
+    ///
+    /// A flush follows the delivery, so `flush` must not send such a message unconditionally. The
+    /// message is dropped if the server [fails](Protocol::failed) first. It is dropped and counted
+    /// as missed if more than [`Limits::lag`] bytes of such messages are already held.
+    ///
+    /// # Panics
+    /// As [`send`](Self::send), during this call. A protocol that resumes sessions may send only to
+    /// this server.
+    pub fn send_when_durable(&mut self, peer: u32, body: &[u8]) {
+        match self.barrier() {
+            None if peer != self.id() => self.send(peer, body),
+            barrier => {
+                let barrier = barrier.unwrap_or_default();
+                self.mesh.hold(self.out, peer, barrier, body);
+            }
+        }
+    }
+
+    /// Returns the records that new output has to wait for, or `None` if it need not wait at all.
+    fn barrier(&self) -> Option<Barrier> {
+        let barrier = self.volumes.barrier();
+        (!barrier.is_empty() || !self.out.outbox.is_empty()).then_some(barrier)
+    }
+
+    /// Returns how many bytes are queued or [held](Self::send_when_durable) for a peer. Beyond
+    /// [`Limits::lag`] its link is closed.
     #[must_use]
     pub fn queued_for(&self, peer: u32) -> usize {
         self.mesh.queued(peer) as usize
@@ -718,6 +784,26 @@ impl<E> Context<'_, E> {
     /// While more than [`Limits::replies`] bytes are queued for a client, it is not read from.
     pub fn reply(&mut self, client: Conn, bytes: &[u8]) {
         self.clients.queue(self.out, client, bytes);
+    }
+
+    /// Sends `bytes` to a client once every record [stored](Self::store) so far is durable, in order
+    /// with the messages of [`send_when_durable`](Self::send_when_durable). Does nothing if the
+    /// client is gone by then.
+    ///
+    /// [`reply`](Self::reply) overtakes held replies, so use this method for all replies to clients
+    /// that pipeline their requests. That also keeps a read from revealing a write that a crash
+    /// could still undo. [Errors](Self::refuse) and the default [`Protocol::status`] wait for the
+    /// client's held replies.
+    ///
+    /// Held replies count towards [`Limits::replies`] and the [memory
+    /// budget](crate::Node::with_client_memory) like queued ones. The node keeps the connection open
+    /// for them, even if the client closes its sending side: [`Protocol::owes`] need not report
+    /// them.
+    pub fn reply_when_durable(&mut self, client: Conn, bytes: &[u8]) {
+        match self.barrier() {
+            Some(barrier) => self.clients.hold(self.out, client, barrier, bytes),
+            None => self.reply(client, bytes),
+        }
     }
 
     /// Sends the replies queued so far ahead of the messages to peers. By default, connections are
@@ -833,7 +919,9 @@ impl<E> Context<'_, E> {
     }
 
     /// Stores a record and returns its number. [`Protocol::stored`] reports when it is durable.
-    /// **Send nothing that depends on the record before that.**
+    /// **Send nothing that depends on the record before that**: use
+    /// [`send_when_durable`](Self::send_when_durable) and
+    /// [`reply_when_durable`](Self::reply_when_durable).
     ///
     /// # Panics
     /// If the protocol has no such volume, or the record has more than

@@ -1,4 +1,4 @@
-//! The source of all jitter: SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom
+//! The source of all randomness: SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom
 //! number generators", OOPSLA 2014). Seeded from the configuration, so that runs are reproducible.
 
 /// A generator of 64-bit numbers with a period of 2^64.
@@ -16,6 +16,27 @@ impl Rng {
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
+    }
+
+    /// Switches to a stream that is unrelated to those for any other `values`.
+    pub(crate) fn mix(&mut self, values: impl IntoIterator<Item = u64>) {
+        for value in values {
+            self.0 = self.next() ^ value;
+        }
+        self.0 = self.next();
+    }
+
+    /// Returns a number from `low` to `high`, inclusive, without the bias that
+    /// [`between`](Self::between) has in very wide ranges.
+    pub(crate) fn uniform(&mut self, low: u64, high: u64) -> u64 {
+        let span = high - low;
+        let mask = u64::MAX.checked_shr(span.leading_zeros()).unwrap_or(0);
+        loop {
+            let offset = self.next() & mask;
+            if offset <= span {
+                return low + offset;
+            }
+        }
     }
 
     /// Returns a number from `low` to `high`, inclusive, by multiplication (Lemire 2019, without

@@ -39,6 +39,17 @@ impl Record {
     }
 }
 
+/// The records that must be durable before an output is released: for some volumes, the index and
+/// the number of the last such record.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Barrier(Vec<(usize, u64)>);
+
+impl Barrier {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 /// The unsaved records of one volume.
 #[derive(Clone, Debug, Default, Hash)]
 struct Unsaved {
@@ -48,6 +59,20 @@ struct Unsaved {
     /// are durable.
     reported: u64,
     records: VecDeque<Record>,
+}
+
+impl Unsaved {
+    /// Returns the number of the first record that is not durable.
+    fn first(&self) -> u64 {
+        self.next - self.records.len() as u64
+    }
+
+    /// Returns the number of the last unsaved record that is not a background record.
+    fn last_foreground(&self) -> Option<u64> {
+        let is_foreground = |record: &Record| matches!(record, Record::Foreground(_));
+        let index = self.records.iter().rposition(is_foreground)?;
+        Some(self.first() + index as u64)
+    }
 }
 
 /// The unsaved records of all volumes of a protocol. Clients that add to them are not read from
@@ -123,10 +148,21 @@ impl Volumes {
 
     /// Returns how many records of all volumes were ever durable.
     pub(crate) fn durable(&self) -> u64 {
-        let volumes = self.volumes.iter();
-        volumes
-            .map(|volume| volume.next - volume.records.len() as u64)
-            .sum()
+        self.volumes.iter().map(Unsaved::first).sum()
+    }
+
+    /// Returns the barrier behind the protocol's unsaved records, except background records.
+    pub(crate) fn barrier(&self) -> Barrier {
+        // The last volume is the node's own, for rollback detection.
+        let volumes = self.volumes[..self.volumes.len() - 1].iter().enumerate();
+        let last = volumes.filter_map(|(index, volume)| Some((index, volume.last_foreground()?)));
+        Barrier(last.collect())
+    }
+
+    /// Returns whether all records before `barrier` are durable.
+    pub(crate) fn is_past(&self, barrier: &Barrier) -> bool {
+        let mut records = barrier.0.iter();
+        records.all(|&(index, number)| number < self.volumes[index].first())
     }
 
     /// Queues a record and returns its number.
@@ -214,7 +250,7 @@ impl Volumes {
             }
         }
         self.since = (self.cost > 0).then_some(now);
-        Ok(unsaved.next - unsaved.records.len() as u64)
+        Ok(unsaved.first())
     }
 }
 

@@ -3,7 +3,9 @@
 mod bytes;
 mod crash;
 mod crowd;
+mod durable;
 mod hand_over;
+mod random;
 mod services;
 mod shutdown;
 mod versions;

@@ -31,7 +31,7 @@ pub(crate) struct Budget {
     pub(crate) limit: usize,
     /// Bytes of unfinished and unhandled requests.
     pub(super) input: usize,
-    /// Bytes of memory in reply queues and in the feed of published lines.
+    /// Bytes of memory in reply queues, in held replies and in the feed of published lines.
     pub(super) output: usize,
     /// Bytes of requests that were passed to the protocol since it became congested.
     pub(crate) overshoot: usize,
@@ -203,7 +203,7 @@ impl Clients {
                 continue;
             };
             out.counters.shed += 1;
-            if !client.queued.is_empty() {
+            if client.queue_cost() > 0 {
                 self.end(out, conn, CloseReason::FellBehind, false);
             } else if owes(conn) {
                 // An error would be taken for the reply to an earlier request.

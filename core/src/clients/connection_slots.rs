@@ -88,7 +88,7 @@ impl Clients {
         let delays_operators = client.slot == Some(Slot::Reserved)
             || !is_operator && self.waiting.queue(Wait::Slot).len() >= MAX_WAITING;
         let has_idle = self.evictable(now, is_operator, owes).is_some();
-        if delays_operators && !has_idle && !owes(conn) && !self.is_legacy {
+        if delays_operators && !has_idle && !self.is_owed(conn, owes) && !self.is_legacy {
             self.refuse_slot(out, conn);
             return false;
         }
@@ -214,9 +214,15 @@ impl Clients {
             .iter()
             .filter_map(|conn| self.get(*conn));
         holders
-            .filter(|client| client.last_active + PLACE_TIMEOUT <= now && !owes(client.conn))
+            .filter(|client| client.last_active + PLACE_TIMEOUT <= now)
+            .filter(|client| !self.is_owed(client.conn, owes))
             .min_by_key(|client| client.last_active)
             .map(|client| client.conn)
+    }
+
+    /// Returns whether a reply to a client is still to come, from the outbox or from the protocol.
+    fn is_owed(&self, conn: Conn, owes: &dyn Fn(Conn) -> bool) -> bool {
+        self.has_held(conn) || owes(conn)
     }
 
     /// Returns whether a client has a regular slot and was inactive for [`IDLE`]. Subscribers and
@@ -225,7 +231,8 @@ impl Clients {
         // The reply that a half-closed client awaits may never come, and its process may be gone,
         // so neither that reply nor the pause for it prevents eviction.
         let has_input = client.paused && !(client.awaits_reply && client.unprocessed.is_empty());
-        let is_owed = || !client.finished && !self.is_legacy && owes(client.conn);
+        let is_owed =
+            || client.held > 0 || !client.finished && !self.is_legacy && owes(client.conn);
         client.slot == Some(Slot::Regular)
             && client.last_active + IDLE <= now
             && (!client.queued.is_empty() || !client.watching && !has_input && !is_owed())
@@ -372,7 +379,7 @@ impl Clients {
             self.dismiss(out, idle, CloseReason::Idle, ErrorCode::Unavailable, &why);
             self.assign_slot(out, conn, is_operator);
         } else if by <= out.now {
-            if !(self.slots.reserved.contains(&conn) && owes(conn)) {
+            if !(self.slots.reserved.contains(&conn) && self.is_owed(conn, owes)) {
                 self.refuse_slot(out, conn);
             } else if let Some(client) = self.get_mut(conn) {
                 // The error would be taken for the reply to an earlier command.

@@ -15,9 +15,11 @@
 use super::Mesh;
 use crate::counters::Session;
 use crate::event::CloseReason;
+use crate::outbox::{self, Receiver};
 use crate::outputs::Outputs;
 use crate::run::Run;
 use crate::send_log::BLOCK;
+use crate::volumes::Barrier;
 use crate::wire;
 use alloc::vec::Vec;
 use chatroom_machine::Instant;
@@ -89,14 +91,57 @@ impl Mesh {
 
     /// Sends `body` to one peer, if it is up.
     pub(crate) fn send(&mut self, out: &mut Outputs, peer: u32, body: &[u8]) {
-        assert!(!self.resumes, "a message to one peer cannot be sent again");
-        let link = self.peers.get(peer as usize).and_then(|peer| peer.link);
+        let link = self.unicast_link(peer);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
             return;
         };
         let length = link.send(out, &[&self.prefix, body, b"\n"], &self.log);
         self.unicast += length;
         self.drop_slow_peers(out, Some(peer), length as u64);
+    }
+
+    /// Returns the link for a message to one peer, if it is up.
+    fn unicast_link(&self, peer: u32) -> Option<Conn> {
+        assert!(!self.resumes, "a message to one peer cannot be sent again");
+        self.peers.get(peer as usize)?.link
+    }
+
+    /// Holds a message for the current session with `peer`, or for this server itself, until
+    /// `barrier` is passed and all output that was held before is released.
+    pub(crate) fn hold(&mut self, out: &mut Outputs, peer: u32, barrier: Barrier, body: &[u8]) {
+        let frame = (!self.is_line(body)).then(|| self.frame(body));
+        if peer == self.id {
+            if out.outbox.own() > self.limits.lag {
+                out.counters.missed += 1;
+            } else {
+                out.hold(barrier, Receiver::Own, body);
+            }
+            return;
+        }
+        let link = self.unicast_link(peer);
+        let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
+            return;
+        };
+        self.held_count += 1;
+        let conn = link.conn;
+        if link.held > self.limits.lag {
+            // Dropping only this message would leave a gap in the session.
+            return self.end(out, conn, CloseReason::FellBehind, false);
+        }
+        let body = frame.as_deref().unwrap_or(body);
+        link.held += outbox::cost(body);
+        out.hold(barrier, Receiver::Peer(conn), body);
+    }
+
+    /// Sends a message that was held for the session on `conn`, unless that session has ended.
+    pub(crate) fn release(&mut self, out: &mut Outputs, conn: Conn, body: &[u8]) {
+        let link = self.links[conn.slot()].as_mut();
+        if let Some(link) = link.filter(|link| link.conn == conn)
+            && let Some(peer) = link.peer()
+        {
+            link.held -= outbox::cost(body);
+            self.send(out, peer, body);
+        }
     }
 
     /// Disconnects peers whose queue exceeds the lag limit.
@@ -122,15 +167,15 @@ impl Mesh {
     }
 
     /// Returns a value that changes whenever something is queued for peers.
-    pub(crate) const fn output_mark(&self) -> (u64, usize) {
-        (self.log.end(), self.unicast)
+    pub(crate) const fn output_mark(&self) -> (u64, usize, u64) {
+        (self.log.end(), self.unicast, self.held_count)
     }
 
-    /// Returns the number of bytes queued for a peer.
+    /// Returns the number of bytes queued or held for a peer.
     pub(crate) fn queued(&self, peer: u32) -> u64 {
         let link = self.peers.get(peer as usize).and_then(|peer| peer.link);
         let link = link.and_then(|conn| self.links[conn.slot()].as_ref());
-        link.map_or(0, |link| link.queued(&self.log))
+        link.map_or(0, |link| link.queued(&self.log) + link.held as u64)
     }
 
     /// Returns an upper bound on the bytes queued for any one peer.

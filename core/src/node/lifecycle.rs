@@ -56,6 +56,7 @@ impl<'p> AnyNode<'p> {
         }
         self.mesh.isolate(&mut self.out);
         self.dispatch();
+        self.out.outbox.drop_own();
         if self.features.hosts || !self.volumes.is_stalled() {
             self.revive();
         }
@@ -161,9 +162,11 @@ impl<'p> AnyNode<'p> {
             && !self.clients.budget.needs_enforcing()
             && !self.mesh.has_reports()
             && !self.out.has_changes()
+            && self.out.outbox.is_empty()
     }
 
-    /// Reports all events to the protocol and lets it flush.
+    /// Reports all events to the protocol, releases the output that no longer waits for the disk,
+    /// and lets the protocol flush.
     fn flush(&mut self) {
         loop {
             self.dispatch();
@@ -172,6 +175,9 @@ impl<'p> AnyNode<'p> {
             {
                 self.with(|protocol, cx| protocol.stored(cx, volume, next));
                 self.dispatch();
+            }
+            if !self.out.outbox.is_empty() && self.release_next() {
+                continue;
             }
             if self.clients.budget.needs_enforcing() && self.phase != Phase::Halted {
                 let owes = |conn| self.protocol.owes(conn);
@@ -201,6 +207,12 @@ impl<'p> AnyNode<'p> {
             if stored && !self.mesh.has_queued() && self.clients.queued_bytes() == 0 {
                 // This may queue more output, which is sent before the node halts.
                 self.with(AnyProtocol::ending);
+                if !self.out.outbox.is_empty() {
+                    self.flush();
+                    if !self.out.outbox.is_empty() || self.mesh.has_queued() {
+                        return;
+                    }
+                }
                 if self.clients.queued_bytes() == 0 && self.phase == Phase::Ending {
                     self.halt(if self.mesh.is_unfinished() {
                         Halt::Unfinished

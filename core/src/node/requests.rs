@@ -75,7 +75,7 @@ impl AnyNode<'_> {
         // The buffered input is about to be consumed, and must not count against its own replies.
         self.clients.count_input(conn);
         let broadcasts = self.out.counters.broadcasts;
-        let cost = self.volumes.cost();
+        let backlog = self.storage_backlog();
         self.limits.text = self.mesh.max_client_message;
         // One check of the whole input is several times faster than one for each line.
         let text = if framed {
@@ -174,7 +174,8 @@ impl AnyNode<'_> {
                 return;
             }
         }
-        let added_output = self.out.counters.broadcasts != broadcasts || self.volumes.cost() > cost;
+        let added_output =
+            self.out.counters.broadcasts != broadcasts || self.storage_backlog() > backlog;
         let congested = self.protocol.is_full()
             || added_output
                 && (self.has_storage_backlog() || self.mesh.congested_until().is_some());
@@ -313,9 +314,14 @@ impl AnyNode<'_> {
         }
     }
 
-    /// Returns whether clients have to wait because too many bytes of records are not durable yet.
+    /// Returns the size in bytes of the records and the output that wait for the disk.
+    const fn storage_backlog(&self) -> usize {
+        self.volumes.cost() + self.out.outbox.size()
+    }
+
+    /// Returns whether clients have to wait because too many bytes wait for the disk.
     const fn has_storage_backlog(&self) -> bool {
-        self.volumes.cost() > self.limits.high_water
+        self.storage_backlog() > self.limits.high_water
     }
 
     /// Returns whether the peers, the disk or the protocol's queue are too far behind.

@@ -313,7 +313,7 @@ impl Services {
             config.incarnation += service.restarts;
         }
         // This cannot fail, because the same configuration was valid at the first start.
-        if let Ok(node) = config.protocol.node(index, &config) {
+        if let Ok(node) = config.protocol.node(index, &config, service.restarts) {
             service.node = node;
             service.ended = None;
             service.accepts = [true; 2];
@@ -388,7 +388,7 @@ impl Protocol for Services {
         let mut services = Vec::new();
         let mut refusal = None;
         for (index, name) in config.protocol.names().enumerate() {
-            match config.protocol.node(index, config) {
+            match config.protocol.node(index, config, 0) {
                 Ok(node) => services.push(Service {
                     name: Arc::clone(name),
                     node,

@@ -31,7 +31,12 @@ trait AnyOptions: Send + Sync {
     fn check(&self) -> Result<(), ConfigError>;
 
     /// Creates a node with the protocol, for the server that `config` describes.
-    fn node(&self, config: &Config<ServiceList>) -> Result<Box<dyn Hosted>, ConfigError>;
+    fn node(
+        &self,
+        config: &Config<ServiceList>,
+        name: &str,
+        restarts: u64,
+    ) -> Result<Box<dyn Hosted>, ConfigError>;
 
     fn text(&self) -> String;
 }
@@ -49,7 +54,12 @@ where
         P::check(&self.0)
     }
 
-    fn node(&self, config: &Config<ServiceList>) -> Result<Box<dyn Hosted>, ConfigError> {
+    fn node(
+        &self,
+        config: &Config<ServiceList>,
+        name: &str,
+        restarts: u64,
+    ) -> Result<Box<dyn Hosted>, ConfigError> {
         let node = Node::<P>::new(Config {
             id: config.id,
             servers: config.servers,
@@ -63,7 +73,8 @@ where
             limits: config.limits.clone(),
             protocol: self.0.clone(),
         })?;
-        Ok(Box::new(Mapped::new(node.hosted(), ServiceEvent::new)))
+        let node = node.hosted(name, restarts);
+        Ok(Box::new(Mapped::new(node, ServiceEvent::new)))
     }
 
     fn text(&self) -> String {
@@ -130,13 +141,15 @@ impl ServiceList {
         self.0.iter().map(|entry| &entry.name)
     }
 
-    /// Creates the node of a service.
+    /// Creates the node of a service that has restarted this many times.
     pub(super) fn node(
         &self,
         index: usize,
         config: &Config<Self>,
+        restarts: u64,
     ) -> Result<Box<dyn Hosted>, ConfigError> {
-        self.0[index].options.node(config)
+        let Entry { name, options, .. } = &self.0[index];
+        options.node(config, name, restarts)
     }
 }
 
