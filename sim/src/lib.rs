@@ -25,7 +25,7 @@
 //!    events of every machine, every byte, and why each connection ended. It can inspect the
 //!    machines, and ends the run with a [`Violation`](observer::Violation). A pair of observers is
 //!    an observer. Use [`Sometimes`](sometimes::Sometimes) to count the cases that a check depends
-//!    on.
+//!    on. [`linearizability`] has a ready-made observer, which needs only a sequential model.
 //! 4. Write a generator that maps seeds to plans, drawing from [`Choice`](random::Choice). Any list
 //!    of changes is a valid plan, so the generator need not keep track of the grid's state.
 //!
@@ -164,6 +164,7 @@ pub mod explore;
 pub mod failure;
 mod framing;
 pub mod generate;
+pub mod linearizability;
 pub mod lines;
 pub mod names;
 mod net;

@@ -70,6 +70,10 @@ impl<O> ByLine<O> {
         &mut self.observer
     }
 
+    pub(crate) const fn inner(&self) -> &O {
+        &self.observer
+    }
+
     /// Returns the lines that `bytes` complete in one direction of a connection.
     fn lines(&mut self, link: u64, direction: usize, bytes: &[u8]) -> Vec<Vec<u8>> {
         let rest = &mut self.unfinished.entry(link).or_default()[direction];

@@ -1,0 +1,261 @@
+//! The depth-first search of Wing and Gong (1993), with the memoization of Lowe (2017).
+//!
+//! Five rules skip orders. For each order that a rule skips, it keeps one that explains as much.
+//!
+//! 1. A read takes effect as soon as it can.
+//! 2. A state that some reply depends on is not left, unless it can be produced again in time.
+//! 3. Of interchangeable calls, the one that is answered first takes effect first.
+//! 4. If an overwrite and its reads leave a state that no remaining call can use, no other overwrite
+//!    is tried in its place: any order that begins with another can be preceded by this one.
+//! 5. A configuration is skipped if an earlier one differs only in having more unanswered calls
+//!    left.
+//!
+//! With rules 1, 2 and 4, the search of a register with unique values never goes back by more than
+//! one write. Those three need the model's table, whereas rules 3 and 5 apply to every model.
+
+use super::pruning::{Effect, Facts};
+use super::transitions::{INITIAL, Transitions};
+use std::collections::HashMap;
+
+/// A request that was not refused. The search refers to calls by index: first come the answered
+/// calls in the order of their replies, then the unanswered ones.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Call {
+    pub(super) operation: usize,
+    pub(super) sent: u64,
+    /// The time and the output.
+    pub(super) reply: Option<(u64, usize)>,
+}
+
+/// The result of a prefix of an order.
+#[derive(Clone)]
+struct Configuration {
+    state: usize,
+    /// How many of [`Search::by_request`] have taken effect or are ready.
+    admitted: usize,
+    /// The calls that may take effect next, in ascending order.
+    ready: Vec<usize>,
+}
+
+/// Equal for calls that can swap places in any order, given that both are possible now.
+#[derive(PartialEq)]
+enum Interchangeable {
+    Operation(usize),
+    OverwriteWithClass(usize),
+}
+
+struct Search<'a, 'm> {
+    calls: &'a [Call],
+    /// The calls that matter, in the order of their requests.
+    by_request: Vec<usize>,
+    transitions: &'a mut Transitions<'m>,
+    facts: Facts,
+    /// The sets of unanswered ready calls with which each configuration was reached, by the rest of
+    /// the configuration.
+    seen: HashMap<(usize, usize, Vec<usize>), Vec<Vec<usize>>>,
+    limit: u64,
+}
+
+/// Returns whether some order of the calls explains all replies, or `None` if the search exceeds
+/// the budget.
+pub(super) fn has_order(
+    calls: &[Call],
+    transitions: &mut Transitions,
+    budget: u64,
+) -> Option<bool> {
+    let precedes_request = |call: &Call| call.reply.is_some_and(|(at, _)| at < call.sent);
+    if calls.iter().any(precedes_request) {
+        return Some(false);
+    }
+    let limit = transitions.steps.saturating_add(budget);
+    transitions.steps += calls.len() as u64;
+    let facts = Facts::new(calls, transitions, limit)?;
+    let mut by_request: Vec<_> = (0..calls.len())
+        .filter(|call| calls[*call].reply.is_some() || facts.is_observable(*call))
+        .collect();
+    by_request.sort_by_key(|call| calls[*call].sent);
+    let search = Search {
+        calls,
+        by_request,
+        transitions,
+        facts,
+        seen: HashMap::new(),
+        limit,
+    };
+    search.run()
+}
+
+impl Search<'_, '_> {
+    fn run(mut self) -> Option<bool> {
+        let mut start = Configuration {
+            state: INITIAL,
+            admitted: 0,
+            ready: Vec::new(),
+        };
+        self.settle(&mut start);
+        let mut stack = vec![start];
+        while let Some(current) = stack.pop() {
+            if self.deadline(&current).is_none() {
+                return Some(true);
+            }
+            for next in self.successors(&current)?.into_iter().rev() {
+                if self.visit(&next) {
+                    stack.push(next);
+                }
+            }
+        }
+        Some(false)
+    }
+
+    /// Returns the time of the first reply that is not explained yet. Calls that were sent later
+    /// are not ready.
+    fn deadline(&self, current: &Configuration) -> Option<u64> {
+        let (at, _) = self.calls[*current.ready.first()?].reply?;
+        Some(at)
+    }
+
+    /// Returns the state after a call, or `None` if the call would give another output.
+    fn apply(&mut self, call: usize, state: usize) -> Option<usize> {
+        let call = self.calls[call];
+        let next = self.transitions.apply(call.operation, state);
+        let fits = call.reply.is_none_or(|(_, output)| output == next.output);
+        fits.then_some(next.state)
+    }
+
+    /// Admits the calls that have become ready, and applies rule 1. Returns whether a read took
+    /// effect.
+    fn settle(&mut self, current: &mut Configuration) -> bool {
+        let state = current.state;
+        let mut has_read = false;
+        let mut try_read = |search: &mut Self, call: usize| {
+            let reads =
+                search.facts.effects[call] == Effect::Read && search.apply(call, state).is_some();
+            has_read |= reads;
+            reads
+        };
+        current.ready.retain(|call| !try_read(self, *call));
+        while let Some(&call) = self.by_request.get(current.admitted)
+            && self.calls[call].sent <= self.deadline(current).unwrap_or(u64::MAX)
+        {
+            current.admitted += 1;
+            if !try_read(self, call) {
+                let position = current.ready.partition_point(|other| *other < call);
+                current.ready.insert(position, call);
+            }
+        }
+        self.transitions.steps += current.ready.len() as u64;
+        has_read
+    }
+
+    /// Returns the configurations to try next, the most promising first, or `None` if the budget
+    /// is exceeded.
+    fn successors(&mut self, current: &Configuration) -> Option<Vec<Configuration>> {
+        let mut successors = Vec::new();
+        let mut tried = Vec::new();
+        let mut has_final_overwrite = false;
+        for (position, &call) in current.ready.iter().enumerate() {
+            if self.transitions.steps > self.limit {
+                return None;
+            }
+            let is_answered = self.calls[call].reply.is_some();
+            let kind = match self.facts.effects[call] {
+                Effect::Read => continue,
+                Effect::Overwrite(_) if has_final_overwrite => continue,
+                Effect::Overwrite(to) => Interchangeable::OverwriteWithClass(self.facts.class(to)),
+                Effect::Update => Interchangeable::Operation(self.calls[call].operation),
+            };
+            let overwrites = matches!(kind, Interchangeable::OverwriteWithClass(_));
+            if tried.contains(&kind) {
+                continue;
+            }
+            let Some(state) = self.apply(call, current.state) else {
+                continue;
+            };
+            tried.push(kind);
+            let is_pointless = state == current.state && !is_answered;
+            if is_pointless || state != current.state && self.must_stay(current, call) {
+                continue;
+            }
+            let mut next = current.clone();
+            next.state = state;
+            next.ready.remove(position);
+            let has_read = self.settle(&mut next);
+            if overwrites && !self.has_users(&next) {
+                if !is_answered && !has_read {
+                    continue;
+                }
+                has_final_overwrite = true;
+                successors.retain(|(_, overwrites)| !overwrites);
+            }
+            successors.push((next, overwrites));
+        }
+        // What was answered first has most likely taken effect first. But a call that changes
+        // nothing is probably a read, even if no table says so.
+        successors.sort_by_key(|(next, overwrites)| *overwrites || next.state != current.state);
+        Some(successors.into_iter().map(|(next, _)| next).collect())
+    }
+
+    /// Returns the items whose calls have yet to take effect, from a list in the order of calls.
+    fn remaining<T>(
+        &self,
+        current: &Configuration,
+        items: &[T],
+        call_of: impl Fn(&T) -> usize,
+    ) -> impl Iterator<Item = usize> {
+        let deadline = self.deadline(current).unwrap_or(u64::MAX);
+        let first = current.ready.first().copied().unwrap_or(usize::MAX);
+        let done = items.partition_point(|item| call_of(item) < first);
+        items[done..].iter().map(call_of).filter(move |call| {
+            self.calls[*call].sent > deadline || current.ready.binary_search(call).is_ok()
+        })
+    }
+
+    /// Returns whether rule 2 forbids `leaving` to change the state.
+    fn must_stay(&self, current: &Configuration, leaving: usize) -> bool {
+        let Some(facts) = self.facts.states.get(current.state) else {
+            return false;
+        };
+        let others = |calls| {
+            self.remaining(current, calls, |call| *call)
+                .filter(|call| *call != leaving)
+        };
+        let needed = others(&facts.dependents).find_map(|call| self.calls[call].reply);
+        needed
+            .is_some_and(|(by, _)| others(&facts.producers).all(|call| self.calls[call].sent > by))
+    }
+
+    /// Returns whether a remaining call other than an overwrite is possible in the current state.
+    fn has_users(&self, current: &Configuration) -> bool {
+        let users = &self.facts.states[current.state].users;
+        let mut remaining = self.remaining(current, users, |(call, _)| *call);
+        remaining.next().is_some()
+    }
+
+    /// Records a configuration. Returns false if rule 5 skips it.
+    fn visit(&mut self, next: &Configuration) -> bool {
+        let is_answered = |call: &usize| self.calls[*call].reply.is_some();
+        let (answered, unanswered) = next.ready.split_at(next.ready.partition_point(is_answered));
+        let class = self.facts.class(next.state);
+        let key = (class, next.admitted, answered.to_vec());
+        let earlier = self.seen.entry(key).or_default();
+        self.transitions.steps += VISIT_STEPS + earlier.len() as u64;
+        if earlier.iter().any(|other| is_subset(unanswered, other)) {
+            return false;
+        }
+        earlier.retain(|other| !is_subset(other, unanswered));
+        earlier.push(unanswered.to_vec());
+        true
+    }
+}
+
+/// The steps charged for looking up and storing a configuration.
+const VISIT_STEPS: u64 = 16;
+
+/// Both lists must be in ascending order.
+fn is_subset(part: &[usize], whole: &[usize]) -> bool {
+    let mut rest = whole.iter();
+    part.len() <= whole.len()
+        && part
+            .iter()
+            .all(|item| rest.find(|other| *other >= item) == Some(item))
+}
