@@ -134,6 +134,7 @@ mod mesh;
 mod node;
 mod outbox;
 mod outputs;
+mod probe;
 mod protocol;
 mod refusal;
 mod rng;

@@ -2,6 +2,7 @@
 //! links to all peers, and of its client connections. A *driver* owns the sockets, the clock and
 //! the files, and calls the node with their events.
 
+mod advice;
 mod calls;
 mod durable;
 mod erased;

@@ -39,12 +39,14 @@ pub(crate) struct Outputs {
     pub(crate) shutdown: bool,
     /// Whether the protocol waits for room on a link.
     pub(crate) flush_when_sent: bool,
+    /// Whether the protocol has ever throttled a client.
+    pub(crate) has_throttled: bool,
     pub(crate) outbox: Outbox,
     /// The protocol's random numbers. The mesh has its own, so that neither disturbs the other.
     pub(crate) rng: Rng,
 }
 
-/// Excludes the counters: they are statistics on which no later behaviour depends. To a model
+/// Excludes the counters and `has_throttled`, on which no later behaviour depends. To a model
 /// checker, two nodes that differ only in them are in the same state.
 impl Hash for Outputs {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -60,6 +62,7 @@ impl Hash for Outputs {
             crashed,
             shutdown,
             flush_when_sent,
+            has_throttled: _,
             outbox,
             rng,
         } = self;
@@ -86,6 +89,7 @@ impl Outputs {
             crashed: false,
             shutdown: false,
             flush_when_sent: false,
+            has_throttled: false,
             outbox: Outbox::default(),
             rng,
         }

@@ -13,6 +13,7 @@ use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
+use crate::probe::{address, default_body};
 use crate::run::Run;
 use crate::volumes::{Barrier, Volumes};
 use crate::warning::Warning;
@@ -35,6 +36,55 @@ use core::hash::Hash;
 /// The node reports events with these methods, and passes a [`Context`] for the protocol's output.
 /// On each link, messages arrive whole and in the order in which they were sent, and only between
 /// the [`peer_up`](Protocol::peer_up) and the [`peer_down`](Protocol::peer_down) of a session.
+///
+/// Most protocols need only the items in the next four sections. The [crate's
+/// documentation](crate) has a complete example.
+///
+/// # Required items
+/// - [`WORD`](Self::WORD) names the protocol. [`Event`](Self::Event) can be
+///   [`NoEvent`](crate::NoEvent), and [`Options`](Self::Options) can be `()`.
+/// - [`new`](Self::new) creates a server's state.
+/// - [`parse`](Self::parse) turns a client's line of at most
+///   [`longest_command`](Self::longest_command) bytes into a [`Command`](Self::Command).
+/// - [`command`](Self::command) handles it, and answers with [`Context::reply`]. If the answer
+///   comes later, also implement [`owes`](Self::owes).
+/// - [`message`](Self::message) handles what a peer sent with [`Context::send`] or
+///   [`Context::broadcast`].
+///
+/// # Timers
+/// Keep your deadlines in your state, and return the earliest from
+/// [`next_timeout`](Self::next_timeout). The node calls [`timeout`](Self::timeout) when it is due.
+/// Set the first deadline in [`start`](Self::start), from [`Context::now`] and, for jitter,
+/// [`Context::random_between`].
+///
+/// # Storage
+/// List your logs and snapshots in [`VOLUMES`](Self::VOLUMES), and write records with
+/// [`Context::store`]. Send whatever depends on them with [`Context::send_when_durable`] or
+/// [`Context::reply_when_durable`]. After a restart, [`recovered`](Self::recovered) receives the
+/// records before `start` is called.
+///
+/// # Peers
+/// The node connects to all peers, and reports each session with [`peer_up`](Self::peer_up) and
+/// [`peer_down`](Self::peer_down). Messages to a peer that is down are dropped, so resend what it
+/// needs in `peer_up` or from a timer.
+///
+/// # Optional features
+/// These methods have no effect unless their constant is set. [`Node::advice`](crate::Node::advice)
+/// detects that mistake.
+///
+/// | Constant | Enables | Purpose |
+/// | --- | --- | --- |
+/// | [`VOLUMES`](Self::VOLUMES) | [`recovered`](Self::recovered), [`stored`](Self::stored) | Durable state |
+/// | [`FLUSHES`](Self::FLUSHES) | [`flush`](Self::flush), [`Context::throttle`], [`Context::flush_when_sent`] | Batching and flow control |
+/// | [`GREETS`](Self::GREETS) | [`connected`](Self::connected) | Greeting new clients |
+/// | [`FRAMES`](Self::FRAMES) | [`parse_frame`](Self::parse_frame), [`begins_frames`](Self::begins_frames), [`longest_frame`](Self::longest_frame), [`framed_command`](Self::framed_command) | Binary requests |
+/// | [`FAIL_STOP`](Self::FAIL_STOP) | [`failed`](Self::failed), [`revived`](Self::revived) | Treating a stall as a crash |
+/// | [`RESUMES`](Self::RESUMES) | [`lost`](Self::lost) | Broadcasts that survive a broken link |
+/// | [`TAKES_RUNS`](Self::TAKES_RUNS) | [`messages`](Self::messages) | A fast path for messages |
+/// | [`BROADCAST_COMMAND`](Self::BROADCAST_COMMAND) | [`broadcasts`](Self::broadcasts) | A fast path for broadcasts |
+///
+/// Set [`BYTES`](Self::BYTES) if messages between servers are binary, and clear
+/// [`GROWS`](Self::GROWS) if quorums depend on the number of servers.
 pub trait Protocol: Sized {
     /// The first word of every message between servers: `WORD SENDER BODY`. Not empty, without
     /// white space, and not the word of another line (`ping`, `hello`, `from`, `ack`). The compiler
@@ -113,6 +163,11 @@ pub trait Protocol: Sized {
     #[doc(hidden)]
     const HOSTS: bool = false;
 
+    /// The methods that [`Node::advice`](crate::Node::advice) does not report: for a generic
+    /// protocol that overrides a method which only some of its instantiations enable.
+    #[doc(hidden)]
+    const EXEMPT_FROM_ADVICE: &'static [&'static str] = &[];
+
     /// The protocol's events, for logs, metrics and checkers.
     type Event: Event + Clone + Eq + Hash;
 
@@ -180,6 +235,7 @@ pub trait Protocol: Sized {
     /// # Errors
     /// As [`parse`](Self::parse).
     fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Self::Command<'a>, String> {
+        default_body::<Self>(address(frame));
         let text = core::str::from_utf8(frame).map_err(|_| "the frame is not UTF-8")?;
         if text.contains('\n') {
             return Err("the frame contains a newline".into());
@@ -191,7 +247,7 @@ pub trait Protocol: Sized {
     /// Called only if [`FRAMES`](Self::FRAMES) is set. Override it if a line may also begin with a
     /// digit.
     fn begins_frames(&self, first_bytes: &[u8]) -> bool {
-        let _ = first_bytes;
+        default_body::<Self>(address(first_bytes));
         true
     }
 
@@ -229,7 +285,8 @@ pub trait Protocol: Sized {
     ///
     /// [`Machine::handle_recovered`]: chatroom_machine::Machine::handle_recovered
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
-        let _ = (volume, number, record);
+        let _ = (volume, number);
+        default_body::<Self>(address(record));
     }
 
     /// Returns why the server cannot run with its [recovered](Self::recovered) state, or `None` if
@@ -249,7 +306,8 @@ pub trait Protocol: Sized {
     /// Notifies the protocol that all records of `volume` with a number below `next` are durable:
     /// what depends on them may be sent now.
     fn stored(&mut self, cx: &mut Context<'_, Self::Event>, volume: VolumeId, next: u64) {
-        let _ = (cx, volume, next);
+        let _ = (volume, next);
+        default_body::<Self>(address(cx.out));
     }
 
     /// Handles the start of a session with `peer`.
@@ -280,21 +338,22 @@ pub trait Protocol: Sized {
     /// The node closes all links next, so the `peer_down` calls that follow do not mean that those
     /// peers failed. Clients stay connected.
     fn failed(&mut self, cx: &mut Context<'_, Self::Event>) {
-        let _ = cx;
+        default_body::<Self>(address(cx.out));
     }
 
     /// Called when the stall reported by [`failed`](Self::failed) is over, before the node
     /// reconnects to its peers. The protocol should continue as if it had restarted and recovered
     /// its records.
     fn revived(&mut self, cx: &mut Context<'_, Self::Event>) {
-        let _ = cx;
+        default_body::<Self>(address(cx.out));
     }
 
     /// Handles the loss of `count` broadcasts of `peer`, which precede its next message: the link
     /// broke, and the peer no longer retained them when it was linked again. Called only if
     /// [`RESUMES`](Self::RESUMES) is set.
     fn lost(&mut self, cx: &mut Context<'_, Self::Event>, peer: u32, count: u64) {
-        let _ = (cx, peer, count);
+        let _ = (peer, count);
+        default_body::<Self>(address(cx.out));
     }
 
     /// Handles a message from `peer` on its link `conn`: UTF-8 without a newline unless
@@ -325,7 +384,8 @@ pub trait Protocol: Sized {
         conn: Conn,
         run: &mut Run<'_>,
     ) {
-        let _ = (cx, peer, conn, run);
+        let _ = (peer, conn, run);
+        default_body::<Self>(address(cx.out));
     }
 
     /// Handles a batch of a client's [`BROADCAST_COMMAND`](Self::BROADCAST_COMMAND)s, as a faster
@@ -339,13 +399,15 @@ pub trait Protocol: Sized {
     ///
     /// The node panics if this method sends to a peer, because that would overtake the batch.
     fn broadcasts(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, run: &mut Run<'_>) {
-        let _ = (cx, client, run);
+        let _ = (client, run);
+        default_body::<Self>(address(cx.out));
     }
 
     /// Handles a new client, which has sent nothing yet. Called only if [`GREETS`](Self::GREETS) is
     /// set.
     fn connected(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn) {
-        let _ = (cx, client);
+        let _ = client;
+        default_body::<Self>(address(cx.out));
     }
 
     /// Reports that a client's connection is closed, so that the protocol can drop what it keeps
@@ -360,6 +422,7 @@ pub trait Protocol: Sized {
     /// answered now. Returns whether the protocol needs a [`flush`](Self::flush) for that.
     fn client_finished(&mut self, client: Conn) -> bool {
         let _ = client;
+        default_body::<Self>(address(self));
         false
     }
 
@@ -424,8 +487,8 @@ pub trait Protocol: Sized {
 
     /// Asserts what must be true of this server's state between any two driver calls, for example
     /// that only committed entries are applied. The simulator calls this regularly, in release builds
-    /// too, and reports a panic as a violation of `invariant`. Real servers never call it, so it may
-    /// scan the whole state.
+    /// too, and reports a panic as a violation of `invariant`. Real servers never call it, so it
+    /// may scan the whole state.
     ///
     /// # Panics
     /// If an invariant is violated. By default nothing is checked.
@@ -435,7 +498,7 @@ pub trait Protocol: Sized {
     /// work that is cheaper to do once for many commands or messages. Called again if it causes
     /// further events. Only if [`FLUSHES`](Self::FLUSHES) is set.
     fn flush(&mut self, cx: &mut Context<'_, Self::Event>) {
-        let _ = cx;
+        default_body::<Self>(address(cx.out));
     }
 
     /// Returns whether the protocol's queue is full. A client that sends something while it is full
@@ -451,16 +514,18 @@ pub trait Protocol: Sized {
     /// unread output, is not evicted as idle while it is owed a reply.
     fn owes(&self, client: Conn) -> bool {
         let _ = client;
+        default_body::<Self>(address(self));
         false
     }
 
     /// Called when the moment of [`next_timeout`](Self::next_timeout) has come.
     fn timeout(&mut self, cx: &mut Context<'_, Self::Event>) {
-        let _ = cx;
+        default_body::<Self>(address(cx.out));
     }
 
     /// Returns when to call [`timeout`](Self::timeout); `None` if no timeout is pending.
     fn next_timeout(&self) -> Option<Instant> {
+        default_body::<Self>(address(self));
         None
     }
 
@@ -469,6 +534,7 @@ pub trait Protocol: Sized {
     /// [`Context::shut_down`] is called, or for [`HAND_OVER`](crate::HAND_OVER) at most, unless the
     /// protocol [prolongs](Self::prolongs_hand_over) that.
     fn hand_over(&mut self) -> bool {
+        default_body::<Self>(address(self));
         false
     }
 
@@ -476,6 +542,7 @@ pub trait Protocol: Sized {
     /// [`HAND_OVER`](crate::HAND_OVER), for work that grows with the size of the state. The
     /// protocol must bound the number of extensions itself.
     fn prolongs_hand_over(&self) -> bool {
+        default_body::<Self>(address(self));
         false
     }
 
@@ -509,6 +576,17 @@ pub trait Protocol: Sized {
     ) -> Result<(), ApiMisuse> {
         let _ = (cx, call);
         Err(ApiMisuse::WrongState)
+    }
+
+    /// Returns the [advice](crate::Node::advice) for the protocols that this one hosts.
+    #[doc(hidden)]
+    #[must_use]
+    fn advice_for_services(
+        config: &Config<Self::Options>,
+        catch: &dyn Fn(&mut dyn FnMut()),
+    ) -> Vec<String> {
+        let _ = (config, catch);
+        Vec::new()
     }
 
     /// See [`Machine::pending`](chatroom_machine::Machine::pending).
@@ -775,6 +853,7 @@ impl<E> Context<'_, E> {
     /// Stops or resumes handling one client's input, from its next command on. Unlike
     /// [`Protocol::is_full`] this delays no other client. Only if [`Protocol::FLUSHES`] is set.
     pub fn throttle(&mut self, client: Conn, is_throttled: bool) {
+        self.out.has_throttled |= is_throttled;
         self.clients.throttle(client, is_throttled);
     }
 
@@ -786,9 +865,9 @@ impl<E> Context<'_, E> {
         self.clients.queue(self.out, client, bytes);
     }
 
-    /// Sends `bytes` to a client once every record [stored](Self::store) so far is durable, in order
-    /// with the messages of [`send_when_durable`](Self::send_when_durable). Does nothing if the
-    /// client is gone by then.
+    /// Sends `bytes` to a client once every record [stored](Self::store) so far is durable, in
+    /// order with the messages of [`send_when_durable`](Self::send_when_durable). Does nothing if
+    /// the client is gone by then.
     ///
     /// [`reply`](Self::reply) overtakes held replies, so use this method for all replies to clients
     /// that pipeline their requests. That also keeps a read from revealing a write that a crash
@@ -796,9 +875,9 @@ impl<E> Context<'_, E> {
     /// client's held replies.
     ///
     /// Held replies count towards [`Limits::replies`] and the [memory
-    /// budget](crate::Node::with_client_memory) like queued ones. The node keeps the connection open
-    /// for them, even if the client closes its sending side: [`Protocol::owes`] need not report
-    /// them.
+    /// budget](crate::Node::with_client_memory) like queued ones. The node keeps the connection
+    /// open for them, even if the client closes its sending side: [`Protocol::owes`] need not
+    /// report them.
     pub fn reply_when_durable(&mut self, client: Conn, bytes: &[u8]) {
         match self.barrier() {
             Some(barrier) => self.clients.hold(self.out, client, barrier, bytes),

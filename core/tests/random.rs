@@ -99,7 +99,8 @@ fn each_service_and_restart_has_its_own_stream() {
 #[test]
 fn both_bounds_are_inclusive() {
     let numbers = draw(&mut Server::<Dice>::new(), &"5 7\n".repeat(100));
-    assert_eq!(BTreeSet::from_iter(numbers), BTreeSet::from([5, 6, 7]));
+    let seen: BTreeSet<_> = numbers.into_iter().collect();
+    assert_eq!(seen, BTreeSet::from([5, 6, 7]));
 }
 
 #[test]

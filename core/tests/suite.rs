@@ -1,5 +1,6 @@
 //! Tests of a node in memory, with small protocols written for them.
 
+mod advice;
 mod bytes;
 mod crash;
 mod crowd;

@@ -416,6 +416,13 @@ impl Protocol for Services {
         }
     }
 
+    fn advice_for_services(
+        config: &Config<ServiceList>,
+        catch: &dyn Fn(&mut dyn FnMut()),
+    ) -> Vec<String> {
+        config.protocol.advice(config, catch)
+    }
+
     fn longest_command(_: &Limits) -> usize {
         0
     }

@@ -38,11 +38,33 @@ trait AnyOptions: Send + Sync {
         restarts: u64,
     ) -> Result<Box<dyn Hosted>, ConfigError>;
 
+    /// See [`Node::advice`].
+    fn advice(&self, host: &Config<ServiceList>, catch: &dyn Fn(&mut dyn FnMut())) -> Vec<String>;
+
     fn text(&self) -> String;
 }
 
 /// The options of `P`.
 struct OptionsOf<P: Protocol>(P::Options);
+
+impl<P: Protocol> OptionsOf<P> {
+    /// Returns the service's configuration, given that of its host.
+    fn config(&self, host: &Config<ServiceList>) -> Config<P::Options> {
+        Config {
+            id: host.id,
+            servers: host.servers,
+            grid: host.grid.clone(),
+            clients: host.clients.clone(),
+            seed: host.seed,
+            incarnation: host.incarnation,
+            observe: host.observe,
+            ephemeral: host.ephemeral,
+            times: host.times.clone(),
+            limits: host.limits.clone(),
+            protocol: self.0.clone(),
+        }
+    }
+}
 
 impl<P: Protocol + 'static> AnyOptions for OptionsOf<P>
 where
@@ -60,21 +82,13 @@ where
         name: &str,
         restarts: u64,
     ) -> Result<Box<dyn Hosted>, ConfigError> {
-        let node = Node::<P>::new(Config {
-            id: config.id,
-            servers: config.servers,
-            grid: config.grid.clone(),
-            clients: config.clients.clone(),
-            seed: config.seed,
-            incarnation: config.incarnation,
-            observe: config.observe,
-            ephemeral: config.ephemeral,
-            times: config.times.clone(),
-            limits: config.limits.clone(),
-            protocol: self.0.clone(),
-        })?;
+        let node = Node::<P>::new(self.config(config))?;
         let node = node.hosted(name, restarts);
         Ok(Box::new(Mapped::new(node, ServiceEvent::new)))
+    }
+
+    fn advice(&self, host: &Config<ServiceList>, catch: &dyn Fn(&mut dyn FnMut())) -> Vec<String> {
+        Node::<P>::advice(&self.config(host), catch)
     }
 
     fn text(&self) -> String {
@@ -139,6 +153,20 @@ impl ServiceList {
 
     pub(super) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.0.iter().map(|entry| &entry.name)
+    }
+
+    /// Returns the [advice](Node::advice) for all services, each sentence with the service's name.
+    pub(super) fn advice(
+        &self,
+        host: &Config<Self>,
+        catch: &dyn Fn(&mut dyn FnMut()),
+    ) -> Vec<String> {
+        let mut advice = Vec::new();
+        for Entry { name, options, .. } in &self.0 {
+            let sentences = options.advice(host, catch).into_iter();
+            advice.extend(sentences.map(|sentence| format!("In the service {name}, {sentence}")));
+        }
+        advice
     }
 
     /// Creates the node of a service that has restarted this many times.
