@@ -173,6 +173,9 @@ pub mod plan;
 pub mod random;
 pub mod shrink;
 pub mod sometimes;
+// Unit tests include it, so that no other crate of a test build gets the feature.
+#[cfg(any(test, feature = "proptest"))]
+pub mod strategy;
 pub mod subject;
 pub mod sweep;
 pub mod trace;

@@ -1,5 +1,4 @@
-//! A sweep runs many seeds on several threads. These are the simulator's only threads, and no run
-//! can observe them.
+//! A sweep runs many seeds on several threads. No run can observe them.
 
 use crate::observer::Violation;
 use crate::sometimes::Sometimes;

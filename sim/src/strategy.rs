@@ -1,0 +1,175 @@
+//! [Proptest](https://docs.rs/proptest) strategies that generate plans for any [`Subject`]. They
+//! need the feature `proptest`.
+//!
+//! [`plans`] generates the faults of a profile, and [`orders`] varies only the order in which
+//! messages and requests arrive. A test passes each plan to [`check`], and may add its own
+//! assertions:
+//!
+//! ```
+//! use chatroom_sim::generate::Profile;
+//! use chatroom_sim::strategy;
+//! use proptest::prelude::*;
+//! # fn tests<S: chatroom_sim::subject::Subject + 'static>(simulation: fn() -> S) {
+//!
+//! proptest!(|(plan in strategy::plans(simulation(), Profile::Swarm))| {
+//!     strategy::check(&simulation(), &plan)?;
+//! });
+//!
+//! proptest!(|(plan in strategy::orders(simulation()))| {
+//!     let activity = strategy::check(&simulation(), &plan)?.sometimes.activity;
+//!     prop_assert_eq!(activity.answered, activity.sent);
+//! });
+//! # }
+//! ```
+//!
+//! To assert something about single events, get them from [`record`](crate::subject::record).
+//!
+//! # Failures
+//!
+//! The smallest failing plan is saved in `sim-failures/`. Proptest shows it as the minimal failing
+//! input, followed by the same [report](crate::failure::Failure) as a sweep's.
+//!
+//! A plan that violates a property of the checker shrinks as in a sweep, and needs only one of
+//! proptest's shrink iterations. If the test's own assertion fails, each smaller plan takes one
+//! iteration. Proptest allows four per case, so set `max_shrink_iters` to about 1,000 if you reduce
+//! `cases`. With a limit of 0, nothing is shrunk or saved.
+//!
+//! For an assertion, shrinking removes requests, faults and servers, but keeps the time that the run
+//! has for recovery. With [`orders`], all remaining servers still start, and each held link is
+//! still released.
+
+mod order;
+mod report;
+mod search;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use crate::generate::Profile;
+use crate::plan::Plan;
+use crate::subject::{AnySubject, Subject};
+use crate::sweep::Verdict;
+use proptest::strategy::{NewTree, Strategy, ValueTree};
+use proptest::test_runner::{TestCaseError, TestRunner};
+use std::fmt;
+use std::ops::Deref;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tree::Tree;
+
+/// Returns a strategy for the plans that a sweep of `profile` runs.
+pub fn plans<S: Subject>(subject: S, profile: Profile) -> Plans<S> {
+    Plans::new(subject, Kind::Faults(profile))
+}
+
+/// Returns a strategy for plans in which nothing crashes and nothing is lost, but messages and
+/// requests arrive in ever different orders.
+///
+/// Each plan is one of the subject's [calm](Profile::Calm) plans, whose requests are moved together
+/// so that they are concurrent. Meanwhile links are held and released, or lag. Each link and each
+/// client keeps its own order, as TCP does. No message is delayed by more than 400 ms, so a server
+/// with the default timeouts suspects no peer.
+///
+/// This happens between the calm plan's `warm_up` and `trouble`. The test is aborted if there is no
+/// time between them.
+pub fn orders<S: Subject>(subject: S) -> Plans<S> {
+    Plans::new(subject, Kind::Orders)
+}
+
+/// Runs a plan under the subject's checker, and returns the statistics of the run.
+///
+/// # Errors
+/// The run violates a property, or the plan is out of bounds or unsuitable for the subject.
+pub fn check(subject: &dyn AnySubject, plan: &Plan) -> Result<Verdict, TestCaseError> {
+    let verdict = subject.verdict(plan)?;
+    match &verdict.violation {
+        None => Ok(verdict),
+        // A checker may quote a whole history, and the report has more of it.
+        Some(violation) => Err(TestCaseError::fail(format!(
+            "the run violates {}: {:.200}",
+            violation.property, violation.text
+        ))),
+    }
+}
+
+/// The strategy that [`plans`] and [`orders`] return.
+#[must_use = "a strategy does nothing unless a test uses it"]
+pub struct Plans<S> {
+    subject: Arc<S>,
+    kind: Kind,
+    folder: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Faults(Profile),
+    Orders,
+}
+
+impl<S> Plans<S> {
+    fn new(subject: S, kind: Kind) -> Self {
+        Self {
+            subject: Arc::new(subject),
+            kind,
+            folder: PathBuf::from("sim-failures"),
+        }
+    }
+
+    /// Saves a failing plan in `folder` instead of `sim-failures`.
+    pub fn save_in(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.folder = folder.into();
+        self
+    }
+}
+
+impl<S: Subject + 'static> Strategy for Plans<S> {
+    type Tree = Box<dyn ValueTree<Value = Case>>;
+    type Value = Case;
+
+    fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
+        // People read the seed in reports and file names, so it is short.
+        let seed = proptest::num::u32::ANY.new_tree(runner)?.current().into();
+        let plan = |profile| AnySubject::plan(&*self.subject, seed, profile);
+        let plan = match self.kind {
+            Kind::Faults(profile) => plan(profile),
+            Kind::Orders => order::vary(plan(Profile::Calm))?,
+        };
+        Ok(Box::new(Tree::new(self, plan)))
+    }
+}
+
+impl<S> fmt::Debug for Plans<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Plans")
+            .field("kind", &self.kind)
+            .field("folder", &self.folder)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A generated plan. It dereferences to [`Plan`], and its `Debug` output is the text of a plan file.
+#[derive(Clone)]
+pub struct Case {
+    plan: Plan,
+    /// The report, once this is known to be the smallest failing plan.
+    report: Option<String>,
+}
+
+impl Deref for Case {
+    type Target = Plan;
+
+    fn deref(&self) -> &Plan {
+        &self.plan
+    }
+}
+
+impl fmt::Debug for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.plan)?;
+        match &self.report {
+            // Proptest uses the alternate form for people, and the plain one in its regression files.
+            Some(report) if f.alternate() => write!(f, "\n{report}"),
+            Some(_) | None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Saves and describes the smallest plan that fails a property test.
+
+use crate::failure::Failure;
+use crate::generate::Profile;
+use crate::observer::{Context, Event, Observer, Violation};
+use crate::plan::{Plan, PlanError};
+use crate::shrink::Budget;
+use crate::subject::Subject;
+use chatroom_machine::Machine;
+use std::path::Path;
+
+/// Saves a failing plan that `runs` runs have shrunk, and returns the report.
+pub(super) fn save(subject: &impl Subject, plan: &Plan, runs: u64, folder: &Path) -> String {
+    let no_shrinking = Budget {
+        runs: 0,
+        ..Budget::default()
+    };
+    // A test does not know the name of the program that has the `sim` commands.
+    let replay = format!("PROGRAM sim replay{}", subject.options());
+    let mut failure = match Failure::of_plan(&Failing(subject), plan, no_shrinking, &replay) {
+        Ok(Some(failure)) => failure,
+        Ok(None) => unreachable!("every run of this subject fails"),
+        Err(error) => return format!("the plan cannot be run: {error}"),
+    };
+    failure.runs = runs;
+    match failure.save(folder) {
+        Ok(()) => failure.to_string(),
+        Err(error) => format!("{failure}\ncannot write {}: {error}", folder.display()),
+    }
+}
+
+/// A subject whose runs violate `assertion` unless they violate something else. A failure of the
+/// test's own assertion thus gets a timeline too.
+struct Failing<'a, S>(&'a S);
+
+impl<S: Subject> Subject for Failing<'_, S> {
+    type World = S::World;
+    type Judge = (S::Judge, FailsAtTheEnd);
+
+    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+        self.0.plan(seed, profile)
+    }
+
+    fn prepare(&self, plan: &Plan) -> Result<(Self::World, Self::Judge), PlanError> {
+        let (world, checker) = self.0.prepare(plan)?;
+        Ok((world, (checker, FailsAtTheEnd)))
+    }
+}
+
+struct FailsAtTheEnd;
+
+impl<M: Machine> Observer<M> for FailsAtTheEnd {
+    fn observe(
+        &mut self,
+        _: &Context<'_, M>,
+        event: &Event<'_, M::Event>,
+    ) -> Result<(), Violation> {
+        Violation::unless(!matches!(event, Event::Over), "assertion", [], || {
+            "the test's own assertion fails; a replay runs only the checker, which passes"
+                .to_owned()
+        })
+    }
+}
