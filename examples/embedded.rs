@@ -55,10 +55,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         };
         let sender = sender.clone();
         let (stopper, stop) = Stop::new()?;
+        // If this function fails early, dropping the guard stops the server.
+        let guard = stopper.stop_on_drop();
         let thread = std::thread::spawn(move || {
             chatroom_runtime_std::run(server, addresses, Deliveries { id, sender }, &stop)
         });
-        servers.push((stopper, thread));
+        servers.push((guard, thread));
     }
 
     let mut client = loop {
@@ -80,8 +82,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("{}", deliveries.recv()?);
     }
 
-    for (stopper, thread) in servers {
-        stopper.request();
+    for (guard, thread) in servers {
+        drop(guard);
         let outcome = thread.join().map_err(|_| "a server panicked")??;
         println!("ended: {outcome:?}");
     }

@@ -88,7 +88,7 @@ pub use os::{Accept, Attempt, InjectedFault, Os, System};
 pub use poller::{Interest, PollMode, Readiness, Source};
 pub use remote::{ParseRemoteError, Remote, Remotes};
 pub use socket::connect;
-pub use stop::{Stop, Stopper};
+pub use stop::{Stop, StopGuard, Stopper};
 pub use storage::Files;
 pub use system::{Events, Poller, Timer};
 pub use token::Token;

@@ -16,10 +16,23 @@ pub struct Stop {
 
 /// A handle that requests a graceful shutdown. Writing one byte to its [`UnixStream`] makes the
 /// request, so a signal handler can do so.
+///
+/// Dropping it requests nothing. A program that waits for its server should use
+/// [`stop_on_drop`](Self::stop_on_drop), or an early error leaves it waiting forever.
 #[derive(Debug)]
 pub struct Stopper {
     sender: UnixStream,
 }
+
+/// Requests a graceful shutdown when it is dropped, as by `?` or a panic. It does not wait for the
+/// server to end.
+///
+/// The guard must be dropped before whatever waits for the server. Keep it inside the closure of
+/// [`thread::scope`](std::thread::scope), or inside the future that an async runtime blocks on.
+/// See docs/services/embedding.md.
+#[derive(Debug)]
+#[must_use = "the server stops as soon as the guard is dropped"]
+pub struct StopGuard(Stopper);
 
 impl Stop {
     /// Creates a connected [`Stopper`] and [`Stop`].
@@ -62,6 +75,11 @@ impl Stopper {
         let _ = (&self.sender).write(&[1]);
     }
 
+    /// Turns this handle into a guard that requests the stop when it is dropped.
+    pub fn stop_on_drop(self) -> StopGuard {
+        StopGuard(self)
+    }
+
     /// Creates another requesting end.
     ///
     /// # Errors
@@ -69,6 +87,12 @@ impl Stopper {
     pub fn try_clone(&self) -> io::Result<Self> {
         let sender = self.sender.try_clone()?;
         Ok(Self { sender })
+    }
+}
+
+impl Drop for StopGuard {
+    fn drop(&mut self) {
+        self.0.request();
     }
 }
 

@@ -22,7 +22,7 @@
 //!
 //! Nothing here depends on what is sent over a connection.
 //!
-//! A chat server that runs until it is asked to stop:
+//! A chat server that runs until its guard is dropped:
 //!
 //! ```
 //! use chatroom_chat::{ChatServer, Config};
@@ -37,8 +37,13 @@
 //!     state: None,
 //! };
 //! let (stopper, stop) = Stop::new()?;
-//! stopper.request();
-//! let outcome = chatroom_runtime_std::run(server, addresses, NoObserver, &stop)?;
+//! let guard = stopper.stop_on_drop();
+//! let run = move || chatroom_runtime_std::run(server, addresses, NoObserver, &stop);
+//! let thread = std::thread::spawn(run);
+//!
+//! // An early return or a panic would stop the server too.
+//! drop(guard);
+//! let outcome = thread.join().expect("the server does not panic")?;
 //! assert!(matches!(outcome, Outcome::Done));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

@@ -6,6 +6,7 @@ mod server;
 mod cli;
 mod clients;
 mod drawing;
+mod embedding;
 mod examples;
 mod ovid;
 mod people;

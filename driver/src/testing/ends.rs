@@ -2,13 +2,15 @@
 
 use super::timing::{repeat_if_stalled, within};
 use super::{LONG, Plan, Running, Runtime, expect_echo, pattern, until};
-use crate::Outcome;
+use super::{addresses, checked, dial, host};
 use crate::system;
 use crate::testing::{FLOOD, ToyEvent};
+use crate::{NoObserver, Outcome, Stop};
 use socket2::{Domain, SockRef, Socket, Type};
 use std::io::{Read, Write};
 use std::mem::MaybeUninit;
 use std::net::TcpStream;
+use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -33,6 +35,46 @@ pub fn idle_run_stops_cleanly<R: Runtime>() {
     expect_echo(&mut socket, b"there");
     running.stop();
     assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+}
+
+/// The host program fails inside a scope, which waits for the server's thread.
+#[allow(missing_docs)]
+pub fn early_error_or_panic_stops_a_guarded_run<R: Runtime>() {
+    for panics in [false, true] {
+        let host = host();
+        let (ended, outcome) = channel();
+        let program = thread::spawn(move || {
+            thread::scope(|scope| {
+                let (stopper, stop) = Stop::new().unwrap();
+                let _guard = stopper.stop_on_drop();
+                let toy = checked(Plan::default());
+                scope.spawn(move || ended.send(R::run(toy, addresses(host), NoObserver, &stop)));
+                expect_echo(&mut dial(host, 0), b"running");
+                assert!(!panics, "the host program panics");
+                Err::<(), _>("an early error")
+            })
+        });
+        let outcome = outcome.recv_timeout(LONG).expect("the server stops");
+        assert_eq!(outcome.unwrap(), Outcome::Done);
+        let expected = (!panics).then_some(Err("an early error"));
+        assert_eq!(program.join().ok(), expected);
+    }
+}
+
+/// Programs that never stop their server drop the `Stopper`.
+#[allow(missing_docs)]
+pub fn dropped_stopper_stops_nothing<R: Runtime>() {
+    let host = host();
+    let (stopper, stop) = Stop::new().unwrap();
+    drop(stopper);
+    let toy = checked(Plan::default());
+    let server = thread::spawn(move || R::run(toy, addresses(host), NoObserver, &stop));
+    let mut socket = dial(host, 0);
+    for _ in 0..10 {
+        expect_echo(&mut socket, b"running");
+    }
+    socket.write_all(b"crash").unwrap();
+    assert_eq!(server.join().unwrap().unwrap(), Outcome::Crash);
 }
 
 #[allow(missing_docs)]

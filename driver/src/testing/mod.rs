@@ -57,6 +57,8 @@ macro_rules! suite {
             queued_bytes_are_sent_after_a_half_close,
             stop_interrupts_a_blocked_write,
             idle_run_stops_cleanly,
+            early_error_or_panic_stops_a_guarded_run,
+            dropped_stopper_stops_nothing,
             crash_ends_the_run,
             crash_does_not_wait_for_lingering_connections,
             bind_error_names_the_listener,
@@ -160,20 +162,8 @@ impl Running {
         }
     }
 
-    /// Connects to a listener, as soon as it is open.
     fn dial(&self, at: u16) -> TcpStream {
-        let begin = StdInstant::now();
-        loop {
-            match TcpStream::connect(listener(self.host, at)) {
-                Ok(socket) => {
-                    socket.set_read_timeout(Some(LONG)).unwrap();
-                    socket.set_write_timeout(Some(LONG)).unwrap();
-                    return socket;
-                }
-                Err(e) => assert!(begin.elapsed() < LONG, "no listener {at}: {e}"),
-            }
-            thread::sleep(StdDuration::from_millis(2));
-        }
+        dial(self.host, at)
     }
 
     fn expect_event(&self, expected: ToyEvent) {
@@ -190,6 +180,22 @@ impl Running {
     fn stop(self) {
         self.stopper.request();
         self.expect_outcome(Outcome::Done);
+    }
+}
+
+/// Connects to a listener, as soon as it is open.
+fn dial(host: Ipv4Addr, at: u16) -> TcpStream {
+    let begin = StdInstant::now();
+    loop {
+        match TcpStream::connect(listener(host, at)) {
+            Ok(socket) => {
+                socket.set_read_timeout(Some(LONG)).unwrap();
+                socket.set_write_timeout(Some(LONG)).unwrap();
+                return socket;
+            }
+            Err(e) => assert!(begin.elapsed() < LONG, "no listener {at}: {e}"),
+        }
+        thread::sleep(StdDuration::from_millis(2));
     }
 }
 
