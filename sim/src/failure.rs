@@ -19,8 +19,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How many characters of a violation's text are shown. A checker may quote a whole history.
-const MAX_REASON: usize = 2_000;
+/// How many bytes are shown of the start of a violation's text. A checker may quote a whole history.
+const REASON_HEAD: usize = 1_700;
+/// How many are shown of its end, which says where a panic happened.
+const REASON_TAIL: usize = 300;
 
 /// A failure that can be read and replayed.
 #[derive(Clone, Debug)]
@@ -105,14 +107,20 @@ impl Failure {
     }
 }
 
+/// Leaves out the middle of a long text.
+fn abridge(text: &str) -> String {
+    let mut middle = REASON_HEAD..text.len().saturating_sub(REASON_TAIL);
+    let is_boundary = |at: &usize| text.is_char_boundary(*at);
+    match (middle.find(is_boundary), middle.rfind(is_boundary)) {
+        (Some(start), Some(end)) => format!("{}…{}", &text[..start], &text[end..]),
+        _ => text.to_owned(),
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {} violates {}", self.seed, self.violation.property)?;
-        writeln!(
-            f,
-            "  {}",
-            timeline::shorten(&self.violation.text, MAX_REASON)
-        )?;
+        writeln!(f, "  {}", abridge(&self.violation.text))?;
         for line in &self.lines {
             writeln!(f, "  {line}")?;
         }

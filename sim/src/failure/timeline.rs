@@ -213,7 +213,7 @@ fn count<'a>(rows: impl Iterator<Item = &'a Row>) -> String {
         .join(", ")
 }
 
-pub(super) fn shorten(text: &str, width: usize) -> String {
+fn shorten(text: &str, width: usize) -> String {
     match text.char_indices().nth(width) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

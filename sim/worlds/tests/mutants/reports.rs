@@ -96,6 +96,19 @@ fn failure_report_has_events_and_minimal_plan() {
 }
 
 #[test]
+fn a_long_reason_keeps_its_start_and_its_end() {
+    let joined = |config| Teaching::new(config, Defect::CutShort);
+    let mut failure = first(joined, Profile::Crash);
+    for length in (0..700).chain([100_000]) {
+        failure.violation.text = format!("left: {}, at log.rs:7", "€".repeat(length));
+        let report = failure.to_string();
+        let reason = report.lines().nth(1).unwrap();
+        assert!(reason.starts_with("  left: ") && reason.ends_with(", at log.rs:7"));
+        assert!(reason.len() < 2_020, "{length}");
+    }
+}
+
+#[test]
 fn passing_run_is_not_a_failure() {
     let subject = &ChatServers::new(server);
     let budget = Budget::default();
