@@ -2,13 +2,20 @@
 //! at which all faults end, and a quiet period in which the servers must recover.
 //!
 //! Every protocol gets its faults from this generator. Its [`Commands`] supply the workload, and say
-//! which disk failures it claims to tolerate. The seed chooses between two kinds of schedules:
+//! which disk failures it claims to tolerate. The seed chooses one of four schedules:
 //!
-//! - Independent faults of all kinds are scattered over a few seconds.
-//! - Crashes, pauses and partitions come in rounds, with time for progress between them. Before a
-//!   [subject](crate::subject) checks such a plan, it makes a trial run, in which clients send
-//!   requests steadily and further faults are aimed at state changes such as elections. These become
-//!   ordinary lines of the plan. There is no trial run if the caller has edited the plan's changes.
+//! - *Scattered*: independent faults of all kinds overlap for a few seconds.
+//! - *Storm*: crashes, pauses and partitions come in rounds, with time for progress between them.
+//! - *Absences*: long pauses and partitions come in rounds.
+//! - *Rollback*: one disk is restored from an old image, if [`Commands::notices_old_disks`].
+//!
+//! Before a [subject](crate::subject) checks a plan of the last three kinds, it makes a trial run, in
+//! which clients send requests steadily. In a storm, the trial run also aims further faults at state
+//! changes such as elections. These requests and faults become ordinary lines of the plan.
+//!
+//! There is no trial run if the caller has edited the plan's changes, or removed its note
+//! `trial-run`. Code that filters out a kind of fault must remove that note, because the trial run
+//! can add a kind that the plan does not contain yet.
 
 mod aim;
 mod data_loss;
@@ -42,8 +49,10 @@ const REVIVAL: u64 = 200 * MS;
 /// liveness properties.
 pub const END: u64 = 4_500 * MS;
 
-/// A protocol's workload, and the failures that it claims to tolerate. Until the heal, client 0 of a
-/// host connects whenever the host starts.
+/// A protocol's workload, and the failures that it claims to tolerate.
+///
+/// Client 0 of a host connects whenever the host starts before the heal. From then on, it connects
+/// only after restarts in the `crash` and `stop` families, and not when the heal revives the host.
 pub trait Commands {
     /// A label mixed into the seed, so that each workload gets different plans for the same seed.
     const NAME: &'static str;
@@ -51,8 +60,12 @@ pub trait Commands {
     const LISTENER: ListenerId;
 
     /// Returns `count` valid requests of the client `number`, each with its newline. The generator
-    /// uses them to keep the servers busy, and sends some right before a crash. A mix of reads and
-    /// writes, with values drawn from `choice`, finds the most bugs.
+    /// sends some right before a crash. To keep the servers busy, it sends up to 600 more in one plan,
+    /// or as many as fit in 32 KiB.
+    ///
+    /// It is called hundreds of times for one plan, mostly with a `count` of 1, and not every result
+    /// is sent. Each call has its own `choice`, so draw from that any value that must be unique. A
+    /// mix of reads and writes finds the most bugs.
     fn burst(&self, number: u8, choice: Choice, count: u64) -> Vec<u8>;
 
     /// Returns how many clients of each host, numbered from 0, send requests steadily and reconnect
@@ -61,8 +74,9 @@ pub trait Commands {
         1
     }
 
-    /// Returns whether disks should also fill up, hang and fail to sync. Every protocol gets power
-    /// cuts and slow disks.
+    /// Returns whether disks should also fill up, fail to sync, and hang under a server that keeps
+    /// running. Without this, a protocol still gets power cuts, slow disks, and hangs of up to 300 ms
+    /// that end in a crash.
     fn has_volumes(&self) -> bool {
         false
     }
@@ -173,7 +187,7 @@ pub fn generate_for<C: Commands>(
 ) -> Plan {
     let choice = Choice::seed(seed).on(C::NAME);
     let mut families = Families::of(profile, choice.on("families"));
-    let schedule = Schedule::draw(profile, choice);
+    let mut schedule = Schedule::draw(profile, choice);
     schedule.adjust(&mut families, profile, choice);
     let has_rounds = schedule != Schedule::Scattered;
     let mut heal = WARM_UP + choice.on("trouble").between(1_000 * MS, 6_000 * MS);
@@ -187,9 +201,10 @@ pub fn generate_for<C: Commands>(
     network(&mut plan, families, choice.on("net"));
     let commands = setup(&mut plan, families, choice);
     let may_roll_back = families.crash && commands.notices_old_disks();
-    let rolls_back = has_rounds && may_roll_back && choice.on("rolls back").chance(80);
-    // The workload's own crashes could hide the rollback.
-    families.crash &= !rolls_back;
+    if may_roll_back && schedule.yields_to_rollback(choice) {
+        schedule = Schedule::Rollback;
+        schedule.adjust(&mut families, profile, choice);
+    }
     let mut builder = PlanBuilder {
         plan,
         families,
@@ -214,7 +229,7 @@ pub fn generate_for<C: Commands>(
     builder.members();
     builder.add_data_loss();
     match schedule {
-        _ if rolls_back => {
+        Schedule::Rollback => {
             builder.add_rollback(choice.on("rollback"));
             builder.into_draft(Vec::new())
         }

@@ -113,12 +113,19 @@ impl<C: Commands> PlanBuilder<'_, C> {
                 _ => choice.on("wait").between(400 * MS, 2_000 * MS),
             };
             self.push(at + wait, Change::Start(host));
+            // `connect_clients` covers the starts before the heal.
+            if at + wait >= self.heal {
+                self.open(host, 0, at + wait);
+            }
         }
     }
 
     /// Adds faults of the network between hosts.
     pub(super) fn add_link_faults(&mut self) {
         let hosts = self.plan.hosts;
+        if hosts < 2 {
+            return;
+        }
         let count = u64::from(hosts) * 2;
         for i in 0..count {
             let choice = self.choice.on("way").at(i);

@@ -13,6 +13,8 @@ pub(super) enum Schedule {
     /// Rounds of long pauses and partitions, and nothing else. The others carry on, while a deposed
     /// leader keeps its stale state.
     Absences,
+    /// The restore of an old disk image, and the restarts that make it matter.
+    Rollback,
 }
 
 impl Schedule {
@@ -22,6 +24,12 @@ impl Schedule {
             (Profile::Chaos | Profile::Swarm, 55..) => Self::Absences,
             _ => Self::Storm,
         }
+    }
+
+    /// Draws whether a rollback replaces this schedule. That is a second step, because it depends on
+    /// the workload, which is set up for the families of the first.
+    pub(super) fn yields_to_rollback(self, choice: Choice) -> bool {
+        self == Self::Storm && choice.on("rolls back").chance(80)
     }
 
     /// Switches on the families that this schedule needs, as far as `profile` allows them.
@@ -37,6 +45,8 @@ impl Schedule {
                 families.stop = false;
                 families.pause |= !families.cut || choice.on("pauses").chance(500);
             }
+            // The workload's own crashes could hide the rollback.
+            Self::Rollback => families.crash = false,
             Self::Storm | Self::Scattered => {}
         }
     }

@@ -164,6 +164,25 @@ fn a_client_connects_after_every_start_before_the_heal() {
 }
 
 #[test]
+fn client_0_connects_after_a_restart_that_follows_the_heal() {
+    let mut restarts = 0;
+    for seed in 0..200 {
+        let plan = RELAYS.plan(seed, Profile::Crash);
+        for host in (0..plan.hosts).map(Host) {
+            let mut healed = plan.clone();
+            healed.events.retain(|event| event.at >= plan.phases.heal);
+            let open = Change::Open(Client { host, number: 0 }, MASTERS);
+            let starts = count(&healed, |change| *change == Change::Start(host));
+            let opens = count(&healed, |change| *change == open);
+            // One of the starts may be the heal's own.
+            assert!((opens..=opens + 1).contains(&starts), "seed {seed}");
+            restarts += opens;
+        }
+    }
+    assert!(restarts > 0);
+}
+
+#[test]
 fn clients_back_off_without_replies() {
     let requests = |relays: Relays| -> usize {
         let plans = relays
@@ -205,4 +224,15 @@ fn the_crash_profile_cuts_power_but_no_link_and_destroys_no_synced_data() {
         assert_eq!(count(&plan, is_allowed), plan.events.len(), "{plan}");
     }
     assert!(power_cuts >= 30, "{power_cuts}");
+}
+
+#[test]
+fn small_clusters_and_odd_requests_give_plans_that_can_be_saved() {
+    let long = "ask ".repeat(1_000).leak();
+    for (seed, verb) in (0..24).zip(["ask\nask", "\0\u{ff}\r\\\"", long].into_iter().cycle()) {
+        let hosts = 1 + seed as u16 % 2;
+        let relays = Relays { hosts, verb };
+        let plan = relays.completed(seed, Profile::Chaos);
+        assert_eq!(Plan::parse(plan.to_string().as_bytes()), Ok(plan));
+    }
 }
