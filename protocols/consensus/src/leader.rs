@@ -10,7 +10,7 @@ use crate::attempt::Attempt;
 use crate::ballot::Ballot;
 use crate::group::Group;
 use crate::log::Log;
-use crate::members::{ALPHA, Change, Quorums, Votes};
+use crate::members::{Change, Quorums, Votes};
 use crate::output::Message;
 use crate::value::Value;
 use alloc::boxed::Box;
@@ -80,7 +80,8 @@ pub(crate) struct Leader<V> {
     change: Option<Change>,
     /// No further change is proposed before all slots below this one are decided.
     change_barrier: u64,
-    /// The proposals in flight, in slot order, all within [`ALPHA`] of the first undecided slot.
+    /// The proposals in flight, in slot order, all within [`Quorums::window`] of the first
+    /// undecided slot.
     commanders: VecDeque<Commander<V>>,
 }
 
@@ -192,7 +193,7 @@ impl<V: Value> Leader<V> {
             let is_open = slot >= frontier && log.get(slot).is_none();
             assert!(is_open, "slot {slot} is decided, but still in flight");
             assert!(
-                slot - frontier < group.quorums.window(),
+                slot == frontier || slot - frontier < group.quorums.window(),
                 "proposed slot {slot}, whose voters the undecided slot {frontier} may still change"
             );
         }
@@ -276,8 +277,7 @@ impl<V: Value> Leader<V> {
         }
         let begun = self.first_new.max(group.memberships.since());
         let is_idle = self.next >= begun && self.change.is_none() && !waits;
-        // The voters of slots `ALPHA` or more above the frontier are not known yet.
-        let is_known = self.next < frontier + ALPHA;
+        let is_known = self.next < frontier + group.quorums.proposal_horizon();
         !is_idle && is_known && group.votes(group.memberships.at(self.next), group.id)
     }
 

@@ -51,9 +51,17 @@ pub trait Quorums: Clone + Debug + Hash {
     }
 
     /// Returns the distance in slots between a change and the first slot where it is in force. It
-    /// must be at least [`ALPHA`], since a leader has up to that many slots in progress.
+    /// must be the same on all servers, forever. A window below [`ALPHA`] also limits how many slots
+    /// a leader has in flight.
     fn window(&self) -> u64 {
         ALPHA
+    }
+
+    /// Returns in how many slots, from the first undecided one on, a leader may propose. The voters
+    /// of later slots are not known yet, so only an injected bug overrides this.
+    #[doc(hidden)]
+    fn proposal_horizon(&self) -> u64 {
+        self.window().clamp(1, ALPHA)
     }
 
     /// Returns whether this server may lead. If not, it steps down, and still votes.
@@ -241,7 +249,8 @@ impl Memberships {
 
     /// Writes the members at the beginning of a snapshot, unless they are the initial ones.
     pub fn write(&self, text: &mut String) {
-        if self.since > 0 {
+        // With a window of 0, a change can take effect at slot 0.
+        if self.since > 0 || self.previous != self.latest {
             let since = self.since;
             let before = &self.previous;
             let latest = &self.latest;

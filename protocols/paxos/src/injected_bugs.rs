@@ -43,6 +43,11 @@ impl<R: Rules> Quorums for QuorumsWithInjectedBugs<R> {
     fn window(&self) -> u64 {
         inject_short_window(&self.rules, self.initial.window())
     }
+
+    /// Ignores a shortened window, which would otherwise be safe.
+    fn proposal_horizon(&self) -> u64 {
+        self.initial.proposal_horizon()
+    }
 }
 
 /// Injects [`Defect::ChangedAtOnce`]: shortens `window`, the number of slots before a membership

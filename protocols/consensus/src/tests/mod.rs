@@ -11,8 +11,8 @@ mod reconfiguration;
 use crate::Message::{Chosen, P1a, P1b, P2a, P2b};
 use crate::Output::{Broadcast, Send, Store};
 use crate::{
-    Ballot, Bytes, Config, Consensus, InitialQuorum, Members, Message, Output, PAUSE, Record,
-    Status,
+    Ballot, Bytes, Config, Consensus, InitialQuorum, Members, Message, Output, PAUSE, Quorums,
+    Record, Status,
 };
 use alloc::vec;
 use alloc::vec::Vec;
@@ -57,8 +57,8 @@ fn leading(ballot: Ballot, frontier: u64) -> Message<Bytes> {
     })
 }
 
-struct Server {
-    consensus: Consensus<Bytes, InitialQuorum>,
+struct Server<Q = InitialQuorum> {
+    consensus: Consensus<Bytes, Q>,
     now: Instant,
     /// All records that the server has asked to store.
     records: Vec<Record<Bytes>>,
@@ -70,13 +70,29 @@ impl Server {
         Self::with_members(members(&[0, 1, 2]))
     }
 
-    /// Returns a follower that is connected to all servers.
     fn with_members(members: Members) -> Self {
+        Self::with_quorums(members, InitialQuorum::All)
+    }
+
+    /// Returns a server that has recovered these records.
+    fn recovered(records: &[Record<Bytes>]) -> Self {
+        let mut server = Self::new();
+        for record in records {
+            assert!(server.consensus.recover(record.clone()), "{record:?}");
+        }
+        server.outputs();
+        server
+    }
+}
+
+impl<Q: Quorums> Server<Q> {
+    /// Returns a follower that is connected to all servers.
+    fn with_quorums(members: Members, quorums: Q) -> Self {
         let config = Config {
             id: ME,
             servers: SERVERS,
             members,
-            quorums: InitialQuorum::All,
+            quorums,
             pause: PAUSE,
         };
         let mut server = Self {
@@ -88,16 +104,6 @@ impl Server {
         for peer in (0..SERVERS).filter(|peer| *peer != ME) {
             server.connect(peer);
         }
-        server
-    }
-
-    /// Returns a server that has recovered these records.
-    fn recovered(records: &[Record<Bytes>]) -> Self {
-        let mut server = Self::new();
-        for record in records {
-            assert!(server.consensus.recover(record.clone()), "{record:?}");
-        }
-        server.outputs();
         server
     }
 

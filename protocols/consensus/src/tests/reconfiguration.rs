@@ -3,7 +3,8 @@
 use super::*;
 use crate::Message::Pvalue;
 use crate::Output::Deposed;
-use crate::{ALPHA, Change};
+use crate::{ALPHA, Change, Memberships};
+use alloc::string::String;
 
 fn change(after: u64, ids: &[u32]) -> Change {
     Change {
@@ -175,4 +176,49 @@ fn replacing_the_members_directly_needs_a_new_election() {
         [Store(Record::Promised(ballot(OWN.round + 1, ME)))]
     );
     assert_eq!(server.consensus.group().peers().len(), 6);
+}
+
+/// Majorities, with a window of this length.
+#[derive(Clone, Debug, Hash)]
+struct Window(u64);
+
+impl Quorums for Window {
+    fn has_begun(&self, _: &Members) -> bool {
+        true
+    }
+
+    fn size(&self, members: &Members) -> usize {
+        InitialQuorum::Majority.size(members)
+    }
+
+    fn window(&self) -> u64 {
+        self.0
+    }
+}
+
+#[test]
+fn a_change_is_safe_with_any_window() {
+    for window in 0..=2 * ALPHA {
+        let first = members(&[0, 1, 2]);
+        let mut server = Server::with_quorums(first.clone(), Window(window)).leader();
+        server.consensus.propose_change(change(0, &[1, 3, 4]));
+        let mut proposed = 0;
+        for _ in 0..=window {
+            proposed += server.propose(&["a"; 8]).len() as u64;
+            server.accept_with(0);
+        }
+        // The change's own slot always belongs to the former members.
+        let end = window.max(1);
+        assert_eq!(proposed, end, "the new members have not promised");
+        assert_eq!(server.consensus.frontier(), end);
+
+        server.receive(3, P1b(OWN));
+        assert_eq!(server.propose(&["b"]), [(end, value("b"))]);
+
+        let memberships = server.consensus.group().memberships();
+        let mut snapshot = String::new();
+        memberships.write(&mut snapshot);
+        let restored = Memberships::read(&mut snapshot.as_bytes(), &first);
+        assert_eq!(restored.as_ref(), Some(memberships));
+    }
 }
