@@ -7,6 +7,7 @@ mod git;
 mod hint;
 mod interrupt;
 mod old;
+mod processes;
 mod progress;
 mod scratch;
 mod search;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{panic, process, thread};
 
 const TICK: Duration = Duration::from_millis(100);
-/// How long work may take to end its workers. Some work, such as reading a file, does not stop.
+/// How long work may take to end by itself. Some work, such as reading a file, does not stop.
 const GRACE: Duration = Duration::from_secs(3);
 
 pub(super) struct Interrupt {

@@ -2,37 +2,31 @@
 
 use super::confinement::Confinement;
 use super::export::Export;
+use super::processes::Processes;
 use super::scratch::{self, Folder};
 use super::written::{Baseline, JOURNAL};
 use chatroom_run::{Mode, Program};
 use chatroom_serve::output::{print, print_error};
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::net::Shutdown;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Child;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The most that is shown of what the workers print in one run, in bytes.
 const MAX_PRINTED: u64 = 16 << 20;
 
 pub(super) struct Workers {
-    /// Each spawner's latest worker, or `None` once the test is stopped.
-    latest: Mutex<Option<Vec<Option<Worker>>>>,
+    processes: Mutex<Processes>,
     export: Option<Arc<Export>>,
     scratch: Folder,
     /// Present if the test has real data.
     confinement: Option<Confinement>,
     /// Present if it has none, so that its writes are real.
     baseline: Option<Baseline>,
-}
-
-struct Worker {
-    process: u32,
-    socket: UnixStream,
 }
 
 impl Workers {
@@ -50,12 +44,25 @@ impl Workers {
         }
         let baseline = (!has_real_data).then(|| Baseline::take(application, scratch.path()));
         Ok(Arc::new(Self {
-            latest: Mutex::new(Some(Vec::new())),
+            processes: Mutex::default(),
             export,
             scratch,
             confinement,
             baseline: baseline.transpose()?,
         }))
+    }
+
+    fn processes(&self) -> MutexGuard<'_, Processes> {
+        self.processes.lock().expect("no panic")
+    }
+
+    /// Like [`Self::processes`], but fails once the test is stopped.
+    fn running(&self) -> io::Result<MutexGuard<'_, Processes>> {
+        let processes = self.processes();
+        if processes.is_stopped() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        Ok(processes)
     }
 
     pub(super) const fn has_real_data(&self) -> bool {
@@ -69,9 +76,8 @@ impl Workers {
     /// Remembers for [`Self::written_files`] what the running workers have open.
     pub(super) fn note_open_files(&self) {
         if let Some(baseline) = &self.baseline {
-            let latest = self.latest.lock().expect("no panic");
-            for worker in latest.iter().flatten().flatten() {
-                baseline.add_open_files(worker.process);
+            for process in self.processes().ids() {
+                baseline.add_open_files(process);
             }
         }
     }
@@ -81,15 +87,17 @@ impl Workers {
         self.baseline.iter().flat_map(Baseline::notes).collect()
     }
 
-    /// Removes the temporary folders, for a process that ends without dropping them.
+    /// Kills the remaining workers and removes the temporary folders, for a process that ends
+    /// without dropping them.
     pub(super) fn clean_up(&self) {
+        self.processes().kill();
         self.scratch.remove();
         if let Some(export) = &self.export {
             export.remove();
         }
     }
 
-    /// Returns a function that starts a worker in place of its previous one.
+    /// Returns a function that starts a worker.
     pub(super) fn spawner(
         self: &Arc<Self>,
         program: &Program,
@@ -98,10 +106,9 @@ impl Workers {
         let workers = self.clone();
         let program = program.clone();
         let capture = capture.clone();
-        let mut slot = None;
         move || {
-            let mut latest = workers.latest.lock().expect("no panic");
-            let latest = latest.as_mut().ok_or(io::ErrorKind::Interrupted)?;
+            // The lock is held until the worker is added, so that `stop` can't miss it.
+            let mut processes = workers.running()?;
             let stdout = capture.stdout.try_clone()?;
             let stderr = capture.stderr.as_ref().unwrap_or(&stdout).try_clone()?;
             let (child, socket) = program.spawn_with(Mode::Test, |command| {
@@ -114,33 +121,19 @@ impl Workers {
                 command.stdout(stdout).stderr(stderr);
                 command.envs(workers.export.as_deref().map(Export::variable));
             })?;
-            let slot = *slot.get_or_insert(latest.len());
-            latest.resize_with(latest.len().max(slot + 1), || None);
-            let process = child.id();
-            latest[slot] = socket
-                .try_clone()
-                .ok()
-                .map(|socket| Worker { process, socket });
+            processes.add(&child, &socket);
             Ok((child, socket))
         }
     }
 
-    /// Disconnects all workers, and starts no more. Each thread then finds its worker crashed, even
-    /// one that hangs, and ends it.
+    /// Disconnects all workers, and starts no more.
     pub(super) fn stop(&self) {
-        let latest = self.latest.lock().expect("no panic").take();
-        for worker in latest.into_iter().flatten().flatten() {
-            let _ = worker.socket.shutdown(Shutdown::Both);
-        }
+        self.processes().stop();
     }
 
     /// Fails once the test is stopped.
     pub(super) fn check_running(&self) -> io::Result<()> {
-        let latest = self.latest.lock().expect("no panic");
-        latest
-            .as_ref()
-            .map(drop)
-            .ok_or(io::ErrorKind::Interrupted.into())
+        self.running().map(drop)
     }
 
     /// Passes on what a worker has printed.
