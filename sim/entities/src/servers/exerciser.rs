@@ -33,8 +33,8 @@ pub(super) const PEEK: &str = "peek";
 pub(super) const BLOCK: &str = "block";
 /// The handler that never replies.
 pub(super) const IGNORE: &str = "ignore";
-/// The bytes of padding in the events of `sense` and the sends of `flood`.
-const PADDING: usize = 2_000;
+/// The bytes of padding in the events of `sense`, and in the sends of `flood` and `fan-out`.
+pub(super) const PADDING: usize = 2_000;
 
 pub(super) struct Exerciser {
     pub(super) oracle: Oracle,
@@ -224,21 +224,47 @@ fn tick(task: &Task, choice: Choice, delay: u64, mut effects: Vec<Effect>) -> An
     Answer::Done(effects)
 }
 
-/// Draws large sends to the task's own type. The first ones meet an outage, so the rest pile up.
+/// Draws a large send to an entity of the task's own type.
+fn letter(task: &Task, key: &str, handler: &str, choice: Choice) -> Effect {
+    let arguments = json!({"id": id(choice), "text": "x".repeat(PADDING)}).to_string();
+    Effect::Send {
+        call: Call::new(&task.entity().kind, key, handler, &arguments),
+        callback: String::new(),
+        context: "{}".into(),
+    }
+}
+
+/// Draws the sends of one round of a flood. The first ones meet an outage, so the rest pile up.
 fn letters(task: &Task, choice: Choice) -> Vec<Effect> {
-    let letter = |index| {
-        let choice = choice.at(index);
-        let is_first = task.origin == Origin::Client;
-        let handler = if is_first { "late-letter" } else { "letter" };
-        let arguments = json!({"id": id(choice), "text": "x".repeat(PADDING)}).to_string();
-        let key = KEYS[index as usize % KEYS.len()];
-        Effect::Send {
-            call: Call::new(&task.entity().kind, key, handler, &arguments),
-            callback: String::new(),
-            context: "{}".into(),
-        }
+    let is_first = task.origin == Origin::Client;
+    let handler = if is_first { "late-letter" } else { "letter" };
+    let keys = KEYS.iter().cycle();
+    (0..4)
+        .zip(keys)
+        .map(|(index, key)| letter(task, key, handler, choice.at(index)))
+        .collect()
+}
+
+/// Draws a run that makes as many large sends as its depth says, to itself or to all entities of
+/// its type. Timers then continue with ordinary work, amid that backlog.
+fn fan_out(task: &Task, choice: Choice) -> Vec<Effect> {
+    let count = parse_arguments(task).0["depth"].as_u64().unwrap_or(0);
+    let keys: &[&str] = if choice.on("spreads").chance(400) {
+        &KEYS
+    } else {
+        &[&task.entity().key]
     };
-    (0..4).map(letter).collect()
+    let letters = (0..count)
+        .zip(keys.iter().cycle())
+        .map(|(index, key)| letter(task, key, "letter", choice.at(index)));
+    let timers = NAMES.map(|name| Effect::Timer {
+        name: name.into(),
+        due: Due::After(0),
+        handler: "step".into(),
+        arguments: arguments(choice.on(name), 2),
+    });
+    let end = [state(choice), Effect::Return(ok(choice))];
+    letters.chain(timers).chain(end).collect()
 }
 
 fn send_to_feed(choice: Choice) -> Effect {
@@ -380,6 +406,7 @@ impl Application for Exerciser {
                 Answer::Done(vec![state(own), Effect::Return(ok(own))])
             }
             ("flood", _) => tick(task, own, 0, letters(task, own)),
+            ("fan-out", _) => Answer::Done(fan_out(task, own)),
             ("sense", _) => {
                 let event = json!([id(own), "x".repeat(PADDING)]).to_string();
                 tick(task, own, 20 * MS, vec![Effect::Event(event)])

@@ -11,6 +11,7 @@
 //!   mostly for good. Clients stay with a server until it answers.
 //! - 16%: The quota is small. Ordinary calls, a timer that publishes events, or a backlog of a
 //!   type's sends to itself fill a shard.
+//! - 5%: A single call sends about twice the quota, to its own entity or to all of its type.
 //! - 20%: An operator adds, removes, backs up or restores a third type, the *feed*, which has a
 //!   slow subscriber. A periodic timer sends to it, even before it exists, and one server may not
 //!   hear of it. No call may fail for lack of the type, each callback gets one result, and no call
@@ -77,6 +78,8 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
         add_quota(&mut plan, choice.on(QUOTA.name));
     } else if !has_partition && !has_feed && choice.on("relocation").chance(80) {
         add_relocation(&mut plan, choice.on("relocation"));
+    } else if choice.on("fan-out").chance(60) {
+        add_fan_out(&mut plan, choice.on("fan-out"));
     }
     let mut calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
     add_features(&mut plan, &mut calls, choice.on("features"));
@@ -155,6 +158,16 @@ fn add_quota(plan: &mut Plan, choice: Choice) {
         let call = exerciser::call(handler, 0, choice.at(index));
         add(plan, choice.at(index), &Directive::Call(call.into()));
     }
+}
+
+/// Sets a quota that the sends of a single call exceed. They stay well below three times the quota,
+/// where a shard may need an operator, so the backlog must drain by itself.
+fn add_fan_out(plan: &mut Plan, choice: Choice) {
+    let quota = choice.on("bytes").between(20_000, 24_000);
+    QUOTA.set(plan, quota);
+    let bytes = choice.on("backlog").between(quota * 7 / 4, quota * 12 / 5);
+    let call = exerciser::call("fan-out", bytes / exerciser::PADDING as u64, choice);
+    add(plan, choice, &Directive::Call(call.into()));
 }
 
 /// Adds a part of the feed's life, during which another entity may send to it.
