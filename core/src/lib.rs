@@ -134,7 +134,6 @@ mod mesh;
 mod node;
 mod outbox;
 mod outputs;
-mod probe;
 mod protocol;
 mod refusal;
 mod rng;

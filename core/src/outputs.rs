@@ -39,14 +39,15 @@ pub(crate) struct Outputs {
     pub(crate) shutdown: bool,
     /// Whether the protocol waits for room on a link.
     pub(crate) flush_when_sent: bool,
-    /// Whether the protocol has ever throttled a client.
-    pub(crate) has_throttled: bool,
+    /// Set by the default bodies of optional methods, so that [`Node::advice`](crate::Node::advice)
+    /// can tell whether a protocol overrides them.
+    pub(crate) ran_default_method: bool,
     pub(crate) outbox: Outbox,
     /// The protocol's random numbers. The mesh has its own, so that neither disturbs the other.
     pub(crate) rng: Rng,
 }
 
-/// Excludes the counters and `has_throttled`, on which no later behaviour depends. To a model
+/// Excludes the counters and `ran_default_method`, on which no later behaviour depends. To a model
 /// checker, two nodes that differ only in them are in the same state.
 impl Hash for Outputs {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -62,7 +63,7 @@ impl Hash for Outputs {
             crashed,
             shutdown,
             flush_when_sent,
-            has_throttled: _,
+            ran_default_method: _,
             outbox,
             rng,
         } = self;
@@ -89,7 +90,7 @@ impl Outputs {
             crashed: false,
             shutdown: false,
             flush_when_sent: false,
-            has_throttled: false,
+            ran_default_method: false,
             outbox: Outbox::default(),
             rng,
         }

@@ -13,7 +13,6 @@ use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
-use crate::probe::{address, default_body};
 use crate::run::Run;
 use crate::volumes::{Barrier, Volumes};
 use crate::warning::Warning;
@@ -70,7 +69,7 @@ use core::hash::Hash;
 ///
 /// # Optional features
 /// These methods have no effect unless their constant is set. [`Node::advice`](crate::Node::advice)
-/// detects that mistake.
+/// detects that mistake for the methods that take a [`Context`].
 ///
 /// | Constant | Enables | Purpose |
 /// | --- | --- | --- |
@@ -163,11 +162,6 @@ pub trait Protocol: Sized {
     #[doc(hidden)]
     const HOSTS: bool = false;
 
-    /// The methods that [`Node::advice`](crate::Node::advice) does not report: for a generic
-    /// protocol that overrides a method which only some of its instantiations enable.
-    #[doc(hidden)]
-    const EXEMPT_FROM_ADVICE: &'static [&'static str] = &[];
-
     /// The protocol's events, for logs, metrics and checkers.
     type Event: Event + Clone + Eq + Hash;
 
@@ -235,7 +229,6 @@ pub trait Protocol: Sized {
     /// # Errors
     /// As [`parse`](Self::parse).
     fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Self::Command<'a>, String> {
-        default_body::<Self>(address(frame));
         let text = core::str::from_utf8(frame).map_err(|_| "the frame is not UTF-8")?;
         if text.contains('\n') {
             return Err("the frame contains a newline".into());
@@ -247,7 +240,7 @@ pub trait Protocol: Sized {
     /// Called only if [`FRAMES`](Self::FRAMES) is set. Override it if a line may also begin with a
     /// digit.
     fn begins_frames(&self, first_bytes: &[u8]) -> bool {
-        default_body::<Self>(address(first_bytes));
+        let _ = first_bytes;
         true
     }
 
@@ -285,8 +278,7 @@ pub trait Protocol: Sized {
     ///
     /// [`Machine::handle_recovered`]: chatroom_machine::Machine::handle_recovered
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
-        let _ = (volume, number);
-        default_body::<Self>(address(record));
+        let _ = (volume, number, record);
     }
 
     /// Returns why the server cannot run with its [recovered](Self::recovered) state, or `None` if
@@ -307,7 +299,7 @@ pub trait Protocol: Sized {
     /// what depends on them may be sent now.
     fn stored(&mut self, cx: &mut Context<'_, Self::Event>, volume: VolumeId, next: u64) {
         let _ = (volume, next);
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Handles the start of a session with `peer`.
@@ -338,14 +330,14 @@ pub trait Protocol: Sized {
     /// The node closes all links next, so the `peer_down` calls that follow do not mean that those
     /// peers failed. Clients stay connected.
     fn failed(&mut self, cx: &mut Context<'_, Self::Event>) {
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Called when the stall reported by [`failed`](Self::failed) is over, before the node
     /// reconnects to its peers. The protocol should continue as if it had restarted and recovered
     /// its records.
     fn revived(&mut self, cx: &mut Context<'_, Self::Event>) {
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Handles the loss of `count` broadcasts of `peer`, which precede its next message: the link
@@ -353,7 +345,7 @@ pub trait Protocol: Sized {
     /// [`RESUMES`](Self::RESUMES) is set.
     fn lost(&mut self, cx: &mut Context<'_, Self::Event>, peer: u32, count: u64) {
         let _ = (peer, count);
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Handles a message from `peer` on its link `conn`: UTF-8 without a newline unless
@@ -385,7 +377,7 @@ pub trait Protocol: Sized {
         run: &mut Run<'_>,
     ) {
         let _ = (peer, conn, run);
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Handles a batch of a client's [`BROADCAST_COMMAND`](Self::BROADCAST_COMMAND)s, as a faster
@@ -400,14 +392,14 @@ pub trait Protocol: Sized {
     /// The node panics if this method sends to a peer, because that would overtake the batch.
     fn broadcasts(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, run: &mut Run<'_>) {
         let _ = (client, run);
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Handles a new client, which has sent nothing yet. Called only if [`GREETS`](Self::GREETS) is
     /// set.
     fn connected(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn) {
         let _ = client;
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Reports that a client's connection is closed, so that the protocol can drop what it keeps
@@ -422,7 +414,6 @@ pub trait Protocol: Sized {
     /// answered now. Returns whether the protocol needs a [`flush`](Self::flush) for that.
     fn client_finished(&mut self, client: Conn) -> bool {
         let _ = client;
-        default_body::<Self>(address(self));
         false
     }
 
@@ -498,7 +489,7 @@ pub trait Protocol: Sized {
     /// work that is cheaper to do once for many commands or messages. Called again if it causes
     /// further events. Only if [`FLUSHES`](Self::FLUSHES) is set.
     fn flush(&mut self, cx: &mut Context<'_, Self::Event>) {
-        default_body::<Self>(address(cx.out));
+        cx.out.ran_default_method = true;
     }
 
     /// Returns whether the protocol's queue is full. A client that sends something while it is full
@@ -514,18 +505,16 @@ pub trait Protocol: Sized {
     /// unread output, is not evicted as idle while it is owed a reply.
     fn owes(&self, client: Conn) -> bool {
         let _ = client;
-        default_body::<Self>(address(self));
         false
     }
 
     /// Called when the moment of [`next_timeout`](Self::next_timeout) has come.
     fn timeout(&mut self, cx: &mut Context<'_, Self::Event>) {
-        default_body::<Self>(address(cx.out));
+        let _ = cx;
     }
 
     /// Returns when to call [`timeout`](Self::timeout); `None` if no timeout is pending.
     fn next_timeout(&self) -> Option<Instant> {
-        default_body::<Self>(address(self));
         None
     }
 
@@ -534,7 +523,6 @@ pub trait Protocol: Sized {
     /// [`Context::shut_down`] is called, or for [`HAND_OVER`](crate::HAND_OVER) at most, unless the
     /// protocol [prolongs](Self::prolongs_hand_over) that.
     fn hand_over(&mut self) -> bool {
-        default_body::<Self>(address(self));
         false
     }
 
@@ -542,7 +530,6 @@ pub trait Protocol: Sized {
     /// [`HAND_OVER`](crate::HAND_OVER), for work that grows with the size of the state. The
     /// protocol must bound the number of extensions itself.
     fn prolongs_hand_over(&self) -> bool {
-        default_body::<Self>(address(self));
         false
     }
 
@@ -853,7 +840,6 @@ impl<E> Context<'_, E> {
     /// Stops or resumes handling one client's input, from its next command on. Unlike
     /// [`Protocol::is_full`] this delays no other client. Only if [`Protocol::FLUSHES`] is set.
     pub fn throttle(&mut self, client: Conn, is_throttled: bool) {
-        self.out.has_throttled |= is_throttled;
         self.clients.throttle(client, is_throttled);
     }
 
