@@ -1,6 +1,8 @@
-//! The building blocks of a protocol's command line: the [simulator's commands](sim) over a
-//! [`Subject`], errors with a hint, a log on standard error, and, on Unix, metrics and signals as
-//! requests to stop.
+//! A program for any protocol. [`run_with`] gives it a server and the simulator's commands, and
+//! [`Simulation`] says what to simulate and check.
+//!
+//! The building blocks are public too: the [simulator's commands](sim) over a [`Subject`], errors
+//! with a hint, a log on standard error, and, on Unix, metrics and signals as requests to stop.
 //!
 //! An error consists of a sentence and a hint:
 //!
@@ -19,11 +21,14 @@
 #![deny(missing_docs)]
 
 mod activity;
+mod advice;
 mod failures;
+mod given;
 pub mod output_format;
 #[cfg(unix)]
 pub mod serve;
 pub mod sim;
+pub mod simulation;
 pub mod sweep;
 
 pub use chatroom_serve::{commit_by, failure, input, logging, order, output, switch};
@@ -31,7 +36,8 @@ pub use chatroom_serve::{commit_by, failure, input, logging, order, output, swit
 pub use chatroom_serve::{metrics, signals};
 
 use crate::failure::Failure;
-use chatroom_core::{Node, Protocol};
+use crate::simulation::Simulation;
+use chatroom_core::{Config, Node, Protocol};
 use chatroom_serve::own;
 use chatroom_sim::subject::Subject;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
@@ -50,9 +56,41 @@ where
     Node<P>: Send,
 {
     let command = || commands::<S>(program, own::commands::<P>());
-    execute::<S>(program, command(), |given| {
-        own::run::<P>(command, given, options)
-    })
+    let mut config = Config::new(0, 3);
+    config.protocol = options.clone();
+    let subject = |subject: S, _: &ArgMatches| {
+        advice::warn_of_mistakes::<P>(&config);
+        subject
+    };
+    let serve = |given: (&str, &ArgMatches)| own::run::<P>(command, given, options);
+    execute(program, command(), subject, serve)
+}
+
+/// Like [`run`], but `sim` runs the [`Simulation`] that `simulation` returns. Its argument has
+/// further options for the `sim` commands, such as a bug to inject, or is `()` if there are none.
+///
+/// The simulated protocol `S` is usually `P`, or a wrapper around it that injects bugs.
+#[must_use]
+pub fn run_with<P, A, S>(
+    program: &'static str,
+    options: P::Options,
+    simulation: impl FnOnce(A) -> Simulation<S>,
+) -> ExitCode
+where
+    P: Protocol,
+    Node<P>: Send,
+    A: Args,
+    S: Protocol + 'static,
+{
+    let command = || commands::<A>(program, own::commands::<P>());
+    let subject = |flags, matches: &ArgMatches| {
+        let mut simulation = simulation(flags);
+        simulation.options = given::options::<A>(matches);
+        simulation.warn_of_mistakes();
+        simulation
+    };
+    let serve = |given: (&str, &ArgMatches)| own::run::<P>(command, given, options);
+    execute(program, command(), subject, serve)
 }
 
 /// Like [`run`], but `serve` has only the options of [`Serve`](serve::Serve), and runs the node
@@ -73,7 +111,12 @@ where
     let serve = Some(serve::ServeCommand::augment_args(Command::new("serve")));
     #[cfg(not(unix))]
     let serve = None;
-    execute::<S>(program, commands::<S>(program, serve), |(_, given)| {
+    let command = commands::<S>(program, serve);
+    let subject = |subject: S, _: &ArgMatches| {
+        advice::warn_of_mistakes::<P>(&Config::new(0, 3));
+        subject
+    };
+    execute(program, command, subject, |(_, given)| {
         #[cfg(unix)]
         {
             let command = serve::ServeCommand::from_arg_matches(given);
@@ -86,10 +129,7 @@ where
 }
 
 /// Builds the program's command line from `sim` and the subcommands in `others`.
-fn commands<S: Subject + Args + Sync>(
-    program: &'static str,
-    others: impl IntoIterator<Item = Command>,
-) -> Command {
+fn commands<S: Args>(program: &'static str, others: impl IntoIterator<Item = Command>) -> Command {
     let sim = sim::Commands::<S>::augment_subcommands(Command::new("sim"));
     let sim = sim
         .about("Simulate grids, from seeds or from a plan")
@@ -102,17 +142,22 @@ fn commands<S: Subject + Args + Sync>(
         .subcommand(sim)
 }
 
-/// Runs the command that was given: `sim`, or one of the `others`.
-fn execute<S: Subject + Args + Sync>(
+/// Runs the command that was given: `sim`, or one of the `others`. `subject` makes the system under
+/// test from the options of a `sim` command.
+fn execute<A: Args, S: Subject + Sync>(
     program: &str,
     command: Command,
+    subject: impl FnOnce(A, &ArgMatches) -> S,
     others: impl FnOnce((&str, &ArgMatches)) -> Result<ExitCode, Failure>,
 ) -> ExitCode {
     let matches = command.try_get_matches();
     let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
     let result = match matches.subcommand() {
-        Some(("sim", given)) => match sim::Commands::<S>::from_arg_matches(given) {
-            Ok(commands) => commands.run(&format!("{program} sim")),
+        Some(("sim", given)) => match sim::Commands::<A>::from_arg_matches(given) {
+            Ok(commands) => {
+                let (_, given) = given.subcommand().expect("clap requires a command");
+                commands.run_on(&format!("{program} sim"), |flags| subject(flags, given))
+            }
             Err(error) => output::exit_with(&error),
         },
         Some(given) => others(given),

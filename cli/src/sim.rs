@@ -123,14 +123,25 @@ impl<S: Subject + Args + Sync> Commands<S> {
     /// # Errors
     /// If the command cannot be carried out.
     pub fn run(self, program: &str) -> Result<ExitCode, Failure> {
+        self.run_on(program, |subject| subject)
+    }
+}
+
+impl<S: Args> Commands<S> {
+    /// Runs the parsed command on the system under test that `subject` makes of its options.
+    pub(crate) fn run_on<T: Subject + Sync>(
+        self,
+        program: &str,
+        subject: impl FnOnce(S) -> T,
+    ) -> Result<ExitCode, Failure> {
         match self {
-            Self::Run(with) => with.command.run(&with.subject, program),
-            Self::Sweep(with) => with.command.run(&with.subject, program),
+            Self::Run(with) => with.command.run(&subject(with.subject), program),
+            Self::Sweep(with) => with.command.run(&subject(with.subject), program),
             Self::Merge(merge) => merge.run(),
-            Self::Replay(with) => with.command.run(&with.subject, program),
-            Self::Shrink(with) => with.command.run(&with.subject, program),
-            Self::Trace(with) => with.command.run(&with.subject, program),
-            Self::CheckDeterminism(with) => with.command.run(&with.subject),
+            Self::Replay(with) => with.command.run(&subject(with.subject), program),
+            Self::Shrink(with) => with.command.run(&subject(with.subject), program),
+            Self::Trace(with) => with.command.run(&subject(with.subject), program),
+            Self::CheckDeterminism(with) => with.command.run(&subject(with.subject)),
         }
     }
 }

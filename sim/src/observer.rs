@@ -5,6 +5,7 @@
 //! *machine*: the server's logic, for which the simulator acts as the *driver* that does all I/O. A
 //! *volume* is one of the machine's logs or snapshots on disk.
 
+use crate::engine::panics;
 use crate::names::{Client, Host, Incarnation, Peer};
 use crate::plan::{Change, CrashMode};
 use chatroom_machine::Instant;
@@ -134,6 +135,22 @@ impl Violation {
             property,
             text: text(),
             events,
+        })
+    }
+
+    /// Calls `check`, and returns a violation of `property` if it panics, as a failed `assert!` does.
+    ///
+    /// # Errors
+    /// The violation, whose text is the panic's message and place.
+    pub fn unless_panics(
+        property: &'static str,
+        events: impl IntoIterator<Item = u64>,
+        check: impl FnOnce(),
+    ) -> Result<(), Self> {
+        panics::catch(check).or_else(|panic| {
+            // The message of `assert_eq!` has three lines.
+            let lines: Vec<_> = panic.message.lines().map(str::trim).collect();
+            Self::unless(false, property, events, || lines.join(", ") + &panic.place)
         })
     }
 }

@@ -14,7 +14,7 @@ pub(crate) mod erased;
 pub(crate) mod flood;
 mod host;
 mod invariants;
-mod panics;
+pub(crate) mod panics;
 mod queue;
 mod recall;
 mod reporter;

@@ -16,17 +16,17 @@ thread_local! {
 }
 
 /// A panic that has not been printed.
-pub(super) struct Panic {
-    pub(super) message: String,
+pub(crate) struct Panic {
+    pub(crate) message: String,
     /// `, at FILE:LINE:COLUMN`, or empty if the program has replaced the panic hook.
-    pub(super) place: String,
+    pub(crate) place: String,
     /// Captured only if `RUST_BACKTRACE` asks for it.
-    pub(super) backtrace: Backtrace,
+    pub(crate) backtrace: Backtrace,
 }
 
 /// Calls `run` and catches its panic. Other panics are printed: those of other threads, and those
 /// that `run` catches itself.
-pub(super) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {
+pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {
     static HOOK: Once = Once::new();
     // With `panic = "abort"` the hook is the only chance to print anything, and a thread that is
     // panicking cannot set one.
