@@ -8,7 +8,7 @@
 //!
 //! Clients connect to the port and send `add`, `get` or `alive`.
 
-mod world;
+mod sim;
 
 use chatroom_core::{CloseReason, Config, Context, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Duration, Event, Instant, Level};
@@ -154,5 +154,5 @@ impl Protocol for Counter {
 }
 
 fn main() -> ExitCode {
-    chatroom_cli::run::<world::Counters, Counter>("counter", None)
+    chatroom_cli::run_with::<Counter, _, _>("counter", None, sim::from_flags)
 }

@@ -3,8 +3,7 @@
 use super::log::Position;
 use super::message::Body;
 use super::replication::{HEARTBEAT, Leader};
-use super::{Context, Options, Raft, RaftEvent, Role};
-use chatroom_core::Config;
+use super::{Context, Raft, RaftEvent, Role};
 use chatroom_machine::Duration;
 use std::collections::BTreeSet;
 
@@ -64,31 +63,10 @@ impl Raft {
         }
     }
 
-    pub(super) fn reset_election_timer(&mut self, cx: &Context<'_>) {
-        self.timer = Some(cx.now() + self.election_timeouts.draw());
-    }
-}
-
-/// Random election timeouts, which make split votes rare. They are derived from the configuration,
-/// so that simulations and recordings replay exactly.
-#[derive(Debug)]
-pub(super) struct ElectionTimeouts {
-    shortest: Duration,
-    state: u64,
-}
-
-impl ElectionTimeouts {
-    pub(super) fn new(config: &Config<Options>) -> Self {
-        Self {
-            shortest: config.protocol.election_timeout,
-            state: config.seed ^ config.incarnation ^ (u64::from(config.id) << 32),
-        }
-    }
-
-    fn draw(&mut self) -> Duration {
-        // A linear congruential generator, whose high bits are the most random.
-        const MULTIPLIER: u64 = 6_364_136_223_846_793_005;
-        self.state = self.state.wrapping_mul(MULTIPLIER).wrapping_add(1);
-        self.shortest + Duration::from_micros((self.state >> 32) % self.shortest.as_micros())
+    /// Draws a random timeout, which makes split votes rare.
+    pub(super) fn reset_election_timer(&mut self, cx: &mut Context<'_>) {
+        let shortest = self.options.election_timeout.as_micros();
+        let timeout = Duration::from_micros(cx.random_between(shortest, 2 * shortest));
+        self.timer = Some(cx.now() + timeout);
     }
 }

@@ -75,10 +75,6 @@ pub(super) struct Log {
     pub(super) term: u64,
     pub(super) vote: Option<u32>,
     pub(super) entries: Vec<Entry>,
-    /// The number that follows the last record written since the server started.
-    pub(super) written: u64,
-    /// Records with a lower number are durable.
-    pub(super) durable: u64,
     pub(super) recovery_error: Option<String>,
 }
 
@@ -112,24 +108,22 @@ impl Log {
 
     pub(super) fn set_term_and_vote(&mut self, cx: &mut Context<'_>, term: u64, vote: Option<u32>) {
         (self.term, self.vote) = (term, vote);
-        match vote {
-            Some(vote) => self.store(cx, format!("term {term} {vote}")),
-            None => self.store(cx, format!("term {term}")),
-        }
+        let record = match vote {
+            Some(vote) => format!("term {term} {vote}"),
+            None => format!("term {term}"),
+        };
+        cx.store(VolumeId(0), record);
     }
 
     pub(super) fn replace_after(&mut self, cx: &mut Context<'_>, after: usize, entries: &[Entry]) {
         self.entries.truncate(after);
         self.entries.extend_from_slice(entries);
-        self.store(cx, format!("after {after}{}", Entry::encode_all(entries)));
+        let record = format!("after {after}{}", Entry::encode_all(entries));
+        cx.store(VolumeId(0), record);
         if cx.observes() {
             let entries = entries.to_vec();
             cx.emit(RaftEvent::Appended { after, entries });
         }
-    }
-
-    fn store(&mut self, cx: &mut Context<'_>, record: String) {
-        self.written = cx.store(VolumeId(0), record) + 1;
     }
 
     pub(super) fn recover(&mut self, number: u64, record: &[u8]) {

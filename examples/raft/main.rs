@@ -16,19 +16,14 @@ mod sim;
 use chatroom_core::{CloseReason, Config, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId};
 use clients::{Clients, Request};
-use election::ElectionTimeouts;
 use event::RaftEvent;
 use log::Log;
 use message::{Body, Message};
 use replication::Leader;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 type Context<'a> = chatroom_core::Context<'a, RaftEvent>;
-
-/// How many messages may wait for the disk. Further messages to peers are dropped, which Raft
-/// tolerates.
-const MAX_OUTBOX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Options {
@@ -54,10 +49,9 @@ struct Raft {
     /// The state machine: the result of applying the entries up to `commit`.
     values: BTreeMap<String, String>,
     clients: Clients,
-    outbox: VecDeque<Outgoing>,
     /// When a leader sends its next heartbeat, or any other server starts an election.
     timer: Option<Instant>,
-    election_timeouts: ElectionTimeouts,
+    options: Options,
 }
 
 #[derive(Debug)]
@@ -67,42 +61,13 @@ enum Role {
     Leader(Leader),
 }
 
-/// A message that waits for the disk.
-#[derive(Debug)]
-struct Outgoing {
-    to: u32,
-    message: Message,
-    /// How many records must be durable before the message is sent.
-    records: u64,
-}
-
 impl Raft {
     /// Sends a message once everything that was stored so far is durable, so that no crash can
     /// take back what the message promises (§3.8). A server sends its own vote and its own
     /// acknowledgements to itself this way.
-    fn send_when_durable(&mut self, cx: &Context<'_>, to: u32, body: Body) {
-        if to == cx.id() || self.outbox.len() < MAX_OUTBOX {
-            let term = self.log.term;
-            self.outbox.push_back(Outgoing {
-                to,
-                message: Message { term, body },
-                records: self.log.written,
-            });
-        }
-    }
-
-    fn drain_outbox(&mut self, cx: &mut Context<'_>) {
-        while let Some(next) = self.outbox.front()
-            && next.records <= self.log.durable
-            && let Some(Outgoing { to, message, .. }) = self.outbox.pop_front()
-        {
-            if to == cx.id() {
-                let result = self.receive(cx, to, message);
-                result.expect("a server's own messages are valid");
-            } else {
-                message.send(cx, to);
-            }
-        }
+    fn send_when_durable(&self, cx: &mut Context<'_>, to: u32, body: Body) {
+        let term = self.log.term;
+        cx.send_when_durable(to, Message { term, body }.encode().as_bytes());
     }
 
     /// Handles a message. One that no correct server could have sent closes the link.
@@ -150,9 +115,8 @@ impl Protocol for Raft {
             commit: 0,
             values: BTreeMap::new(),
             clients: Clients::default(),
-            outbox: VecDeque::new(),
             timer: None,
-            election_timeouts: ElectionTimeouts::new(config),
+            options: config.protocol.clone(),
         }
     }
 
@@ -171,10 +135,6 @@ impl Protocol for Raft {
             cx.emit(RaftEvent::Recovered { term, entries });
         }
         self.reset_election_timer(cx);
-    }
-
-    fn stored(&mut self, _: &mut Context<'_>, _: VolumeId, next: u64) {
-        self.log.durable = next;
     }
 
     fn message(
@@ -227,7 +187,6 @@ impl Protocol for Raft {
 
     /// Runs after each batch of events, so that requests that arrive together share messages.
     fn flush(&mut self, cx: &mut Context<'_>) {
-        self.drain_outbox(cx);
         self.advance_commit(cx);
         self.replicate(cx);
         self.answer_clients(cx);
@@ -235,5 +194,5 @@ impl Protocol for Raft {
 }
 
 fn main() -> ExitCode {
-    chatroom_cli::run::<sim::Simulation, Raft>("raft", Options::default())
+    chatroom_cli::run_with::<Raft, _, _>("raft", Options::default(), sim::simulation)
 }

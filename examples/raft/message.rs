@@ -40,8 +40,12 @@ pub(super) struct Append {
 impl Message {
     /// Sends the message immediately. It is lost if the link to `peer` is down.
     pub(super) fn send(&self, cx: &mut Context<'_>, peer: u32) {
+        cx.send(peer, self.encode().as_bytes());
+    }
+
+    pub(super) fn encode(&self) -> String {
         let term = self.term;
-        let line = match &self.body {
+        match &self.body {
             Body::RequestVote { last } => {
                 format!("request-vote {term} {} {}", last.term, last.index)
             }
@@ -57,8 +61,7 @@ impl Message {
             Body::Accepted { index, round } => format!("accepted {term} {index} {round}"),
             Body::Rejected { retry_after } => format!("rejected {term} {retry_after}"),
             Body::Outdated => format!("outdated {term}"),
-        };
-        cx.send(peer, line.as_bytes());
+        }
     }
 
     pub(super) fn parse(line: &[u8]) -> Option<Self> {

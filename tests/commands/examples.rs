@@ -196,7 +196,7 @@ fn the_counters_page_quotes_its_code() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let code = words(concat!(
         include_str!("../../examples/counter/main.rs"),
-        include_str!("../../examples/counter/world.rs"),
+        include_str!("../../examples/counter/sim.rs"),
         include_str!("../../examples/services.rs"),
     ));
     let page = include_str!("../../docs/services/own-protocol.md");

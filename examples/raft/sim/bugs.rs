@@ -97,22 +97,6 @@ impl Breakable {
             _ => {}
         }
     }
-
-    /// Lets some messages leave the outbox without waiting for the disk.
-    fn skip_sync(&mut self, id: u32) {
-        let outbox = self.raft.outbox.make_contiguous();
-        for outgoing in &mut *outbox {
-            if matches!(
-                (self.bug, &outgoing.message.body, outgoing.to == id),
-                (Some(Bug::VoteBeforeSync), Body::Vote, false)
-                    | (Some(Bug::AckBeforeSync), Body::Accepted { .. }, false)
-                    | (Some(Bug::LeaderCountsUnsynced), Body::Accepted { .. }, true)
-            ) {
-                outgoing.records = 0;
-            }
-        }
-        outbox.sort_by_key(|outgoing| outgoing.records);
-    }
 }
 
 impl Protocol for Breakable {
@@ -127,8 +111,6 @@ impl Protocol for Breakable {
     fn new(config: &Config<Self::Options>) -> Self {
         let (protocol, bug) = config.protocol.clone();
         let raft = Raft::new(&Config {
-            seed: config.seed,
-            incarnation: config.incarnation,
             protocol,
             ..Config::new(config.id, config.servers)
         });
@@ -157,21 +139,36 @@ impl Protocol for Breakable {
         conn: Conn,
         body: &[u8],
     ) -> Result<Receipt, CloseReason> {
-        if self.bug.is_none() {
+        if self.bug.is_none() || peer == cx.id() {
             return self.raft.message(cx, peer, conn, body);
         }
         let mut message = Message::parse(body).ok_or(CloseReason::Malformed)?;
         self.misread(peer, &mut message);
 
+        let old_vote = (self.raft.log.term, self.raft.log.vote);
         let keeps_writes = self.injects(Bug::ReplyByIndex);
         let kept = keeps_writes.then(|| mem::take(&mut self.raft.clients.writes));
         let result = self.raft.receive(cx, peer, message.clone());
         self.raft.clients.writes.extend(kept.unwrap_or_default());
         result?;
 
-        if let Body::Append(append) = message.body
-            && message.term == self.raft.log.term
+        let term = self.raft.log.term;
+        // The correct reply follows after the sync, and is then a harmless duplicate.
+        let mut reply_early = |body| Message { term, body }.send(cx, peer);
+        if self.injects(Bug::VoteBeforeSync)
+            && self.raft.log.vote == Some(peer)
+            && old_vote != (term, Some(peer))
         {
+            reply_early(Body::Vote);
+        }
+        if let Body::Append(append) = message.body
+            && message.term == term
+        {
+            if self.injects(Bug::AckBeforeSync) && self.raft.log.contains(append.previous) {
+                let index = append.previous.index + append.entries.len();
+                let round = append.round;
+                reply_early(Body::Accepted { index, round });
+            }
             if self.injects(Bug::VoteForgotten) {
                 self.raft.log.vote = None;
             }
@@ -202,8 +199,11 @@ impl Protocol for Breakable {
     }
 
     fn flush(&mut self, cx: &mut Context<'_>) {
-        if self.bug.is_some() {
-            self.skip_sync(cx.id());
+        if self.injects(Bug::LeaderCountsUnsynced) {
+            let result = self
+                .raft
+                .on_accepted(cx.id(), self.raft.log.last().index, 0);
+            result.expect("a server has its own last entry");
         }
         if self.injects(Bug::OldTermCommitted)
             && let Role::Leader(leader) = &self.raft.role
@@ -219,10 +219,6 @@ impl Protocol for Breakable {
 
     fn start(&mut self, cx: &mut Context<'_>) {
         self.raft.start(cx);
-    }
-
-    fn stored(&mut self, cx: &mut Context<'_>, volume: VolumeId, next: u64) {
-        self.raft.stored(cx, volume, next);
     }
 
     fn longest_command(limits: &Limits) -> usize {

@@ -2,15 +2,15 @@
 //! server's log from events, and shares no logic with the servers.
 
 use super::super::{RaftEvent, log::Entry};
-use super::Server;
-use chatroom_core::NodeEvent;
+use super::bugs::Breakable;
+use chatroom_core::{Node, NodeEvent};
 use chatroom_sim::names::Host;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use std::collections::BTreeMap;
 
 /// Each fact is kept with the simulation step that established it, which a report then shows.
 #[derive(Debug, Default)]
-pub(in super::super) struct Safety {
+pub(super) struct Safety {
     servers: BTreeMap<Host, Mirror>,
     /// The winner of each term.
     leaders: BTreeMap<u64, (Host, u64)>,
@@ -108,10 +108,10 @@ impl Safety {
     }
 }
 
-impl Observer<Server> for Safety {
+impl Observer<Node<Breakable>> for Safety {
     fn observe(
         &mut self,
-        context: &Context<'_, Server>,
+        context: &Context<'_, Node<Breakable>>,
         event: &Event<'_, NodeEvent<RaftEvent>>,
     ) -> Result<(), Violation> {
         if let Event::Ended { who, .. } = event {

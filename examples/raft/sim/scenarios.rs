@@ -2,14 +2,13 @@
 //! which correct servers pass. This shows that the bugs are real, whether or not a sweep finds them.
 
 use super::super::replication::MAX_BATCH;
-use super::{Bug, Server, Simulation};
-use chatroom_core::{MASTERS, Node};
+use super::{Bug, Flags, simulation};
+use chatroom_core::MASTERS;
 use chatroom_machine::{Duration, Instant};
-use chatroom_sim::engine::{Engine, Spawn, World};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{Change, Connects, CrashMode, Direction, DiskFault, Plan};
-use chatroom_sim::subject::Subject;
+use chatroom_sim::subject::AnySubject;
 use clap::ValueEnum;
 
 /// Longer than any script, so that elections start only when the script moves a clock ahead.
@@ -180,23 +179,13 @@ impl Script {
     }
 }
 
-/// Servers whose elections and links never time out by themselves.
-struct Patient(Simulation);
-
-impl World for Patient {
-    type Machine = Server;
-
-    fn spawn(&self, args: &Spawn) -> Server {
-        let mut config = self.0.config(args);
+/// Runs servers whose elections and links never time out by themselves.
+fn run(plan: &Plan, broken: Option<Bug>) -> Option<Violation> {
+    let simulation = simulation(Flags { broken }).configure(|config| {
         config.protocol.0.election_timeout = ELECTION_TIMEOUT;
         config.times.suspicion = ELECTION_TIMEOUT.times(20);
-        Node::new(config).unwrap()
-    }
-}
-
-fn run(plan: &Plan, broken: Option<Bug>) -> Option<Violation> {
-    let (world, checkers) = Simulation { broken }.prepare(plan).unwrap();
-    Engine::new(&Patient(world), plan, checkers).run().violation
+    });
+    simulation.verdict(plan).unwrap().violation
 }
 
 #[test]
