@@ -13,15 +13,16 @@
 //! which clients send requests steadily. In a storm, the trial run also aims further faults at state
 //! changes such as elections. These requests and faults become ordinary lines of the plan.
 //!
-//! There is no trial run if the caller has edited the plan's changes, or removed its note
-//! `trial-run`. Code that filters out a kind of fault must remove that note, because the trial run
-//! can add a kind that the plan does not contain yet.
+//! There is no trial run if the caller has edited the plan's changes, and a trial run adds only kinds
+//! of faults that the plan already has. So the caller may filter out the faults that its protocol does
+//! not tolerate.
 
 mod aim;
 mod data_loss;
 mod draft;
 mod faults;
 mod nemesis;
+mod power_cuts;
 mod profile;
 mod rounds;
 mod scattered;
@@ -228,18 +229,15 @@ pub fn generate_for<C: Commands>(
     }
     builder.members();
     builder.add_data_loss();
-    match schedule {
+    let aimed = match schedule {
         Schedule::Rollback => {
             builder.add_rollback(choice.on("rollback"));
-            builder.into_draft(Vec::new())
+            Vec::new()
         }
-        Schedule::Storm => {
-            let kinds = builder.add_storm();
-            builder.into_draft(kinds)
-        }
+        Schedule::Storm => builder.add_storm(),
         Schedule::Absences => {
             builder.add_absences();
-            builder.into_draft(Vec::new())
+            Vec::new()
         }
         Schedule::Scattered => {
             if may_roll_back {
@@ -247,10 +245,17 @@ pub fn generate_for<C: Commands>(
             }
             builder.freeze();
             builder.add_link_faults();
-            builder.connect_clients();
-            builder.plan
+            Vec::new()
         }
+    };
+    builder.connect_clients();
+    if !commands.has_volumes() {
+        power_cuts::withhold(&mut builder.plan);
     }
+    if has_rounds {
+        builder.attach_draft(aimed);
+    }
+    builder.plan
 }
 
 fn network(plan: &mut Plan, families: Families, choice: Choice) {

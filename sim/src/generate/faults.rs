@@ -73,6 +73,20 @@ impl Kind {
         Self::ALL.into_iter().flat_map(copies).collect()
     }
 
+    /// Returns whether faults of this kind begin with such a change.
+    pub(super) const fn begins_with(self, change: &Change) -> bool {
+        match self {
+            Self::Crash | Self::Blackout => matches!(change, Change::Kill(..)),
+            Self::Stop => matches!(change, Change::Stop(_)),
+            Self::Pause => matches!(change, Change::Pause(_)),
+            Self::Isolate | Self::Split | Self::Bridge | Self::OneWay => {
+                matches!(change, Change::Cut(_))
+            }
+            Self::Hold => matches!(change, Change::Clog(_)),
+            Self::Reset => matches!(change, Change::Reset(_)),
+        }
+    }
+
     pub(super) fn draw(self, hosts: u16, victim: Host, choice: Choice) -> Fault {
         let mut order: Vec<_> = (0..hosts).map(Host).collect();
         order.swap(0, victim.index());

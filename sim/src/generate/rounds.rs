@@ -5,7 +5,7 @@ use super::draft::Draft;
 use super::faults::{Kind, crash, links};
 use super::{Commands, MS, PlanBuilder, WARM_UP};
 use crate::names::Host;
-use crate::plan::{Change, DiskFault, Plan};
+use crate::plan::{Change, DiskFault};
 use crate::random::Choice;
 use chatroom_machine::Duration;
 
@@ -15,12 +15,15 @@ pub(super) const EXTRA_TIME: u64 = 5_000 * MS;
 const MAX_REQUESTS: u64 = 600;
 
 impl<C: Commands> PlanBuilder<'_, C> {
-    /// Adds the scheduled faults of a storm, and returns the kinds from which they were drawn.
+    /// Adds the scheduled faults of a storm, and returns the kinds that a trial run may add.
     pub(super) fn add_storm(&mut self) -> Vec<Kind> {
         let choice = self.choice.on("rounds");
-        let kinds = self.draw_kinds(choice.on("kinds"));
+        let mut kinds = self.draw_kinds(choice.on("kinds"));
         self.add_delays(choice.on("delays"));
         self.add_rounds(&kinds, Kind::length, choice);
+        // A caller that filters out a kind of fault must find it in the plan.
+        let events = &self.plan.events;
+        kinds.retain(|kind| events.iter().any(|event| kind.begins_with(&event.change)));
         kinds
     }
 
@@ -32,9 +35,8 @@ impl<C: Commands> PlanBuilder<'_, C> {
         self.add_rounds(&kinds, length, self.choice.on("absences"));
     }
 
-    /// Returns the plan, ready for a trial run that adds requests and these kinds of faults.
-    pub(super) fn into_draft(mut self, kinds: Vec<Kind>) -> Plan {
-        self.connect_clients();
+    /// Readies the plan for a trial run that adds requests and these kinds of faults.
+    pub(super) fn attach_draft(&mut self, kinds: Vec<Kind>) {
         let clients = (0..self.commands.steady_clients()).cycle();
         let request = |(index, number)| {
             let choice = self.choice.on("steady requests").at(index);
@@ -42,7 +44,6 @@ impl<C: Commands> PlanBuilder<'_, C> {
         };
         let requests = (0..MAX_REQUESTS).zip(clients).map(request).collect();
         Draft { kinds, requests }.attach(&mut self.plan);
-        self.plan
     }
 
     /// Crashes a host for good while the last requests are in flight. Later requests or its return

@@ -3,18 +3,23 @@
 //! No checker takes part, since checkers may read the whole plan in advance. The checked run repeats
 //! the trial run exactly, because each addition happens where the engine would schedule that line.
 
-use super::draft::{Draft, NOTE};
+use super::draft::{self, Draft};
 use super::nemesis::Nemesis;
+use super::power_cuts;
 use crate::engine::Engine;
 use crate::plan::{Plan, ScheduledChange};
 use crate::subject::Subject;
 use chatroom_machine::Instant;
 
-/// Returns the completed plan, or `None` if `plan` awaits no trial run.
+/// Returns the completed plan, or `None` if `plan` is complete.
 pub(crate) fn complete(subject: &impl Subject, plan: &Plan) -> Option<Plan> {
-    let mut plan = plan.notes.contains_key(NOTE).then(|| plan.clone())?;
+    let notes = [draft::NOTE, power_cuts::NOTE];
+    let is_incomplete = notes.iter().any(|note| plan.notes.contains_key(*note));
+    let mut plan = is_incomplete.then(|| plan.clone())?;
+    let draft = Draft::take(&mut plan);
+    power_cuts::restore(&mut plan);
     // The checked run reports an invalid plan.
-    if let Some(draft) = Draft::take(&mut plan)
+    if let Some(draft) = draft
         && plan.check().is_ok()
         && let Ok((world, _)) = subject.prepare(&plan)
     {

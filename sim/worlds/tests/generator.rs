@@ -113,7 +113,9 @@ impl Relays {
     /// Returns plans that await a trial run.
     fn drafts(self) -> impl Iterator<Item = Plan> {
         let plans = (0..).map(move |seed| self.plan(seed, Profile::Chaos));
-        plans.filter(|plan| !plan.notes.is_empty()).take(12)
+        plans
+            .filter(|plan| plan.notes.contains_key("trial-run"))
+            .take(12)
     }
 }
 
@@ -143,8 +145,31 @@ fn an_edited_plan_runs_as_it_is() {
     for mut plan in RELAYS.drafts() {
         plan.events.remove(0);
         let hash = judge(&RELAYS, &plan).unwrap().hash;
-        plan.notes.clear();
+        plan.notes.remove("trial-run");
         assert_eq!(judge(&RELAYS, &plan).unwrap().hash, hash);
+    }
+}
+
+#[test]
+fn a_kind_of_fault_that_is_filtered_out_never_happens() {
+    let filters: [fn(&Change) -> bool; 6] = [
+        |change| matches!(change, Change::Kill(..)),
+        |change| matches!(change, Change::Stop(_)),
+        |change| matches!(change, Change::Pause(_)),
+        |change| matches!(change, Change::Cut(_)),
+        |change| matches!(change, Change::Clog(_)),
+        |change| matches!(change, Change::Reset(_)),
+    ];
+    for (seed, is_unwanted) in (0..90).zip(filters.iter().cycle()) {
+        let mut plan = RELAYS.plan(seed, Profile::Chaos);
+        plan.events.retain(|event| !is_unwanted(&event.change));
+        let plan = subject::AnySubject::after_trial_run(&RELAYS, &plan).unwrap_or(plan);
+        assert_eq!(count(&plan, is_unwanted), 0, "seed {seed}");
+        let kills = count(&plan, filters[0]);
+        let power_cuts = count(&plan, |change| {
+            matches!(change, Change::Disk(_, DiskFault::PowerCut))
+        });
+        assert!(power_cuts <= kills, "seed {seed}");
     }
 }
 
