@@ -3,6 +3,7 @@
 use super::Model;
 use super::search::{Call, has_order};
 use super::transitions::{Numbering, Precision, Transitions};
+use std::fmt;
 use std::ops::Range;
 
 pub(super) const DEFAULT_BUDGET: u64 = 20_000_000;
@@ -47,6 +48,15 @@ pub struct History<S: Model> {
     initial: S,
     requests: Vec<Sent<S::Operation>>,
     replies: Vec<Received<S::Output>>,
+}
+
+impl<S: Model> fmt::Debug for History<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("History")
+            .field("requests", &self.requests.len())
+            .field("replies", &self.replies.len())
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone)]

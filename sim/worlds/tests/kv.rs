@@ -4,6 +4,7 @@
 use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, ErrorCode, Origin, Reply, Request, StateMachine};
 use chatroom_sim::generate::Profile;
+use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
@@ -28,7 +29,7 @@ fn every_history_is_linearizable() {
     }
     assert_eq!(sometimes.missing(), [""; 0]);
     assert!(sometimes.get("restored a backup") > 0);
-    assert_eq!(sometimes.get("a history too long to judge"), 0);
+    assert_eq!(sometimes.get(UNDECIDED), 0);
 }
 
 /// A store with one of the following injected bugs.

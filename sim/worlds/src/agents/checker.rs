@@ -230,6 +230,9 @@ impl Judge {
         if let Some(servers) = &self.servers {
             servers.check_end(end, &self.availability.faults, &mut self.sometimes)?;
         }
+        if let Some(reads) = &self.reads {
+            reads.check_end(&mut self.sometimes)?;
+        }
         Ok(())
     }
 
@@ -373,6 +376,9 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             );
             self.locks.sent(&request);
             self.retries.sent(&request);
+            if let Some(reads) = &mut self.reads {
+                reads.sent(&request);
+            }
             connection.pipeline.sent(request);
         }
         Ok(())

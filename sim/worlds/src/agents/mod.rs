@@ -26,8 +26,9 @@
 //! - `no-loss`: A key that was created in a durable store keeps its value, however a client escapes
 //!   the key.
 //! - `linearizable`: A `get`, a `scan` or an empty reply to a watch misses no key that any client
-//!   knew of when it was sent, also while a store is split into more shards. This and `no-gap` are
-//!   checked only in runs whose keys never change once created.
+//!   knew of when it was sent, also while a store is split into more shards, and the gets and
+//!   writes of each key have a linearization. This and `no-gap` are checked only in runs whose keys
+//!   never change once created.
 //! - `no-gap`: A watch reports every change up to the revision that it names. `progress` checks
 //!   that it does so promptly.
 //! - `history`: When servers restart with a changed handler for a test wallet, earlier payments

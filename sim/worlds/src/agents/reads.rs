@@ -1,19 +1,20 @@
 //! Checks gets, scans and watches against what other clients were told. Each key is created once and
 //! never changed, so its reads are linearizable if none misses it after any reply has shown it.
+//! That rule covers scans and watches, which read many keys. The history of each key's gets and
+//! writes also goes through the general checker, which compares the values.
 //!
 //! An *agent* here is a named key-value store, and a *page* is one reply to a watch. *Steps* number
 //! the events of a simulated run.
 
 use super::availability::TRUE_ERRORS;
 use super::clients::{Exchange, Request};
+use crate::kv::{Call, LINEARIZABLE, check_key, parse_operation};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// Property: a read shows each key that a client knew of when the read was sent.
-const LINEARIZABLE: &str = "linearizable";
 /// Property: a watch reports every change to its keys, up to the revision that it names.
 const NO_GAP: &str = "no-gap";
 
@@ -24,6 +25,8 @@ pub(super) struct Reads {
     /// The revision that created each watched key, and the step of that reply.
     revisions: BTreeMap<String, (u64, u64)>,
     pages: Vec<Page>,
+    /// The operations on each key, by agent and key.
+    calls: BTreeMap<(String, String), Vec<Call>>,
 }
 
 /// The reply to a watch from revision 0.
@@ -36,6 +39,43 @@ struct Page {
 }
 
 impl Reads {
+    pub(super) fn sent(&mut self, request: &Request) {
+        // The reply to `commit` differs, so such a write stays unanswered.
+        let line = request.line.strip_prefix("commit ");
+        if let Some((key, operation)) = parse_operation(line.unwrap_or(&request.line)) {
+            let calls = self.calls.entry((request.agent.clone(), key.into()));
+            calls
+                .or_default()
+                .push(Call::unanswered(operation, request.step));
+        }
+    }
+
+    /// Records the answer to an operation. Equal requests of the same step are interchangeable.
+    fn complete_call(&mut self, exchange: &Exchange<'_>) {
+        let request = &exchange.request;
+        // A retry in a session repeats an answer without taking effect again.
+        if exchange.reply.starts_with("error") || request.session.is_some() {
+            return;
+        }
+        if let Some((key, operation)) = parse_operation(&request.line)
+            && let Some(calls) = self.calls.get_mut(&(request.agent.clone(), key.into()))
+            && let Some(call) = calls.iter_mut().find(|call| {
+                call.called == request.step
+                    && call.operation == operation
+                    && call.returned.is_none()
+            })
+        {
+            call.returned = Some((exchange.step, exchange.reply.into()));
+        }
+    }
+
+    pub(super) fn check_end(&self, counts: &mut Sometimes) -> Result<(), Violation> {
+        for ((agent, key), calls) in &self.calls {
+            check_key(&format!("{key} of {agent}"), calls, counts)?;
+        }
+        Ok(())
+    }
+
     /// Postpones the time from which a watch's reply is awaited, since a long poll may rightly stay
     /// unanswered: to the end of its wait or, if earlier, to when any client learned of a change to
     /// its keys.
@@ -62,6 +102,7 @@ impl Reads {
     ) -> Result<(), Violation> {
         let request = &exchange.request;
         let step = exchange.step;
+        self.complete_call(exchange);
         if exchange.code() == Some(ErrorCode::Invalid) {
             // The requests are well-formed, so the server denies that the agent exists.
             return self

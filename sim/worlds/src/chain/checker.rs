@@ -4,6 +4,7 @@
 //! A *plan* lists the requests and faults of one simulated run. Its *heal* is the time at which its
 //! faults end.
 
+use crate::kv::{Call, Operation, check_key};
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};
 use chatroom_core::{Node, NodeEvent};
 use chatroom_machine::{Duration, Instant};
@@ -20,7 +21,7 @@ pub const PROPAGATION: &str = "update-propagation";
 /// Property: a client is told `ack commit` only for an update that became stable after it was sent.
 pub const ACKNOWLEDGED: &str = "acknowledged";
 /// Property: a query is answered from a history that was the stable one between its request and its
-/// reply.
+/// reply. The replies to clients must also be linearizable by themselves, whatever servers report.
 pub const LINEARIZABLE: &str = "linearizable";
 /// Property: no new, empty chain is started while a replica that has caught up is alive.
 pub const ONE_CHAIN: &str = "one-chain";
@@ -33,6 +34,9 @@ pub const PROGRESS: &str = "progress";
 const REPAIR: Duration = Duration::from_millis(3_500);
 /// How long a repaired chain may take to reply.
 const ANSWER: Duration = Duration::from_millis(800);
+
+/// The answer to a query for a song that does not exist.
+const NO_URL: &str = "NONE";
 
 const CASES: [&str; 7] = [
     "acknowledged",
@@ -61,6 +65,17 @@ struct Request {
     step: u64,
     /// The number of stable updates when the request was sent.
     stable: usize,
+    /// The song, and the request's index among that song's calls.
+    call: Option<(String, usize)>,
+}
+
+/// Returns the removal of a song at the start of a new chain.
+fn removal(step: u64) -> Call {
+    Call {
+        operation: Operation::Put(NO_URL.into()),
+        called: step,
+        returned: Some((step, "ok".into())),
+    }
 }
 
 /// Returns whether `change` begins or ends a fault outside the fail-stop model of chain
@@ -84,6 +99,8 @@ pub struct Judge {
     /// The longest history that was stable since the chain was started.
     stable: Vec<Update>,
     unanswered: BTreeMap<Client, VecDeque<Request>>,
+    /// The operations on each song, as clients saw them.
+    calls: BTreeMap<String, Vec<Call>>,
     /// Clients that asked for a snapshot, whose reply can't be told from snapshots that come
     /// unasked.
     unchecked: BTreeSet<Client>,
@@ -118,6 +135,7 @@ impl Judge {
             replicas: BTreeMap::new(),
             stable: Vec::new(),
             unanswered: BTreeMap::new(),
+            calls: BTreeMap::new(),
             unchecked: BTreeSet::new(),
             last_fault: if crashes_only {
                 Instant::ZERO
@@ -175,6 +193,9 @@ impl Judge {
             (!self.stable.is_empty()).into(),
         );
         self.stable.clear();
+        for calls in self.calls.values_mut() {
+            calls.push(removal(step));
+        }
         self.unanswered
             .values_mut()
             .flatten()
@@ -211,11 +232,34 @@ impl Judge {
         self.sometimes.add(case, under_way.into());
     }
 
+    /// Records a request if it is an operation, and returns its place in `calls`.
+    fn add_call(&mut self, step: u64, line: &str) -> Option<(String, usize)> {
+        let (song, operation) = match line.split(' ').collect::<Vec<_>>()[..] {
+            ["add", song, url] => (song, Operation::Put(url.into())),
+            ["delete", song] => (song, Operation::Put(NO_URL.into())),
+            ["get", song] => (song, Operation::Get),
+            _ => return None,
+        };
+        let calls = self.calls.entry(song.into());
+        let calls = calls.or_insert_with(|| vec![removal(0)]);
+        calls.push(Call::unanswered(operation, step));
+        Some((song.into(), calls.len() - 1))
+    }
+
+    fn complete_call(&mut self, step: u64, request: &Request, answer: String) {
+        if let Some((song, index)) = &request.call
+            && let Some(calls) = self.calls.get_mut(song)
+        {
+            calls[*index].returned = Some((step, answer));
+        }
+    }
+
     /// Checks the reply to a request.
     fn answered(&mut self, step: u64, request: &Request, reply: &str) -> Result<(), Violation> {
         let Request { line, stable, .. } = request;
         let (holds, property) = if reply == "ack commit" {
             self.sometimes.hit("acknowledged");
+            self.complete_call(step, request, "ok".into());
             let mut since = self.stable[*stable..].iter();
             (
                 since.any(|update| update.to_string() == *line),
@@ -223,13 +267,14 @@ impl Judge {
             )
         } else if let Some(url) = reply.strip_prefix("resp ") {
             self.sometimes.hit("answered a query");
+            self.complete_call(step, request, format!("value {url}"));
             let song = line.strip_prefix("get ");
             let url_after = |count: usize| {
                 let last = self.stable[..count]
                     .iter()
                     .rfind(|update| Some(&*update.song) == song);
                 last.and_then(|update| update.url.as_deref())
-                    .unwrap_or("NONE")
+                    .unwrap_or(NO_URL)
             };
             (
                 (*stable..=self.stable.len()).any(|count| url_after(count) == url),
@@ -296,6 +341,7 @@ impl LineObserver<Server> for Judge {
         let line = String::from_utf8_lossy(line);
         let line = line.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
         self.last_request = context.now;
+        let call = self.add_call(context.step, &line);
         if line == "snapshot" {
             self.unchecked.insert(client);
             self.unanswered.remove(&client);
@@ -314,7 +360,12 @@ impl LineObserver<Server> for Judge {
             self.unanswered
                 .entry(client)
                 .or_default()
-                .push_back(Request { line, step, stable });
+                .push_back(Request {
+                    line,
+                    step,
+                    stable,
+                    call,
+                });
         }
         Ok(())
     }
@@ -364,6 +415,9 @@ impl LineObserver<Server> for Judge {
         {
             self.unanswered.remove(client);
         } else if let Event::Over = event {
+            for (song, calls) in self.calls.iter().filter(|_| self.crashes_only) {
+                check_key(song, calls, &mut self.sometimes)?;
+            }
             return self.check_end(context.now, context.step);
         }
         Ok(())

@@ -7,9 +7,7 @@ use super::fencing::Fencing;
 use super::generate::LAST_COMMANDS;
 use super::ids::Ids;
 use super::leases::Leases;
-use super::linear::{
-    Call, Operation, Verdict, check_linearizable, first_unexplained, parse_operation,
-};
+use super::linear::{Call, Operation, check_key, parse_operation};
 use super::losses::{Doubt, Losses};
 use super::replies::{Pending, REPLY, Replies};
 use crate::monitor::{LogDecoder, Monitor};
@@ -167,25 +165,10 @@ impl Judge {
     }
 
     /// Checks whether the answers so far are linearizable.
-    fn check_answers(&mut self, step: u64) -> Result<(), Violation> {
+    fn check_answers(&mut self) -> Result<(), Violation> {
         for (key, ops) in self.histories.iter().flat_map(|history| &history.ops) {
-            let verdict = check_linearizable(ops);
-            self.sometimes.hit(match verdict {
-                Verdict::Unknown => "a history too long to judge",
-                Verdict::Linearizable | Verdict::NotLinearizable => "judged a key",
-            });
-            let blamed = (verdict == Verdict::NotLinearizable)
-                .then(|| first_unexplained(ops).unwrap_or(step));
-            Violation::unless(blamed.is_none(), LINEARIZABLE, blamed, || {
-                let history = ops.iter().map(|op| match &op.returned {
-                    Some((at, answer)) => {
-                        format!("{}-{at} {:?}: {answer}", op.called, op.operation)
-                    }
-                    None => format!("{}- {:?}", op.called, op.operation),
-                });
-                let history = history.collect::<Vec<_>>().join("; ");
-                format!("no order explains the answers about {key}: {history}")
-            })?;
+            let is_decided = check_key(key, ops, &mut self.sometimes)?;
+            self.sometimes.add("judged a key", is_decided.into());
         }
         Ok(())
     }
@@ -337,11 +320,7 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
                 // Reads are not numbered: each may get another answer.
                 let reads = operation == Operation::Get;
                 let ops = history.ops.entry(key.to_owned()).or_default();
-                ops.push(Call {
-                    operation,
-                    called: context.step,
-                    returned: None,
-                });
+                ops.push(Call::unanswered(operation, context.step));
                 let new = (key.to_owned(), ops.len() - 1);
                 if let Some(name) = name.filter(|_| !reads) {
                     history.numbered.insert(name.to_owned(), new.clone());
@@ -433,7 +412,7 @@ impl Judge {
             self.sometimes.hit("began a new history");
         }
         if let Event::Over = event {
-            self.check_answers(context.step)?;
+            self.check_answers()?;
             self.check_unanswered(context.now)
                 .map_err(|finding| finding.at(context.step))?;
         } else if let Event::Emitted {

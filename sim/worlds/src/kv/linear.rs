@@ -1,15 +1,13 @@
-//! Checks whether the history of a register is linearizable, by the search of Wing and Gong (1993)
-//! with the memoization of Lowe (2017). Histories of several keys are checked key by key, which is
-//! sufficient (Herlihy and Wing 1990, theorem 1).
+//! The sequential model of one key, for [`chatroom_sim::linearizability`]. The checkers of chain
+//! replication and of agents use it too.
 
-use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
-
-/// The number of visited states after which the search gives up.
-const MAX_STATES: usize = 300_000;
+use super::LINEARIZABLE;
+use chatroom_sim::linearizability::{self, History, Model, UNDECIDED};
+use chatroom_sim::observer::Violation;
+use chatroom_sim::sometimes::Sometimes;
 
 /// An operation on a key, which is a function of the key's value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// Returns the value.
     Get,
@@ -50,67 +48,44 @@ pub struct Call {
     pub returned: Option<(u64, String)>,
 }
 
-impl Operation {
-    /// Returns the key's new value, or `None` if the operation would not get `answer`. Without an
-    /// answer, any is possible.
-    fn apply<'a>(
-        &'a self,
-        value: Option<&'a str>,
-        answer: Option<&str>,
-    ) -> Option<Option<&'a str>> {
-        let (then, is) = match self {
-            Self::Get => {
-                let read = answer.and_then(|answer| answer.strip_prefix("value "));
-                let fits = answer.is_none_or(|answer| match value {
-                    Some(_) => read == value,
-                    None => answer == "none",
-                });
-                return fits.then_some(value);
-            }
-            Self::Put(new) => (Some(new.as_str()), "ok"),
-            Self::Cas(old, new) if value == old.as_deref() => (Some(new.as_str()), "ok"),
-            Self::Cas(..) => (value, "differs"),
-            Self::Delete if value.is_some() => (None, "ok"),
-            Self::Delete => (None, "none"),
-        };
-        answer.is_none_or(|answer| answer == is).then_some(then)
+impl Call {
+    pub(crate) const fn unanswered(operation: Operation, called: u64) -> Self {
+        Self {
+            operation,
+            called,
+            returned: None,
+        }
     }
 }
 
-impl Call {
-    fn answer(&self) -> Option<&str> {
-        self.returned.as_ref().map(|(_, answer)| answer.as_str())
-    }
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Register(Option<String>);
 
-    /// Returns the value that the key must have had for this answer, if only one explains it.
-    fn needs(&self) -> Option<Option<&str>> {
-        match (&self.operation, self.answer()?) {
-            (Operation::Get | Operation::Delete, "none") => Some(None),
-            (Operation::Get, answer) => answer.strip_prefix("value ").map(Some),
-            (Operation::Cas(old, _), "ok") => Some(old.as_deref()),
-            _ => None,
+impl Model for Register {
+    type Operation = Operation;
+    type Output = String;
+
+    fn apply(&mut self, operation: &Operation) -> String {
+        match (operation, &self.0) {
+            (Operation::Get, Some(value)) => return format!("value {value}"),
+            (Operation::Get | Operation::Delete, None) => return "none".into(),
+            (Operation::Cas(old, _), value) if old != value => return "differs".into(),
+            (Operation::Put(new) | Operation::Cas(_, new), _) => self.0 = Some(new.clone()),
+            (Operation::Delete, Some(_)) => self.0 = None,
+        }
+        "ok".into()
+    }
+}
+
+fn check(calls: &[Call]) -> linearizability::Verdict {
+    let mut history = History::new(Register(None));
+    for call in calls {
+        let request = history.request(call.called, call.operation.clone());
+        if let Some((at, answer)) = &call.returned {
+            history.reply(*at, request, answer.clone());
         }
     }
-
-    /// Returns the value that the operation sets if it has an effect.
-    fn may_set(&self) -> Option<Option<&str>> {
-        match &self.operation {
-            _ if self.only_reads() => None,
-            Operation::Get => None,
-            Operation::Put(new) | Operation::Cas(_, new) => Some(Some(new)),
-            Operation::Delete => Some(None),
-        }
-    }
-
-    /// Returns whether the answer shows that the operation changed nothing.
-    fn only_reads(&self) -> bool {
-        match (&self.operation, self.answer()) {
-            (Operation::Get, Some(_)) => true,
-            (Operation::Cas(..), answer) => answer == Some("differs"),
-            (Operation::Delete, answer) => answer == Some("none"),
-            (Operation::Get | Operation::Put(_), _) => false,
-        }
-    }
+    history.check()
 }
 
 /// The result of a search.
@@ -120,7 +95,7 @@ pub enum Verdict {
     Linearizable,
     /// No order of the operations explains every answer.
     NotLinearizable,
-    /// The search would take too long, or there are more than 128 operations.
+    /// The search exceeded its budget.
     Unknown,
 }
 
@@ -128,91 +103,51 @@ pub enum Verdict {
 /// value at first.
 #[must_use]
 pub fn check_linearizable(ops: &[Call]) -> Verdict {
-    if ops.len() > 128 {
-        return Verdict::Unknown;
+    match check(ops) {
+        linearizability::Verdict::Linearizable => Verdict::Linearizable,
+        linearizability::Verdict::NotLinearizable { .. } => Verdict::NotLinearizable,
+        linearizability::Verdict::Undecided => Verdict::Unknown,
     }
-    let returned = |i: usize| ops[i].returned.as_ref().map(|(at, _)| *at);
-    let must: u128 = (0..ops.len())
-        .filter(|i| returned(*i).is_some())
-        .map(|i| 1 << i)
-        .sum();
-    // A value that an answer shows must not be replaced before that operation, unless another can
-    // set it again.
-    let those = |are: &dyn Fn(&Call) -> bool| -> u128 {
-        (0..ops.len())
-            .filter(|i| are(&ops[*i]))
-            .map(|i| 1 << i)
-            .sum()
-    };
-    let mut needed = HashMap::new();
-    for value in ops.iter().filter_map(Call::needs) {
-        needed.entry(value).or_insert_with(|| {
-            let needs = those(&|call| call.needs() == Some(value));
-            (needs, those(&|call| call.may_set() == Some(value)))
-        });
-    }
-    let mut seen = HashSet::new();
-    // The operations that have taken effect, and the resulting value.
-    let mut open = vec![(0_u128, None::<&str>)];
-    while let Some((mut done, value)) = open.pop() {
-        if seen.len() > MAX_STATES {
-            return Verdict::Unknown;
-        }
-        let mut ready = loop {
-            let left = || (0..ops.len()).filter(|i| done & (1 << i) == 0);
-            let first = left().filter_map(returned).min().unwrap_or(u64::MAX);
-            let ready: Vec<usize> = left().filter(|i| ops[*i].called <= first).collect();
-            // What only reads takes effect as soon as it can, since no other order explains more.
-            let reads: u128 = ready
-                .iter()
-                .filter(|i| ops[**i].only_reads())
-                .filter(|i| ops[**i].operation.apply(value, ops[**i].answer()).is_some())
-                .map(|i| 1 << i)
-                .sum();
-            if reads == 0 {
-                break ready;
-            }
-            done |= reads;
-        };
-        if done & must == must {
-            return Verdict::Linearizable;
-        }
-        let (needs, sets) = needed.get(&value).copied().unwrap_or_default();
-        // What was answered first has most likely taken effect first, and is tried first.
-        ready.sort_by_key(|i| Reverse(returned(*i).unwrap_or(u64::MAX)));
-        for i in ready {
-            let answer = ops[i].answer();
-            let Some(then) = ops[i].operation.apply(value, answer) else {
-                continue;
-            };
-            let next = (done | 1 << i, then);
-            if then != value && needs & !next.0 != 0 && sets & !next.0 == 0 {
-                continue;
-            }
-            // Without an answer and an effect it may as well have never happened.
-            if (answer.is_some() || then != value) && seen.insert(next) {
-                open.push(next);
-            }
-        }
-    }
-    Verdict::NotLinearizable
 }
 
-/// Returns the time of the earliest answer with which the history stops being linearizable.
-pub(super) fn first_unexplained(ops: &[Call]) -> Option<u64> {
-    let mut times: Vec<_> = ops
-        .iter()
-        .filter_map(|op| Some(op.returned.as_ref()?.0))
-        .collect();
-    times.sort_unstable();
-    let explained = times.partition_point(|now| {
-        let mut prefix: Vec<_> = ops.iter().filter(|op| op.called <= *now).cloned().collect();
-        for op in &mut prefix {
-            op.returned.take_if(|(at, _)| *at > *now);
+/// Checks the calls on one key, whose times are the steps of a run. Returns false, and counts the
+/// key, if the search was undecided.
+pub(crate) fn check_key(
+    key: &str,
+    calls: &[Call],
+    sometimes: &mut Sometimes,
+) -> Result<bool, Violation> {
+    let involved: Vec<_> = match check(calls) {
+        linearizability::Verdict::Linearizable => return Ok(true),
+        linearizability::Verdict::Undecided => {
+            sometimes.hit(UNDECIDED);
+            return Ok(false);
         }
-        check_linearizable(&prefix) != Verdict::NotLinearizable
-    });
-    times.get(explained).copied()
+        linearizability::Verdict::NotLinearizable {
+            request, conflicts, ..
+        } => conflicts.into_iter().chain([request]).collect(),
+    };
+    let mut events = Vec::new();
+    let mut answers = Vec::new();
+    for call in involved.into_iter().map(|index| &calls[index]) {
+        if let Some((at, answer)) = &call.returned {
+            events.extend([call.called, *at]);
+            answers.push(format!(
+                "{}-{at} {:?}: {answer}",
+                call.called, call.operation
+            ));
+        }
+    }
+    events.sort_unstable();
+    events.dedup();
+    Err(Violation {
+        property: LINEARIZABLE,
+        text: format!(
+            "no order explains the answers about {key}: {}",
+            answers.join("; ")
+        ),
+        events,
+    })
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ pub use fencing::FENCING;
 pub use generate::generate;
 pub use ids::UNIQUE;
 pub use leases::{EXPIRY, LEASE};
+pub(crate) use linear::check_key;
 pub use linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
 pub use replies::REPLY;
 
