@@ -1,12 +1,13 @@
 //! Sweeps over many seeds, on one machine or several: [`SweepSeeds`] runs all seeds or one shard of
 //! them, [`Merge`] combines the reports of all shards.
 
-use crate::activity::ActivityReport;
+use crate::activity::{ActivityReport, warn_of_undecided};
 use crate::failure::Failure;
 use crate::failures::{Failures, report_failure};
 use crate::input::{self, duration};
 use crate::output::{print_error, print_line};
 use chatroom_sim::generate::Profile;
+use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
 use clap::Args;
@@ -169,6 +170,7 @@ impl ShardReport {
         if let Some(activity) = &self.activity {
             print_error(activity.to_string().as_bytes());
         }
+        warn_of_undecided(self.undecided());
         let missing = self.cases.iter().filter(|(_, count)| **count == 0);
         let missing: Vec<_> = missing.map(|(case, _)| &**case).collect();
         if self.seeds >= SEEDS_FOR_ALL_CASES && !missing.is_empty() {
@@ -180,6 +182,11 @@ impl ShardReport {
         }
         print_line("no violation")?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the number of histories whose linearizability was not judged.
+    fn undecided(&self) -> u64 {
+        self.cases.get(UNDECIDED).copied().unwrap_or(0)
     }
 
     fn add(&mut self, other: &Self) {
@@ -542,6 +549,19 @@ mod tests {
         );
         total.add(&parse(format!("{{{old}}}")));
         assert_eq!(total.activity, None);
+    }
+
+    #[test]
+    fn undecided_histories_are_summed_over_shards() {
+        let mut total = part(0..10, 10);
+        assert_eq!(total.undecided(), 0);
+        let mut shard = part(10..20, 10);
+        shard.cases.insert(UNDECIDED.to_owned(), 2);
+        let line = serde_json::to_string(&shard).unwrap();
+        let shard = parse_report(Path::new("shard"), 1, &line).unwrap();
+        total.add(&shard);
+        total.add(&shard);
+        assert_eq!(total.undecided(), 4);
     }
 
     #[test]
