@@ -130,6 +130,9 @@ STEPS = [
          needs="suites-build", packages=f"{BROWSER} npm"),
 
     Step("rustdoc", RELEASE, BUILDS, f"{BESIDE} RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked -q"),
+    # Its unit tests run without the feature.
+    Step("strategies", RELEASE, BUILDS,
+         f"{BESIDE} cargo test -p chatroom-sim --features proptest --locked --doc strategy"),
     Step("semver", RELEASE, BUILDS, f".ci/tool cargo-semver-checks@0.51.0; {BESIDE} .ci/semver"),
     Step("outside", RELEASE, BUILDS, ".ci/outside"),
     # The gate's transcripts and programs use other builds in place of these.

@@ -190,17 +190,26 @@ fn the_simulator_finds_only_the_planted_bugs() {
     assert!(replayed.status.success(), "{text}{replayed:?}");
 }
 
-/// The page's excerpts are compiled as part of the example.
+/// The guides' excerpts are compiled as part of the examples, or of a documentation test.
 #[test]
-fn the_counters_page_quotes_its_code() {
+fn the_guides_to_protocols_quote_real_code() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let code = words(concat!(
+    let code = concat!(
         include_str!("../../examples/counter/main.rs"),
         include_str!("../../examples/counter/sim.rs"),
+        include_str!("../../examples/raft/main.rs"),
+        include_str!("../../examples/raft/election.rs"),
+        include_str!("../../examples/raft/log.rs"),
+        include_str!("../../examples/raft/sim/model.rs"),
         include_str!("../../examples/services.rs"),
-    ));
-    let page = include_str!("../../docs/services/own-protocol.md");
-    let blocks: Vec<_> = page.split("```rust\n").skip(1).collect();
+        include_str!("../../sim/src/strategy.rs"),
+    );
+    let code = words(&code.replace("//!", ""));
+    let pages = concat!(
+        include_str!("../../docs/services/own-protocol.md"),
+        include_str!("../../docs/services/own-simulation.md"),
+    );
+    let blocks: Vec<_> = pages.split("```rust\n").skip(1).collect();
     assert!(!blocks.is_empty());
     for block in blocks {
         let (excerpt, _) = block.split_once("```").expect("the end of the block");

@@ -46,6 +46,7 @@ for _ in $(seq 1200); do grep -q ^ready: {folder}/ready || ! kill -0 $! 2>/dev/n
 grep ^ready: {folder}/ready || cat {folder}/log"""
 # The tests have built the examples, and in another profile cargo would compile the whole program again.
 BUILD_EXAMPLE = re.compile(r"cargo build -q --example (\w+)")
+RUN_EXAMPLE = re.compile(r"^cargo run -q --example ")
 MARK = "-- the output of a command ends --"
 # How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
 # Lock tokens count from the time of day.
@@ -95,6 +96,7 @@ def run_session(page):
                 application = APPLICATION.fullmatch(line[2:])
                 command = START.format(command=application[1], folder=folder) if application else line[2:]
                 command = BUILD_EXAMPLE.sub(r"ls target/debug/examples/\1 >/dev/null", command)
+                command = RUN_EXAMPLE.sub("../chatroom/target/debug/examples/", command)
                 script += [command, "echo '%s'" % MARK]
     environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target/outside"), CARGO_TERM_COLOR="never",
                        PYTHONPATH=os.path.join(ROOT, "cli/python"))
