@@ -5,6 +5,7 @@
 //! [`Commands`] contains all these commands for one [`Subject`], the system under test. A program
 //! with further commands can use them individually.
 
+use crate::activity::warn_of_undecided;
 use crate::failure::Failure;
 pub use crate::failures::{Failures, report_failure, write_error};
 use crate::failures::{print_failure, replay};
@@ -16,6 +17,7 @@ pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
 use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
+use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::shrink::Budget;
@@ -197,6 +199,7 @@ impl Run {
             let folder = &self.failures.failures;
             return report_failure(subject, program, self.seed, self.profile, folder);
         }
+        warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
         print_line(format_args!(
             "seed {}: no violation in {} events and {}.{:03} simulated seconds, hash {:016x}",
             self.seed,
@@ -236,6 +239,7 @@ impl Replay {
         let invalid_plan = |error| invalid_plan(&self.plan, program, error);
         let checked = judge(subject, plan).map_err(invalid_plan)?;
         if checked.verdict.violation.is_none() {
+            warn_of_undecided(checked.verdict.sometimes.get(UNDECIDED));
             print_line(format_args!(
                 "no violation in {} events, hash {:016x}",
                 checked.verdict.events, checked.hash

@@ -1,10 +1,12 @@
 //! Runs a [`Simulation`] in a `#[test]`.
 
 use super::Simulation;
+use crate::activity::warn_of_undecided;
 use crate::advice::warn;
 use chatroom_core::Protocol;
 use chatroom_sim::failure::Failure;
 use chatroom_sim::generate::Profile;
+use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::shrink::Budget;
@@ -40,6 +42,7 @@ impl<P: Protocol + 'static> Simulation<P> {
             };
             panic!("{failure}\n{}", save(failure.clone()));
         }
+        warn_of_undecided(report.sometimes.get(UNDECIDED));
         for case in report.sometimes.missing() {
             warn(format_args!("this case never occurred: {case}"));
         }
