@@ -28,8 +28,24 @@ fn every_history_is_linearizable() {
         }
     }
     assert_eq!(sometimes.missing(), [""; 0]);
-    assert!(sometimes.get("restored a backup") > 0);
     assert_eq!(sometimes.get(UNDECIDED), 0);
+}
+
+/// Only about one plan in ten restores a backup, and other crashes interrupt most of those.
+#[test]
+#[ignore = "slow: 40 runs"]
+fn restored_stores_are_linearizable() {
+    let restores = |seed: &u64| {
+        let plan = chatroom_worlds::kv::generate(*seed, Profile::Swarm);
+        plan.to_string().contains(r#""restore\n""#)
+    };
+    let mut restored = 0;
+    for seed in (0..).filter(restores).take(40) {
+        let verdict = run_seed(&Servers::<Store>::new(None), seed, Profile::Swarm).verdict;
+        assert_eq!(verdict.violation, None, "seed {seed}");
+        restored += verdict.sometimes.get("restored a backup");
+    }
+    assert!(restored > 0);
 }
 
 /// A store with one of the following injected bugs.
