@@ -142,6 +142,10 @@ STEPS = [
     Step("server-only", RELEASE, BUILDS,
          f"{BESIDE} cargo clippy -p chatroom --no-default-features --features=_server-only --locked -- -D warnings; "
          f"{BESIDE} cargo check --no-default-features --features=_server-only --locked"),
+    # A crate outside the workspace, which the other steps do not see.
+    Step("tikv-raft", RELEASE, BUILDS,
+         f"export {BESIDE}; cd examples/tikv-raft; cargo fmt --check; "
+         "cargo clippy --all-targets --locked -- -D warnings; cargo test --locked"),
     Step("packages", RELEASE, BUILDS, f"{BESIDE} .ci/packages"),
     Step("deny", RELEASE, BUILDS, ".ci/tool cargo-deny; cargo deny --locked check bans licenses sources"),
     Step("cargo-deb", RELEASE, BUILDS, ".ci/tool cargo-deb@3.8.0 --no-default-features"),

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Begins the next version, after the current one has been released.
 
-Updates Cargo.toml, both lock files and the image tags, lists the current version among those whose recordings
+Updates Cargo.toml, the lock files and the image tags, lists the current version among those whose recordings
 replay, and begins a section in the changelog and in the upgrade guide.
 """
 
@@ -41,7 +41,7 @@ def changes(old: str, new: str) -> dict[Path, str]:
     number = re.escape(old) + r"\b"
     renumber = rf"\g<1>{new}"
     texts = replaced(ROOT / "Cargo.toml", rf'^((?:chatroom-.*)?version = "=?){number}', renumber)
-    for lock in "Cargo.lock", "tools/fuzz/Cargo.lock":
+    for lock in "Cargo.lock", "examples/tikv-raft/Cargo.lock", "tools/fuzz/Cargo.lock":
         texts |= replaced(ROOT / lock, rf'^(name = "chatroom.*"\nversion = "){number}', renumber)
 
     image = rf"((?:chatroom[\w-]*|shop):){number}"

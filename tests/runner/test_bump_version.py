@@ -42,7 +42,7 @@ class BumpVersion(unittest.TestCase):
         self.bump("90.10.0")
 
         metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=self.copy)
-        locks = self.read("Cargo.lock") + self.read("tools/fuzz/Cargo.lock")
+        locks = "".join(path.read_text(encoding="utf-8") for path in self.copy.rglob("Cargo.lock"))
         for package in json.loads(metadata)["packages"]:
             locked = re.findall(rf'name = "{package["name"]}"\nversion = "(.+)"', locks)
             self.assertEqual({package["version"], *locked}, {"90.10.0"}, package["name"])
