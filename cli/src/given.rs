@@ -26,6 +26,12 @@ fn text(arg: &Arg, matches: &ArgMatches) -> String {
     if !arg.get_action().takes_values() {
         return name;
     }
+    if is_open_ended_list(arg) {
+        // Without `=`, the plan at the end of a replay command would be taken for another value.
+        let values = matches.get_raw(id).into_iter().flatten();
+        let assign = |value| format!("{name}={}", shell_word(value));
+        return values.map(assign).collect();
+    }
     let mut text = String::new();
     for values in matches.get_raw_occurrences(id).into_iter().flatten() {
         text += &name;
@@ -42,6 +48,15 @@ fn text(arg: &Arg, matches: &ArgMatches) -> String {
     text
 }
 
+/// Returns whether an option takes any number of values, which may also be given one at a time.
+fn is_open_ended_list(arg: &Arg) -> bool {
+    let count = arg.get_num_args().unwrap_or_default();
+    matches!(arg.get_action(), ArgAction::Append)
+        && !arg.is_positional()
+        && count.min_values() <= 1
+        && count.max_values() > 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -56,6 +71,8 @@ mod tests {
         verbose: u8,
         #[arg(long, value_delimiter = ',')]
         skews: Vec<i32>,
+        #[arg(long, num_args = 1..)]
+        keys: Vec<String>,
     }
 
     fn repeated(line: &str) -> String {
@@ -74,5 +91,12 @@ mod tests {
             repeated("test --skews=-1,2 --skews 3"),
             " --skews='-1',2 --skews 3"
         );
+    }
+
+    #[test]
+    fn a_list_does_not_swallow_the_plan_that_follows() {
+        let options = repeated("test --keys a b --keys c");
+        assert_eq!(options, " --keys=a --keys=b --keys=c");
+        assert_eq!(repeated(&format!("test{options} a.plan")), options);
     }
 }
