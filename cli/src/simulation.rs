@@ -142,7 +142,8 @@ impl<P: Protocol + 'static> Simulation<P> {
         self
     }
 
-    /// Fixes the number of servers. By default the seed chooses 2 to 7, and shrinking removes some.
+    /// Fixes the number of servers. By default the seed chooses 2 to 7, and shrinking leaves at
+    /// least 2.
     ///
     /// # Panics
     /// If `count` is below 2 or above [`MAX_HOSTS`].
@@ -162,7 +163,8 @@ impl<P: Protocol + 'static> Simulation<P> {
         self
     }
 
-    /// Adds a safety property of the servers' states, which is checked after every step.
+    /// Adds a safety property of the servers' states, which is checked after every step. A server
+    /// counts as running once it has recovered its records and [started](Protocol::start).
     pub fn always(
         mut self,
         name: &'static str,
@@ -262,6 +264,8 @@ impl<P: Protocol + 'static> Subject for Simulation<P> {
             Some(count) if count != plan.hosts => {
                 fault(0, format!("{} servers: expected {count}", plan.hosts))
             }
+            // No sweep tests a lone server, so a shrunk plan with one could fail for a new reason.
+            None if plan.hosts < 2 => fault(0, "1 server: expected at least 2".to_owned()),
             Some(_) | None => Ok((self.clone(), Checker::new(self, plan))),
         }
     }

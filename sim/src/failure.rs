@@ -97,10 +97,8 @@ impl Failure {
     /// An error of the file system.
     pub fn save(&mut self, folder: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
-        let path = folder.join(format!(
-            "{}-seed-{}.plan",
-            self.violation.property, self.seed
-        ));
+        let name = self.violation.property.replace('/', "-");
+        let path = folder.join(format!("{name}-seed-{}.plan", self.seed));
         fs::write(&path, self.plan.to_string())?;
         self.path = Some(path);
         Ok(())

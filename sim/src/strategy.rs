@@ -78,6 +78,9 @@ pub fn orders<S: Subject>(subject: S) -> Plans<S> {
 
 /// Runs a plan under the subject's checker, and returns the statistics of the run.
 ///
+/// A history that is undecided is no error, and prints no warning. To rule such histories out, assert
+/// that the counter [`UNDECIDED`](crate::linearizability::UNDECIDED) is zero.
+///
 /// # Errors
 /// The run violates a property, or the plan is out of bounds or unsuitable for the subject.
 pub fn check(subject: &dyn AnySubject, plan: &Plan) -> Result<Verdict, TestCaseError> {

@@ -8,7 +8,7 @@ use chatroom_machine::Machine;
 use chatroom_sim::linearizability::{Linearizability, Model};
 use chatroom_sim::lines::{ByLine, LineObserver};
 use chatroom_sim::names::{Client, Host};
-use chatroom_sim::observer::{Context, Event, Observer, Violation};
+use chatroom_sim::observer::{Context, DiskEvent, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
@@ -122,12 +122,26 @@ impl<P: Protocol> Observer<Node<P>> for Checker<P> {
         if let Event::Emitted { .. } | Event::Sent { .. } = event {
             self.last_activity = Some(context.step);
         }
-        self.check_states(context, matches!(event, Event::Over))?;
+        if !may_show_partial_state(event) {
+            self.check_states(context, matches!(event, Event::Over))?;
+        }
         if let Event::Received { .. } | Event::Disk { .. } = event {
             self.last_activity = Some(context.step);
         }
         Ok(())
     }
+}
+
+/// Returns whether an event can occur while a server has recovered only some of its records.
+const fn may_show_partial_state<E>(event: &Event<'_, E>) -> bool {
+    use DiskEvent::{Failed, Recovered, RecoveryDone};
+    matches!(
+        event,
+        Event::Disk {
+            event: Recovered { .. } | RecoveryDone { .. } | Failed { .. },
+            ..
+        }
+    )
 }
 
 fn damages_disks(plan: &Plan) -> bool {

@@ -10,7 +10,7 @@ use chatroom_sim::linearizability::UNDECIDED;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::shrink::Budget;
-use chatroom_sim::subject::sweep_seed;
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
 use std::ops::Range;
 use std::path::Path;
@@ -49,6 +49,7 @@ impl<P: Protocol + 'static> Simulation<P> {
     }
 
     /// Asserts that a saved plan, such as `include_str!("old-bug.plan")`, violates no property.
+    /// Warns on standard error of what could not be judged.
     ///
     /// # Panics
     /// If `plan` is not a valid plan, or with the report of its violation.
@@ -58,8 +59,15 @@ impl<P: Protocol + 'static> Simulation<P> {
             runs: 0,
             time: Duration::ZERO,
         };
-        let plan = Plan::parse(plan.as_bytes());
-        match plan.and_then(|plan| Failure::of_plan(self, &plan, no_shrinking, "")) {
+        let failure = Plan::parse(plan.as_bytes()).and_then(|plan| {
+            let verdict = self.verdict(&plan)?;
+            if verdict.violation.is_some() {
+                return Failure::of_plan(self, &plan, no_shrinking, "");
+            }
+            warn_of_undecided(verdict.sometimes.get(UNDECIDED));
+            Ok(None)
+        });
+        match failure {
             Ok(None) => {}
             Ok(Some(failure)) => panic!("{failure}"),
             Err(error) => panic!("the plan is invalid: {error}"),

@@ -1,8 +1,10 @@
 use super::*;
 use chatroom_core::{CloseReason, Context, Limits, Receipt};
 use chatroom_machine::{Conn, Event, Instant, Level, Volume, VolumeId, VolumeKind};
+use chatroom_sim::failure::Failure;
 use chatroom_sim::linearizability::{Reply, Request};
 use chatroom_sim::plan::{Change, CrashMode, Direction};
+use chatroom_sim::shrink::Budget;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 struct Tickets {
     issued: u64,
     replies_early: bool,
+    has_started: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,6 +45,7 @@ impl Protocol for Tickets {
         Self {
             issued: 0,
             replies_early: config.protocol,
+            has_started: false,
         }
     }
 
@@ -55,6 +59,10 @@ impl Protocol for Tickets {
 
     fn recovered(&mut self, _: VolumeId, _: u64, _: &[u8]) {
         self.issued += 1;
+    }
+
+    fn start(&mut self, _: &mut Context<'_, Issued>) {
+        self.has_started = true;
     }
 
     fn command(&mut self, cx: &mut Context<'_, Issued>, client: Conn, (): ()) {
@@ -143,6 +151,32 @@ fn a_reply_before_the_sync_fails_a_test_with_a_plan_that_replays() {
     unique_tickets().assert_plan_passes(&plan);
     let refused = report(&|| tickets().servers(3).assert_plan_passes(&plan));
     assert!(refused.ends_with("2 servers: expected 3"), "{refused}");
+}
+
+#[test]
+fn properties_see_no_server_before_it_has_recovered() {
+    let simulation = tickets().always("started", |cluster| {
+        assert!(cluster.servers().all(|(_, server)| server.has_started));
+    });
+    simulation.assert_passes(Profile::Chaos, 0..5);
+}
+
+#[test]
+fn shrinking_leaves_two_servers() {
+    let simulation = tickets().always("never", |_| panic!("checked"));
+    let failure = Failure::of_seed(&simulation, 0, Profile::Calm, Budget::default(), "");
+    assert_eq!(failure.unwrap().plan.hosts, 2);
+}
+
+#[test]
+fn the_plan_is_saved_if_the_name_of_the_property_has_a_slash() {
+    let simulation = tickets().always("read/write", |_| panic!("checked"));
+    let test = || simulation.assert_passes(Profile::Calm, 0..1);
+    let panic = catch_unwind(AssertUnwindSafe(test)).unwrap_err();
+    let report = panic.downcast::<String>().unwrap();
+    let path = "sim-failures/read-write-seed-0.plan";
+    assert!(report.contains(path), "{report}");
+    std::fs::remove_file(path).unwrap();
 }
 
 #[test]
