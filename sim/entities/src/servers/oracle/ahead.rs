@@ -34,7 +34,8 @@ pub(super) fn check(history: &History, counts: &mut Sometimes) -> Checked {
             }
             latest = Some(task);
             if runs.iter().all(|run| run.state != version.state) {
-                seen = latest;
+                // A deleted entity is like one that never existed, and remembers no time.
+                seen = latest.filter(|_| !version.state.is_empty());
             }
         }
     }
