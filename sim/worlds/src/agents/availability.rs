@@ -30,6 +30,9 @@ const RECOVERY: Duration = Duration::from_millis(1_600);
 const PROMPT: Duration = Duration::from_millis(1_500);
 /// A link counts as narrow (of low throughput) if its buffer has fewer bytes than this.
 const NARROW: u32 = 16 << 10;
+/// How many times the bound on one step a reply may take over narrow links, or through other
+/// agents.
+const LONG_WAIT: u64 = 3;
 
 /// Returns the extra time allowed for head-of-line blocking. Replies are sent in order, and the
 /// client's previous request may be for an agent that is down. That request times out only after
@@ -57,6 +60,10 @@ pub(super) struct Availability {
     /// Whether links carry so little at a time that moving a thousand buckets (hash partitions of
     /// an agent's keys) between shards takes many seconds.
     is_narrow: bool,
+    /// The latest version of the placement table that a server has reported.
+    table_version: u64,
+    /// Since when no agent has been reconfiguring. `None` while one is.
+    settled_since: Option<Instant>,
     /// Maps steps (event numbers) to simulated time: the first step of each instant at which a
     /// server emitted an event.
     moments: Vec<(u64, Instant)>,
@@ -69,6 +76,8 @@ impl Availability {
             slow: slow::allowance(plan),
             bound: PROGRESS_BOUND + slow::allowance(plan) + head_of_line_delay(plan),
             is_narrow: plan.net.buffer < NARROW,
+            table_version: 0,
+            settled_since: Some(Instant::ZERO),
             moments: vec![(0, Instant::ZERO)],
         }
     }
@@ -77,6 +86,14 @@ impl Availability {
     pub(super) fn note_time(&mut self, step: u64, now: Instant) {
         if self.moments.last().is_none_or(|(_, last)| *last < now) {
             self.moments.push((step, now));
+        }
+    }
+
+    /// Records that a server has installed a version of the placement table.
+    pub(super) fn note_table(&mut self, version: u64, is_settled: bool, now: Instant) {
+        if version > self.table_version {
+            self.table_version = version;
+            self.settled_since = is_settled.then(|| self.settled_since.unwrap_or(now));
         }
     }
 
@@ -204,7 +221,7 @@ impl Availability {
         let limit = if is_simple {
             PROMPT + self.slow
         } else {
-            self.bound.times(3)
+            self.bound.times(LONG_WAIT)
         };
         // A new grid first has to elect its leaders and register its disks.
         let deadline = request.first_in_line.max(Instant::ZERO + self.slow) + limit;
@@ -227,10 +244,17 @@ impl Availability {
     ) -> Result<(), Violation> {
         let due = earlier(end, self.bound + pending.delay);
         let due = earlier(due, self.faults.clock_error(&(due..due + pending.delay)));
-        if self.time_of(pending.since) >= due {
+        let since = self.time_of(pending.since);
+        if since >= due {
             return Ok(());
         }
-        let exemption = self.exemption(&pending.groups, pending.server, &(due..end));
+        // All groups share the links, so moving buckets also delay the groups that don't change.
+        let is_congested = self.is_narrow
+            && self.settled_since.is_none_or(|settled| settled > due)
+            && since >= earlier(due, self.bound.times(LONG_WAIT - 1));
+        let exemption = self
+            .exemption(&pending.groups, pending.server, &(due..end))
+            .or(is_congested.then_some("exempt: another group was changing over narrow links"));
         exempt_or_fail(exemption, counts, PROGRESS, [pending.since], || {
             pending.text
         })

@@ -312,6 +312,10 @@ impl Judge {
             servers.emitted(step, now, event);
         }
         self.availability.note_time(step, now);
+        if let AgentsEvent::Table(table) = event {
+            self.availability
+                .note_table(table.version(), table.is_settled(), now);
+        }
         if self.has_two_handlers
             && !matches!(
                 event,
