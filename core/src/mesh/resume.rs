@@ -330,8 +330,9 @@ impl Mesh {
         if is_new {
             known.incarnation = link.incarnation;
             known.received = None;
-            let began = link.began;
-            self.retain_from(peer, Some(began));
+            // More than the lag limit may have been broadcast since the session began.
+            let from = link.began.max(self.log.start());
+            self.retain_from(peer, Some(from));
             self.trim();
         }
         Ok(())
