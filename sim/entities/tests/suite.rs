@@ -26,6 +26,15 @@ fn a_saved_plan_has_the_same_run_as_its_seed() {
     );
 }
 
+/// This seed draws a large result, long delays and a buffer of 798 bytes.
+#[test]
+fn links_are_wide_enough_for_a_fan_out() {
+    let servers = EntityServers::default();
+    let plan = servers.plan(835_471_660, Profile::Swarm);
+    assert!(plan.to_string().contains("fan-out"));
+    assert_eq!(servers.verdict(&plan).unwrap().violation, None);
+}
+
 #[test]
 #[ignore = "slow: searches for injected bugs"]
 fn a_sweep_finds_each_injected_bug() {

@@ -12,6 +12,7 @@
 //! - 16%: The quota is small. Ordinary calls, a timer that publishes events, or a backlog of a
 //!   type's sends to itself fill a shard.
 //! - 5%: A single call sends about twice the quota, to its own entity or to all of its type.
+//!   Links buffer at least 8 KiB.
 //! - 20%: An operator adds, removes, backs up or restores a third type, the *feed*, which has a
 //!   slow subscriber. A periodic timer sends to it, even before it exists, and one server may not
 //!   hear of it. No call may fail for lack of the type, each callback gets one result, and no call
@@ -165,6 +166,9 @@ fn add_quota(plan: &mut Plan, choice: Choice) {
 fn add_fan_out(plan: &mut Plan, choice: Choice) {
     let quota = choice.on("bytes").between(20_000, 24_000);
     QUOTA.set(plan, quota);
+    // A link carries one buffer per round trip. With a smaller one, the call's result and its
+    // retransmissions can hold up all other calls for so long that it looks like a stall.
+    plan.net.buffer = plan.net.buffer.max(8 << 10);
     let bytes = choice.on("backlog").between(quota * 7 / 4, quota * 12 / 5);
     let call = exerciser::call("fan-out", bytes / exerciser::PADDING as u64, choice);
     add(plan, choice, &Directive::Call(call.into()));
