@@ -59,8 +59,9 @@ pub struct Chain<R = Sound> {
     /// The client and sequence number of each update submitted here that is not stable yet.
     unacknowledged: VecDeque<(Conn, usize)>,
     armed: Option<CrashPoint>,
-    /// Whether an armed crash was triggered: nothing that arrives later has an effect.
-    is_crashing: bool,
+    /// Whether an armed crash was triggered or a shutdown is ending: nothing that arrives later has
+    /// an effect.
+    is_halting: bool,
 }
 
 fn comma_separated(ids: &[u32]) -> String {
@@ -86,7 +87,7 @@ impl<R: Rules> Chain<R> {
     /// Applies the membership changes that follow from the peers' statuses, and broadcasts this
     /// server's status.
     fn reconfigure(&mut self, cx: &mut Cx<'_>) {
-        while !self.is_crashing {
+        while !self.is_halting {
             self.announce_status(cx);
             match self.membership.decide(cx.now(), self.replica.is_complete()) {
                 None => {
@@ -137,7 +138,7 @@ impl<R: Rules> Chain<R> {
     /// Sends the replica's pending messages, and runs queued requests until one has to wait.
     fn advance(&mut self, cx: &mut Cx<'_>) {
         self.drain_replica(cx);
-        while !self.is_crashing
+        while !self.is_halting
             && let Some((client, request)) = self.requests.pop_front()
         {
             if !self.try_request(cx, client, &request) {
@@ -146,7 +147,7 @@ impl<R: Rules> Chain<R> {
             }
             self.drain_replica(cx);
         }
-        if self.is_crashing {
+        if self.is_halting {
             cx.shut_down();
         }
     }
@@ -183,7 +184,7 @@ impl<R: Rules> Chain<R> {
     /// Triggers an armed crash because an update has arrived. Returns whether the update is still
     /// handled.
     fn survives_receipt(&mut self, cx: &mut Cx<'_>) -> bool {
-        self.is_crashing = self.armed.is_some();
+        self.is_halting = self.armed.is_some();
         let survives = self.armed != Some(CrashPoint::AfterReceiving);
         if !survives {
             cx.crash();
@@ -192,7 +193,7 @@ impl<R: Rules> Chain<R> {
     }
 
     fn enqueue(&mut self, cx: &mut Cx<'_>, client: Conn, request: Result<Command, Refusal>) {
-        if !self.is_crashing {
+        if !self.is_halting {
             self.requests.push_back((client, request));
             self.advance(cx);
         }
@@ -334,7 +335,7 @@ impl<R: Rules> Protocol for Chain<R> {
             requests: VecDeque::new(),
             unacknowledged: VecDeque::new(),
             armed: None,
-            is_crashing: false,
+            is_halting: false,
         }
     }
 
@@ -389,6 +390,12 @@ impl<R: Rules> Protocol for Chain<R> {
         self.reconfigure(cx);
     }
 
+    /// The node closes all links next. A replica that took this for the failure of its peers would
+    /// become the tail, and acknowledge updates that the real tail may never receive.
+    fn ending(&mut self, _: &mut Cx<'_>) {
+        self.is_halting = true;
+    }
+
     fn message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -402,7 +409,7 @@ impl<R: Rules> Protocol for Chain<R> {
             line => line.ok_or(CloseReason::Malformed)?,
         };
         match line {
-            _ if self.is_crashing => {}
+            _ if self.is_halting => {}
             // A correct head never lets the history grow this large.
             Line::Replica(_) if self.playlist.cost > HISTORY_MAX => {
                 return Err(CloseReason::Malformed);
@@ -478,6 +485,6 @@ impl<R: Rules> Protocol for Chain<R> {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        self.membership.next_timeout().filter(|_| !self.is_crashing)
+        self.membership.next_timeout().filter(|_| !self.is_halting)
     }
 }
