@@ -375,7 +375,15 @@ impl<R: Rules> PaxosCommit<R> {
         if self.abstains {
             return self.accept_again(cx);
         }
-        let since = self.waits.take().map_or(cx.now(), |(since, _)| since);
+        let since = match self.waits.take() {
+            // A timer this late means an outage or a clock jump. A candidate goes on waiting, and
+            // must not count the gap as time that its peers needed to answer.
+            Some((since, until)) if cx.now() > until + BALLOT_TIMEOUT => {
+                since + cx.now().since(until)
+            }
+            Some((since, _)) => since,
+            None => cx.now(),
+        };
         self.attempts += 1;
         let ballot = self.ballot;
         let unused = |action: &Deferred| matches!(action, Deferred::Prepare(prepared) if *prepared == ballot);
