@@ -37,6 +37,8 @@ struct Recovery {
     votes: BTreeMap<u64, Ballot>,
     decided: BTreeSet<u64>,
     snapshot: u64,
+    /// The records, each with the step at which it was found.
+    found: Vec<(u64, Record)>,
 }
 
 /// A candidate's request for promises.
@@ -229,18 +231,15 @@ impl Acceptor {
         self.recovery = Some(Recovery::default());
     }
 
-    /// Handles a recovered record. It may be new, if the server exited while syncing it.
-    pub(super) fn recover(&mut self, step: u64, record: &Record) {
+    /// Handles a recovered record. It may be new, if the server exited while syncing it. Such a
+    /// record is durable only once recovery has succeeded, so it counts when the replica acts.
+    pub(super) fn recover(&mut self, step: u64, record: Record) {
         let recovery = self.recovery.get_or_insert_default();
-        match record {
-            Record::Promise(ballot) => {
-                recovery.promised = recovery.promised.max(*ballot);
-                self.remember(step, *ballot, None);
-            }
+        match &record {
+            Record::Promise(ballot) => recovery.promised = recovery.promised.max(*ballot),
             Record::Vote(vote) => {
                 recovery.promised = recovery.promised.max(vote.ballot);
                 recovery.votes.insert(vote.slot, vote.ballot);
-                self.remember(step, vote.ballot, Some(vote.slot));
             }
             Record::Chosen(slot, _) => {
                 recovery.decided.insert(*slot);
@@ -248,14 +247,22 @@ impl Acceptor {
             Record::Snapshot(slot) => recovery.snapshot = recovery.snapshot.max(*slot),
             Record::Rewrite => {}
         }
+        recovery.found.push((step, record));
     }
 
-    /// Checks the recovered state if this is the replica's first action after a restart, and returns
-    /// whether it is. A deleted replica never acts again, and need not recover anything.
-    pub(super) fn resume(&mut self, step: u64) -> Result<bool, Violation> {
+    /// If this is the replica's first action after a restart, checks the recovered state and
+    /// returns its records. A deleted replica never acts again, and need not recover anything.
+    pub(super) fn resume(&mut self, step: u64) -> Result<Option<Vec<(u64, Record)>>, Violation> {
         let Some(recovery) = self.recovery.take() else {
-            return Ok(false);
+            return Ok(None);
         };
+        for (at, record) in &recovery.found {
+            match record {
+                Record::Promise(ballot) => self.remember(*at, *ballot, None),
+                Record::Vote(vote) => self.remember(*at, vote.ballot, Some(vote.slot)),
+                Record::Chosen(..) | Record::Snapshot(_) | Record::Rewrite => {}
+            }
+        }
         let forgot = |ballot, slot, at| {
             let action = self.describe(ballot, slot);
             let text = format!("{action}, but after a restart its disk has no record of that");
@@ -271,6 +278,6 @@ impl Acceptor {
                 forgot(ballot, Some(slot), at)?;
             }
         }
-        Ok(true)
+        Ok(Some(recovery.found))
     }
 }

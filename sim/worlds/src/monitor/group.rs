@@ -80,10 +80,15 @@ impl Group {
     }
 
     fn check(&mut self, by: Origin, incarnation: u32, fact: Fact) -> Result<(), Violation> {
-        let acceptor = &mut self.history.acceptors[by.acceptor];
-        if !matches!(fact, Fact::Recovered(_)) && acceptor.resume(by.step)? {
+        if !matches!(fact, Fact::Recovered(_))
+            && let Some(found) = self.history.acceptors[by.acceptor].resume(by.step)?
+        {
             self.sometimes.hit("monitored a recovery");
+            for (step, record) in found {
+                self.add_record(Origin { step, ..by }, record)?;
+            }
         }
+        let acceptor = &mut self.history.acceptors[by.acceptor];
         match fact {
             Fact::Sent(message) => self.sent(by, incarnation, message),
             Fact::Stored(record) => {
@@ -97,8 +102,8 @@ impl Group {
             }
             Fact::Rewritten => acceptor.check_rewrite(by.step),
             Fact::Recovered(record) => {
-                acceptor.recover(by.step, &record);
-                self.add_record(by, record)
+                acceptor.recover(by.step, record);
+                Ok(())
             }
         }
     }

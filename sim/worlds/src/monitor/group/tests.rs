@@ -105,6 +105,26 @@ fn recovery_covers_promises_and_votes() {
 }
 
 #[test]
+fn a_record_that_was_only_found_may_be_lost_until_the_server_acts() {
+    let lost = "1 restarts; 1 recovers p 1.0; 1 sends disk 1";
+    for record in ["a 0 1.0 x", "p 2.2"] {
+        let start = format!("1 restarts; 1 recovers p 1.0; 1 recovers {record}");
+        assert_rule(RECOVERY, &start, lost, &format!("1 sends disk 1; {lost}"));
+    }
+}
+
+#[test]
+fn a_stored_vote_must_survive_a_failed_recovery() {
+    let found = "1 recovers a 0 1.0 x";
+    assert_rule(
+        RECOVERY,
+        &format!("1 stores a 0 1.0 x; 1 restarts; {found}; 1 restarts"),
+        &format!("{found}; 1 sends disk 1"),
+        "1 recovers p 1.0; 1 sends disk 1",
+    );
+}
+
+#[test]
 fn a_ballot_has_one_incarnation_and_one_value_per_slot() {
     let proposal = "0 sends p2a 1.0 0 x";
     assert_rule(BALLOT, proposal, proposal, "0 sends p2a 1.0 0 y");
