@@ -10,6 +10,7 @@ use super::message::{Answers, Message, Status};
 use crate::Cx;
 use crate::coordinator::Origin;
 use crate::rules::{Defect, Rules};
+use crate::servers::Servers;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -218,6 +219,17 @@ impl<R: Rules> PaxosCommit<R> {
         if self.pulling == Some(peer) {
             self.pulling = None;
             self.incoming = None;
+        }
+        // A candidate must not ask this peer for its playlist any more: the request would be lost,
+        // and would block later ones. Without that playlist the promises are useless. A candidate
+        // that has a quorum starts a new ballot below; any other asks again when a peer connects.
+        if let Role::Candidate {
+            promises, ahead, ..
+        } = &mut self.role
+            && ahead.is_some_and(|(next, from)| from == peer && next > self.next)
+        {
+            *promises = Servers::default();
+            *ahead = None;
         }
         self.give_up_forwarded(cx, |to| to == peer);
         for txn in self.unanswered.values_mut() {
