@@ -496,6 +496,8 @@ fn a_thousand_slow_handshakes_block_nobody() {
     let resident = || resident(servers[0].id()).unwrap();
     let before = resident();
     let slow = || TcpStream::connect((grid.hosts[0], 10_000)).unwrap();
+    // The other tests of this process need descriptors too.
+    chatroom_kit::raise_descriptor_limit();
     let mut slow: Vec<_> = (0..1000).map(|_| slow()).collect();
     // The beginning of a handshake record of 512 bytes.
     for byte in [22, 3, 1, 2, 0, 1] {
