@@ -260,6 +260,12 @@ impl<R: Rules> PaxosCommit<R> {
             // A missing vote needs a new ballot: only the other acceptors know whether they
             // received it.
             Role::Leader { .. } if lacking.is_empty() => {}
+            // No ballot can start without a quorum. Step down now: if the peer reconnects before
+            // the next flush, this server would go on leading and wait for a vote that never comes.
+            Role::Leader { .. } if !self.has_quorum() => {
+                self.role = Role::Follower;
+                self.waits = None;
+            }
             Role::Leader { .. } | Role::Candidate { .. } => self.campaign(cx),
         }
     }
