@@ -41,6 +41,8 @@ pub(super) struct Versions {
     pub(super) checksum: u64,
     /// The request number of this server's open proposal to the metadata agent.
     pub(super) request: Option<u64>,
+    /// Whether a table was installed while that proposal was open.
+    has_newer_table: bool,
     /// The request number of this server's open disk registration.
     pub(super) registration: Option<u64>,
     /// The table version that the metadata agent reported when the disk was registered.
@@ -58,6 +60,7 @@ impl Versions {
         self.bytes = table.to_bytes();
         self.checksum = hash(&self.bytes);
         self.storing = None;
+        self.has_newer_table = self.request.is_some();
         self.has_news = true;
     }
 
@@ -78,8 +81,10 @@ impl Versions {
     /// Handles the metadata agent's reply to this server's proposal or registration.
     pub(super) fn handle_reply(&mut self, disk: &mut OwnDisk, request: u64, reply: Reply) {
         if self.request.take_if(|own| *own == request).is_some() {
-            // After `outdated`, don't retry until the version that won is installed.
-            self.has_news |= !matches!(&reply, Reply::Text(Some(text)) if **text == *b"outdated");
+            // After `outdated`, don't retry until the version that won is installed. If it already
+            // is, the open proposal kept this server from acting on it, and no tick may follow.
+            let is_outdated = matches!(&reply, Reply::Text(Some(text)) if **text == *b"outdated");
+            self.has_news |= core::mem::take(&mut self.has_newer_table) || !is_outdated;
         } else if self.registration.take_if(|own| *own == request).is_some() {
             self.has_news = true;
             if let Reply::Text(Some(text)) = reply {
