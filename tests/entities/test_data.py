@@ -1,5 +1,6 @@
 """Maps, indexes and queries in a deploy, a split, a restore and a full shard."""
 
+import time
 import unittest
 
 from tests.support.entities import TIMEOUT, App, until
@@ -150,6 +151,29 @@ class Data(unittest.TestCase):
         self.assertEqual(len(self.app.chatroom("entity", "keys", "--stuck").stdout.splitlines()), 11)
         self.app.write(INVERTED.replace("% 3", "% 3 or 6"))
         until(lambda: len(list(self.client.find("Box", share=1))) == 10, "the mended code has upgraded the rest")
+
+    def test_an_idle_application_writes_nothing_and_still_notices_old_states(self) -> None:
+        def stamps() -> dict[str, int]:
+            return {str(file): file.stat().st_mtime_ns for file in self.app.grid.parent.glob("**/*") if file.is_file()}
+
+        def is_quiet() -> bool:
+            # A search for old states would make a shard log its time at least every 2 s.
+            before = stamps()
+            time.sleep(2.5)
+            return stamps() == before
+
+        self.start(INDEXED, servers=3)
+        # Each server then follows the leader of some shard.
+        self.change_grid("shards = 3")
+        self.box("old").fill(size=1)
+        backup = self.app.folder / "backup"
+        self.succeeds("backup", backup)
+        self.app.write(INVERTED)
+        self.app.wait_for("states upgraded to version 2: 1")
+        until(is_quiet, "the servers stop writing")
+        self.succeeds("restore", "--agent", "Box", "--force", backup)
+        self.app.wait_for("states upgraded to version 2: 1", 2)
+        self.assertEqual(list(self.client.find("Box", share=6)), ["old"])
 
     def test_find_answers_when_a_version_loses_its_upgrade_or_never_had_one(self):
         for options, field in [("version=2, upgrade=lambda old, _: old", "a"), ("version=2", "b"), ("version=3", "c")]:

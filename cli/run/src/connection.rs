@@ -8,7 +8,7 @@ use chatroom_entity_protocol::dates::When;
 use chatroom_entity_protocol::descriptions::IndexRequest;
 use chatroom_entity_protocol::limits::MAX_WINDOW;
 use chatroom_entity_protocol::read::Data;
-use chatroom_entity_protocol::reply::OK;
+use chatroom_entity_protocol::reply::{OK, parse_types};
 use chatroom_entity_protocol::{
     ACCEPTED, Assignment, Code, Effect, FromWorker, GREETING_FRAMES, Outcome, Reply, Report,
     Request, Syntax, TaskId,
@@ -16,7 +16,7 @@ use chatroom_entity_protocol::{
 use chatroom_manifest::{Manifest, next_date};
 use chatroom_tls::rustls::ClientConnection;
 use rustix::event::{PollFd, PollFlags};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Write};
 use std::mem;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -31,12 +31,15 @@ const PING_TAG: &str = "ping";
 const DECLARE_TAG: &str = "declare";
 const DESCRIBE_TAG: &str = "describe";
 const NEXT_TAG: &str = "next";
+const OUTDATED_TAG: &str = "outdated";
 /// A server's answer to the first of the [`GREETING_FRAMES`].
 const CODES: &str = "codes";
 /// A server expects a message every second, and a date comes only with the next ping.
 const PING_INTERVAL: Duration = Duration::from_millis(400);
 /// The pause before declarations are repeated that the grid could not take.
 const DECLARE_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the server is asked for the types that have states to upgrade.
+const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);
 const TOO_OLD: &str = "the application needs version 0.1.1 or later on all servers";
 /// The timeout for connecting, and how long a server may be silent.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,6 +94,9 @@ pub(crate) struct Connection {
     /// Whether the server has accepted a `work`.
     pub(crate) is_attached: bool,
     next_ping: Duration,
+    /// The types that may have states to upgrade, until the supervisor takes them.
+    pub(crate) outdated: BTreeSet<String>,
+    ask_outdated_at: Duration,
     silent_since: Option<Duration>,
 }
 
@@ -119,6 +125,8 @@ impl Connection {
             unanswered: 0,
             is_attached: false,
             next_ping: Duration::ZERO,
+            outdated: BTreeSet::new(),
+            ask_outdated_at: Duration::ZERO,
             silent_since: None,
         })
     }
@@ -181,6 +189,20 @@ impl Connection {
                 self.send(&entity_type.declaration(name, DECLARE_TAG));
             }
         }
+    }
+
+    /// Returns the types whose states are upgraded in the background.
+    fn upgraded_types(&self) -> impl Iterator<Item = &String> {
+        let types = self.offer.iter().flat_map(|(_, manifest)| &manifest.types);
+        types.filter_map(|(name, each)| each.indexed_version().map(|_| name))
+    }
+
+    fn note_outdated(&mut self, result: &str) {
+        self.outdated = match Outcome::parse(result) {
+            Ok(Outcome::Ok(types)) => parse_types(types).map(String::from).collect(),
+            // The server is too old to tell.
+            _ => self.upgraded_types().cloned().collect(),
+        };
     }
 
     pub(crate) fn ping(&mut self) {
@@ -268,6 +290,7 @@ impl Connection {
         }
         match (tag, result) {
             (CODES | ACCEPTED, "") | (NEXT_TAG | DESCRIBE_TAG, _) => {}
+            (OUTDATED_TAG, _) => self.note_outdated(result),
             (WORK_TAG | PING_TAG, OK) => {
                 self.is_attached |= tag == WORK_TAG;
                 self.unanswered = self.unanswered.saturating_sub(1);
@@ -303,6 +326,12 @@ impl Connection {
         if now >= self.next_ping {
             self.next_ping = now + PING_INTERVAL;
             self.ping();
+        }
+        if now >= self.ask_outdated_at {
+            self.ask_outdated_at = now + OUTDATED_INTERVAL;
+            if self.target.is_own && self.upgraded_types().next().is_some() {
+                self.send(&IndexRequest::Outdated.encode(OUTDATED_TAG));
+            }
         }
         let Some(tls) = &mut self.tls else {
             return buffer::flush(&mut self.output, &self.socket);

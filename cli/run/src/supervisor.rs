@@ -286,7 +286,19 @@ impl Supervisor {
         }
         self.follow_deploy();
         self.pass_questions();
+        self.wake_upgrades();
         Ok(())
+    }
+
+    fn wake_upgrades(&mut self) {
+        let Some(upgrades) = &self.upgrades else {
+            return;
+        };
+        for connection in self.relay.connections.values_mut() {
+            while let Some(name) = connection.outdated.pop_first() {
+                upgrades.wake(&name);
+            }
+        }
     }
 
     /// Lets the hook run. An older server would drop the caller, so until there is none, a question

@@ -1,14 +1,18 @@
 //! Upgrades old states in the background, since `find` waits for that.
 //!
 //! Servers index the stored JSON, and an entity stores a new version only when it is called. The
-//! index of the version finds the others. It is searched again and again, because workers with old
-//! code may still write states. Several supervisors may do this at once: a second upgrade does nothing.
+//! index of the version finds the others. It is searched after a deploy, and again whenever a server
+//! reports old states, which a restore or a worker with old code may bring at any time. A search
+//! causes disk writes, so there is none without a reason. Several supervisors may search concurrently:
+//! a second upgrade does nothing.
 
 use chatroom_client::Config;
 use chatroom_client::entities::{Code, Comparison, Entities, Error, Find};
 use chatroom_entity_protocol::UPGRADE;
 use chatroom_manifest::{Manifest, VERSION_FIELD};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
@@ -30,12 +34,15 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Upgrades {
     _running: Arc<()>,
+    /// By type. Each channel holds one wakeup, which stands for any further ones.
+    wakeups: BTreeMap<String, SyncSender<()>>,
 }
 
 impl Upgrades {
     /// Starts a thread for each type that needs one.
     pub(crate) fn start(manifest: &Manifest, config: &Config) -> io::Result<Self> {
         let running = Arc::new(());
+        let mut wakeups = BTreeMap::new();
         for (name, entity_type) in &manifest.types {
             let Some(version) = entity_type.indexed_version() else {
                 continue;
@@ -49,10 +56,22 @@ impl Upgrades {
                 is_new: true,
                 running: Arc::downgrade(&running),
             };
+            let (sender, receiver) = sync_channel(1);
+            wakeups.insert(name.clone(), sender);
             let thread = thread::Builder::new().name("upgrades".into());
-            thread.spawn(move || upgrader.run())?;
+            thread.spawn(move || upgrader.run(&receiver))?;
         }
-        Ok(Self { _running: running })
+        Ok(Self {
+            _running: running,
+            wakeups,
+        })
+    }
+
+    /// Starts another search in a type that may have old states.
+    pub(crate) fn wake(&self, name: &str) {
+        if let Some(sender) = self.wakeups.get(name) {
+            let _ = sender.try_send(());
+        }
     }
 }
 
@@ -63,6 +82,12 @@ enum Outcome {
     Pending,
     /// The key is stuck for this reason, and servers try again by themselves.
     Failed(String),
+}
+
+/// When to search again.
+enum Next {
+    After(Duration),
+    WhenWoken,
 }
 
 struct Upgrader {
@@ -79,14 +104,22 @@ struct Upgrader {
 }
 
 impl Upgrader {
-    fn run(mut self) {
+    fn run(mut self, wakeups: &Receiver<()>) {
         while self.is_running() {
-            let pause = self.search().unwrap_or_else(|error| {
+            let next = self.search().unwrap_or_else(|error| {
                 let Self { name, version, .. } = &self;
                 warn!("{name}: upgrading to version {version} will be tried again: {error}");
-                LONG_INTERVAL
+                Next::After(LONG_INTERVAL)
             });
-            thread::sleep(pause);
+            match next {
+                Next::After(pause) => thread::sleep(pause),
+                Next::WhenWoken => {
+                    thread::sleep(SEARCH_INTERVAL);
+                    if wakeups.recv().is_err() {
+                        return;
+                    }
+                }
+            }
         }
     }
 
@@ -94,17 +127,20 @@ impl Upgrader {
         self.running.strong_count() > 0
     }
 
-    /// Upgrades what can be upgraded now, and returns the pause before the next search.
-    fn search(&mut self) -> Result<Duration, Error> {
+    /// Upgrades what can be upgraded now.
+    fn search(&mut self) -> Result<Next, Error> {
         let Some(indexes) = self.client.indexes(&self.name)? else {
-            return self.upgrade_all(false).map(|()| LONG_INTERVAL);
+            return self.upgrade_all(false).map(|()| Next::After(LONG_INTERVAL));
         };
         // Otherwise, hosts with other code run the calls of all shards.
         let is_deployed = indexes.iter().any(|index| index.version == self.version);
         if is_deployed && (self.is_new || self.backlog > 0 || !self.can_find()) {
             self.upgrade_all(true)?;
+            if self.backlog > 0 {
+                return Ok(Next::After(SEARCH_INTERVAL));
+            }
         }
-        Ok(SEARCH_INTERVAL)
+        Ok(Next::WhenWoken)
     }
 
     /// `overtakes` tells whether the servers run an upgrade ahead of a stuck call.

@@ -37,6 +37,7 @@ mod gauges;
 mod goodbyes;
 mod indexer;
 mod listings;
+mod outdated;
 mod queries;
 mod recent;
 mod reports;
@@ -78,6 +79,7 @@ use executors::Executors;
 use finds::Finding;
 use indexer::Indexer;
 use listings::Listings;
+use outdated::outdated_types;
 use queries::Queries;
 use recent::RecentRuns;
 use reports::Checker;
@@ -294,6 +296,10 @@ impl EntityHost {
             IndexRequest::Describe(descriptions) => {
                 self.declarations.describe(waiter.client, descriptions);
                 self.connections.answer(cx, waiter, OK);
+            }
+            IndexRequest::Outdated => {
+                let types = outdated_types(server, &self.executors, &self.declarations);
+                self.connections.answer(cx, waiter, encode_types(types));
             }
             IndexRequest::Indexes(_) if server.format() < Format::V3 || !server.runs_agents() => {
                 return Err(Failure::new(Code::Unavailable, TOO_OLD));

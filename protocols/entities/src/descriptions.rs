@@ -15,6 +15,7 @@ pub const VERSION_FIELD: &str = "$version";
 
 const DESCRIBE: &str = "describe";
 const INDEXES: &str = "indexes";
+const OUTDATED: &str = "outdated";
 
 /// What an indexed field means to the code that declares it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,6 +81,9 @@ pub enum IndexRequest<'a> {
     Describe(Vec<Description>),
     /// Asks for the descriptions that the shards of this type have.
     Indexes(&'a str),
+    /// Asks which types have states below their described version, in the shards whose calls this
+    /// server hands out. The result is like that of `types`. Needs version 0.1.3.
+    Outdated,
 }
 
 impl<'a> IndexRequest<'a> {
@@ -92,6 +96,7 @@ impl<'a> IndexRequest<'a> {
         match word {
             DESCRIBE => Some(Description::parse_all(fields).map(Self::Describe)),
             INDEXES => Some(Ok(Self::Indexes(fields.text()))),
+            OUTDATED => Some(Ok(Self::Outdated)),
             _ => None,
         }
     }
@@ -100,7 +105,7 @@ impl<'a> IndexRequest<'a> {
     #[must_use]
     pub const fn prepares(&self) -> Verb {
         match self {
-            Self::Describe(_) => Verb::Declare,
+            Self::Describe(_) | Self::Outdated => Verb::Declare,
             Self::Indexes(_) => Verb::Find,
         }
     }
@@ -110,6 +115,7 @@ impl<'a> IndexRequest<'a> {
         match self {
             Self::Describe(all) => Description::append(format!("{DESCRIBE}\t{tag}"), all),
             Self::Indexes(entity_type) => format!("{INDEXES}\t{tag}\t{entity_type}"),
+            Self::Outdated => format!("{OUTDATED}\t{tag}"),
         }
     }
 }

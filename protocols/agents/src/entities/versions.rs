@@ -43,6 +43,14 @@ impl Entities {
         }
     }
 
+    /// Returns whether the index of the version lists a state below `version` whose upgrade has not
+    /// failed.
+    pub(crate) fn awaits_upgrade(&self, version: u64) -> bool {
+        self.definitions()
+            .find(|index| index.field == VERSION_FIELD && index.is_built())
+            .is_some_and(|versions| self.check_older(&versions, version).is_err())
+    }
+
     /// Returns the keys of the states below `version`, if the upgrade of each has failed.
     fn check_older(&self, versions: &Definition, version: u64) -> Result<Vec<&str>, Failure> {
         let ranks = self.records.rank(&versions.prefix())..self.rank_of(versions, version);
