@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tracing::{info, warn};
@@ -60,6 +61,9 @@ pub(crate) struct Registrar {
     warnings: BTreeSet<String>,
     /// Since when the indexes are awaited.
     waiting_since: Option<Instant>,
+    /// The code and the served types whose shards were last found ready. Asking them again while other
+    /// types wait for an operator would cause disk writes.
+    ready: Option<(Arc<Manifest>, Vec<String>)>,
 }
 
 /// Why types were not added.
@@ -82,11 +86,12 @@ impl Registrar {
             types: Vec::new(),
             warnings: BTreeSet::new(),
             waiting_since: None,
+            ready: None,
         }
     }
 
     /// Blocks until the grid serves the types of the code, except those that need an operator.
-    pub(crate) fn register(&mut self, manifest: &Manifest) -> Registration {
+    pub(crate) fn register(&mut self, manifest: &Arc<Manifest>) -> Registration {
         let types = &all_types(manifest);
         if self.types != *types {
             self.types.clone_from(types);
@@ -94,17 +99,39 @@ impl Registrar {
         }
         let client = Entities::new(self.config.clone());
         loop {
-            match self.attempt(&client, types) {
-                Ok(types) => {
-                    let since = self.waiting_since.unwrap_or_else(Instant::now);
-                    let has_indexes = has_indexes(&client, manifest, &types, since.elapsed());
-                    self.waiting_since = (!has_indexes).then_some(since);
-                    return Registration { types, has_indexes };
-                }
+            let served = self.attempt(&client, types);
+            match served.and_then(|served| self.check_shards(&client, manifest, served)) {
+                Ok(registration) => return registration,
                 Err(why) => self.warn_once(format!("waiting for the grid: {why}")),
             }
             sleep(RETRY_INTERVAL);
         }
+    }
+
+    fn check_shards(
+        &mut self,
+        client: &Entities,
+        manifest: &Arc<Manifest>,
+        types: Vec<String>,
+    ) -> Result<Registration, String> {
+        self.ready
+            .take_if(|(code, served)| !Arc::ptr_eq(code, manifest) || *served != types);
+        if self.ready.is_none() {
+            for name in &types {
+                // Only shards with a leader answer.
+                client
+                    .keys(name, Filter::Stuck, "")
+                    .map_err(|error| error.message)?;
+            }
+            let since = self.waiting_since.take().unwrap_or_else(Instant::now);
+            if has_indexes(client, manifest, &types, since.elapsed()) {
+                self.ready = Some((Arc::clone(manifest), types.clone()));
+            } else {
+                self.waiting_since = Some(since);
+            }
+        }
+        let has_indexes = self.ready.is_some();
+        Ok(Registration { types, has_indexes })
     }
 
     fn warn_once(&mut self, warning: String) {
@@ -135,12 +162,6 @@ impl Registrar {
                      want; then run `chatroom grid apply`"
                 )),
             }
-        }
-        for name in &served {
-            // Only shards with a leader answer.
-            client
-                .keys(name, Filter::Stuck, "")
-                .map_err(|error| error.message)?;
         }
         if self.new_types != NewTypes::AwaitOperator {
             for name in present.iter().filter(|name| !types.contains(name)) {
@@ -217,13 +238,13 @@ fn has_indexes(
         .iter()
         .filter(|(name, each)| served.contains(name) && !each.indexes.is_empty());
     types.all(|(name, entity_type)| match client.indexes(name) {
-        Ok(Some(known)) if waited < SHARD_TIMEOUT => {
-            manifest.descriptions(entity_type).iter().all(|own| {
-                let variants = known.iter().filter(|other| other.field == own.field);
-                variants.eq([own])
-            })
-        }
-        Ok(_) => accepts_fields(client, name, entity_type),
+        // A `find` would fail over to a host with the old code, which refuses the new fields.
+        Ok(Some(_)) if waited >= SHARD_TIMEOUT => true,
+        Ok(Some(known)) => manifest.descriptions(entity_type).iter().all(|own| {
+            let variants = known.iter().filter(|other| other.field == own.field);
+            variants.eq([own])
+        }),
+        Ok(None) => accepts_fields(client, name, entity_type),
         Err(_) => false,
     })
 }
@@ -244,9 +265,8 @@ mod tests {
     use std::net::TcpListener;
     use std::thread;
 
-    /// Returns the client of a server that accepts any `find`, as for a type without states, and has
-    /// this answer to `indexes`.
-    fn client_of_server(indexes: &'static str) -> Entities {
+    /// Returns the client of a server that has these answers to `indexes` and `find`.
+    fn client_of_server(indexes: &'static str, find: &'static str) -> Entities {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let config = Config::new([listener.local_addr().unwrap()]).unwrap();
         thread::spawn(move || -> std::io::Result<()> {
@@ -256,6 +276,7 @@ mod tests {
                 while let Some(frame) = input.frame()? {
                     let reply = match *frame.split('\t').collect::<Vec<_>>() {
                         ["indexes", tag, _] => format!("{tag}\t{}", indexes.replace('|', "\t")),
+                        ["find", tag, ..] => format!("{tag}\t{find}"),
                         [_, tag, ..] => format!("{tag}\tok"),
                         ["codes"] => "codes".into(),
                         ["@grid entities"] => "entities".into(),
@@ -280,9 +301,22 @@ mod tests {
             ("ok", SHARD_TIMEOUT, true),
             ("invalid|an earlier release", Duration::ZERO, true),
         ] {
-            let client = client_of_server(indexes);
+            let client = client_of_server(indexes, "ok");
             let is_ready = has_indexes(&client, &manifest, &["A".into()], waited);
             assert_eq!(is_ready, expected, "{indexes}");
         }
+    }
+
+    #[test]
+    fn a_host_gets_ready_while_hosts_with_old_code_run_all_shards() {
+        let json = r#"{"types": {"A": {"indexes": [{"field": "n", "collation": "decimal"}]}}}"#;
+        let manifest = Manifest::parse(json).unwrap();
+        let client = client_of_server("ok", "invalid\tno such field");
+        assert!(has_indexes(
+            &client,
+            &manifest,
+            &["A".into()],
+            SHARD_TIMEOUT
+        ));
     }
 }
