@@ -67,7 +67,8 @@ impl Aim {
                 break;
             };
             let (string, rest) = json[start..].split_at(strings.byte_offset());
-            let alias = self.aliases.get(string).filter(|_| !rest.starts_with(':'));
+            let is_name = rest.trim_start().starts_with(':');
+            let alias = self.aliases.get(string).filter(|_| !is_name);
             replaced.extend([&json[..start], alias.map_or(string, |alias| alias)]);
             json = rest;
         }
@@ -83,5 +84,9 @@ fn only_whole_values_are_replaced() {
     assert_eq!(
         aim.replace_values(r#"{"ann":["ann","\"ann","anna"],"n":1e400,"to":"ann"}"#),
         r#"{"ann":["u7","\"ann","anna"],"n":1e400,"to":"u7"}"#
+    );
+    assert_eq!(
+        aim.replace_values(r#"{"ann"    :"ann"}"#),
+        r#"{"ann"    :"u7"}"#
     );
 }

@@ -47,24 +47,13 @@ impl Worker {
 
     /// Returns a state with each of its maps as an object.
     fn whole_state(&self, code: Code, kind: &str, version: &Version) -> String {
-        let maps = self.maps(code, kind);
-        let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(&version.state);
-        let (Ok(members), false) = (members, maps.is_empty()) else {
-            return version.state.clone();
-        };
-        let mut fields: BTreeMap<_, _> = members
-            .iter()
-            .map(|(name, json)| (&**name, json.get().into()))
-            .collect();
-        for name in maps {
+        let mut state = version.state.clone();
+        for name in self.maps(code, kind) {
             let items = version.maps.get(name).into_iter().flatten();
             let items: Vec<_> = items.map(|(key, json)| (&**key, json.clone())).collect();
-            // A field that an earlier version has stored keeps its items until a call moves them.
-            if !items.is_empty() || !fields.contains_key(&**name) {
-                fields.insert(name, object(items));
-            }
+            insert_map(&mut state, name, items);
         }
-        object(fields)
+        state
     }
 
     /// Returns the members `entities` and `events` of a world. The application's JSON is passed on
@@ -90,6 +79,28 @@ impl Worker {
             events.push((&**kind, object(published)));
         }
         vec![("entities", object(states)), ("events", object(events))]
+    }
+}
+
+/// Adds a map to a state as an object. The other fields keep their order and their spelling, since
+/// Python's workers mark them with spaces.
+fn insert_map(state: &mut String, name: &str, items: Vec<(&str, String)>) {
+    let Ok(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(state) else {
+        return;
+    };
+    match members.get(name).map(|json| json.get()) {
+        // A field that an earlier version has stored keeps its items until a call moves them.
+        Some(_) if items.is_empty() => {}
+        Some(old) => {
+            let start = old.as_ptr().addr() - state.as_ptr().addr();
+            let range = start..start + old.len();
+            state.replace_range(range, &object(items));
+        }
+        None => {
+            let comma = if members.is_empty() { "" } else { "," };
+            let end = state.rfind('}').expect("it is an object");
+            state.insert_str(end, &format!("{comma}{}:{}", string(name), object(items)));
+        }
     }
 }
 
@@ -125,4 +136,28 @@ fn object<'a>(members: impl IntoIterator<Item = (&'a str, String)>) -> String {
         .into_iter()
         .map(|(name, json)| format!("{}:{json}", string(name)));
     format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+}
+
+#[test]
+fn a_map_leaves_the_order_and_the_marks_of_other_fields() {
+    for (state, has_item, expected) in [
+        ("", true, ""),
+        ("{}", false, r#"{"m":{}}"#),
+        (
+            r#"{"z"    :1,"a" :2}"#,
+            true,
+            r#"{"z"    :1,"a" :2,"m":{"k":5}}"#,
+        ),
+        (
+            r#"{"m"    :{"o":1},"a":2}"#,
+            true,
+            r#"{"m"    :{"k":5},"a":2}"#,
+        ),
+        (r#"{"m"    :{"o":1}}"#, false, r#"{"m"    :{"o":1}}"#),
+    ] {
+        let mut state = state.to_owned();
+        let items = has_item.then(|| ("k", "5".to_owned()));
+        insert_map(&mut state, "m", items.into_iter().collect());
+        assert_eq!(state, expected);
+    }
 }
