@@ -10,6 +10,7 @@ use super::client_options::ClientOptions;
 use crate::people::escape::escape_untrusted;
 use chatroom_cli::failure::Failure;
 use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
+use chatroom_entity_protocol::without_marks;
 use clap::{Args, Subcommand};
 use dead_letters::{Listing, Selection};
 use erase::Erase;
@@ -273,7 +274,7 @@ impl Action {
             Self::Show { state, target } => {
                 let summary = client.show(&target.entity_type, &target.key)?;
                 if *state {
-                    print(&[summary.state.as_deref().unwrap_or("null")])
+                    print(&[&without_marks(summary.state.as_deref().unwrap_or("null"))])
                 } else {
                     print_summary(client, target, &summary)
                 }
@@ -299,11 +300,17 @@ impl Action {
                     arguments,
                     idempotency_key.as_deref(),
                 )?;
-                print(&[&result])
+                if *no_wait {
+                    // This is the call's id, which is no JSON.
+                    print(&[&result])
+                } else {
+                    print(&[&without_marks(&result)])
+                }
             }
             Self::Result { caller, target, id } => {
                 let client = client.with_caller(caller.as_deref().unwrap_or_default());
-                print(&[&client.result(&target.entity_type, &target.key, id)?])
+                let result = client.result(&target.entity_type, &target.key, id)?;
+                print(&[&without_marks(&result)])
             }
             Self::Events {
                 after,
@@ -404,7 +411,7 @@ fn print_keys(
     prefix: &[&str],
 ) -> Result<(), Stop> {
     for_each_key(client, entity_type, filter, |key, detail| {
-        print(&[prefix, &[key, detail]].concat())
+        print(&[prefix, &[key, &*without_marks(detail)]].concat())
     })
 }
 
@@ -442,8 +449,9 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
         .maps
         .iter()
         .map(|(name, count)| format!("{count} in {name}"));
+    let state = without_marks(summary.state.as_deref().unwrap_or("none"));
     let rows = [
-        ("state:", summary.state.as_deref().unwrap_or("none")),
+        ("state:", &*state),
         ("items:", &maps.collect::<Vec<_>>().join(", ")),
         ("status:", &summary.status),
         ("pending calls:", &summary.calls.to_string()),
@@ -452,7 +460,7 @@ fn print_summary(client: &Entities, target: &Target, summary: &Summary) -> Resul
         ("last event:", &summary.last_event.to_string()),
         (
             "oldest call:",
-            &format!("{} {}", summary.handler, summary.arguments),
+            &format!("{} {}", summary.handler, without_marks(&summary.arguments)),
         ),
         ("reason:", &summary.reason),
         ("dead letters:", &dead_letters),
@@ -478,7 +486,7 @@ fn print_events(client: &Entities, target: &Target, after: u64, follow: bool) ->
             None => client.last_event(entity_type, key)? <= position.number,
         };
         for event in events {
-            print(&[&event.number.to_string(), &event.json])?;
+            print(&[&event.number.to_string(), &without_marks(&event.json)])?;
         }
     }
     Ok(())

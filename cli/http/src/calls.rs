@@ -7,6 +7,7 @@ use crate::response::{self, Failure, Response};
 use crate::routes::Site;
 use chatroom_client::entities::Code;
 use chatroom_client::entities::sans_io::{MAX_ARGUMENTS, Request, random_id};
+use chatroom_entity_protocol::without_marks;
 use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 use hyper::{HeaderMap, StatusCode};
@@ -58,7 +59,7 @@ pub(crate) async fn call(
     let request = request.with_lineage(&caller, traceparent.unwrap_or_default())?;
     let result = site.ask(request, site.timeout).await?;
     let Some(id) = id else {
-        return Ok(response::json(result));
+        return Ok(response::json(without_marks(&result).into()));
     };
     let mut response = accepted([entity_type, key, &id]);
     let applied = HeaderName::from_static("preference-applied");
@@ -87,7 +88,7 @@ pub(crate) async fn result(
         .await
     {
         Ok(value) if value.is_empty() => Ok(accepted([entity_type, key, id])),
-        Ok(value) => Ok(response::json(value)),
+        Ok(value) => Ok(response::json(without_marks(&value).into())),
         // Servers can't tell a call that they have forgotten from one that was never made.
         Err(error) if error.code == Code::Expired => {
             Err(Failure::new(Code::NotFound, error.message))

@@ -15,6 +15,7 @@ use crate::routes::Site;
 use bytes::Bytes;
 use chatroom_client::entities::sans_io::{EVENTS_WAIT, MAX_OPEN, Request, advance};
 use chatroom_client::entities::{Code, Error, Event, Position};
+use chatroom_entity_protocol::without_marks;
 use futures_lite::future::or;
 use futures_lite::{StreamExt, stream};
 use hyper::header::{ACCEPT, HeaderName};
@@ -177,7 +178,8 @@ async fn fetch(site: &Site, mut cursor: Cursor) -> Result<Batch, Error> {
     let mut text = String::new();
     for event in events {
         let id = cursor.id(event.number);
-        text.extend(["id: ", &id, "\ndata: ", &one_line(event.json), "\n\n"]);
+        let data = one_line(without_marks(&event.json).into());
+        text.extend(["id: ", &id, "\ndata: ", &data, "\n\n"]);
     }
     text.shrink_to_fit();
     let text = text.into();

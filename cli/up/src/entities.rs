@@ -8,7 +8,7 @@ use crate::query::Parameters;
 use crate::settings::{Protocol, Settings, Source};
 use chatroom_client::entities::{Code, Entities, Filter};
 use chatroom_client::{Config, Tls};
-use chatroom_entity_protocol::{self as protocol, Access};
+use chatroom_entity_protocol::{self as protocol, Access, without_marks};
 use serde_json::{Value, json};
 use std::error::Error;
 use std::panic::resume_unwind;
@@ -161,7 +161,7 @@ fn page_of_keys(
             break;
         }
         for (key, detail) in batch {
-            keys.push((key, excerpt(&detail, MAX_DETAIL)));
+            keys.push((key, excerpt(&without_marks(&detail), MAX_DETAIL)));
         }
     }
     let more = keys.len() > size;
@@ -203,14 +203,14 @@ fn show(clients: &Clients, parameters: &Parameters) -> Answer {
         })
     });
     Ok(json!({
-        "state": summary.state,
+        "state": summary.state.as_deref().map(without_marks),
         "status": summary.status,
         "calls": summary.calls,
         "timers": summary.timers,
         "deferred": summary.deferred,
         "event": summary.last_event,
         "handler": summary.handler,
-        "arguments": summary.arguments,
+        "arguments": without_marks(&summary.arguments),
         "reason": summary.reason,
         "maps": summary.maps,
         "pending": pending.collect::<Value>(),

@@ -44,6 +44,7 @@ pub mod job;
 pub mod job_messages;
 pub mod limits;
 mod lineage;
+mod marks;
 mod operation;
 mod outcome;
 pub mod read;
@@ -63,6 +64,7 @@ pub use effect::{Effect, EffectKind};
 pub use fields::{Fields, Invocation, is_name};
 pub use inbound::{Inbound, RawRequest};
 pub use lineage::Lineage;
+pub use marks::without_marks;
 pub use operation::{
     After, CallId, ClientCall, Numbers, Operation, OperationKind, Position, Syntax,
 };

@@ -3,7 +3,9 @@
 use super::{Stop, for_each_key, print};
 use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::{DeadLetter, Entities, Error, Filter};
+use chatroom_entity_protocol::without_marks;
 use clap::Args;
+use std::borrow::Cow;
 use std::panic::resume_unwind;
 use std::thread;
 
@@ -116,22 +118,30 @@ fn print_letter(entity_type: &str, key: &str, letter: &DeadLetter) -> Result<(),
         &format!("{}s", letter.age.as_secs()),
         &letter.origin,
         &letter.handler,
-        &letter.arguments,
+        &arguments(letter),
         &letter.code,
         &letter.reason,
     ])
+}
+
+fn arguments(letter: &DeadLetter) -> Cow<'_, str> {
+    if letter.origin == "ask" {
+        // A message to an agent is plain text.
+        Cow::Borrowed(&letter.arguments)
+    } else {
+        without_marks(&letter.arguments)
+    }
 }
 
 /// Describes a dead letter for people.
 pub(super) fn describe(letter: &DeadLetter) -> String {
     let DeadLetter {
         handler,
-        arguments,
         code,
         reason,
         ..
     } = letter;
-    format!("{handler} {arguments}, {code}: {reason}")
+    format!("{handler} {}, {code}: {reason}", arguments(letter))
 }
 
 impl Selection {

@@ -1,6 +1,7 @@
 //! Pins each message's text, and checks that each parser reads what its encoder writes.
 
 mod examples;
+mod marks;
 mod round_trips;
 
 use chatroom_entity_protocol::Effect;
