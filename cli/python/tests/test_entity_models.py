@@ -75,7 +75,7 @@ if pydantic:
         def tune(
             self,
             ctx,
-            name: Annotated[str, pydantic.StringConstraints(min_length=8, to_lower=True)] = "anything",
+            name: pydantic.constr(min_length=8, to_lower=True) = "anything",
             share: Optional[Annotated[float, Field(gt=0, lt=0.05)]] = None,
             lines: Annotated[list[Line], Field(min_length=1)] = (),
             limit: int = Field(10, le=100),

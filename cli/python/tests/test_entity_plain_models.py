@@ -192,6 +192,6 @@ class PlainModels(unittest.TestCase):
                 self.assertEqual(codec.decode(marks.loads(write(codec, value), ""), {}), value)
 
     def test_an_early_pydantic_writes_computed_fields_itself(self) -> None:
-        general = mock.patch("chatroom._entities.codec.models.Model._write", return_value={"width": 0})
+        general = mock.patch("chatroom._entities.codec.models.Model._encode", return_value={"width": 0})
         with general, mock.patch("pydantic.VERSION", "2.0.3"):
             self.assertEqual(write(Builder().codec(Tree), Tree()), '{"width":0}')

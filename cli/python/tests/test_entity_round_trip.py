@@ -18,17 +18,20 @@ from typing import Annotated, Any, NamedTuple, Optional, Union
 from urllib.parse import unquote
 
 import chatroom
-from chatroom._entities.codec import changes, codec_for
+from chatroom._entities.codec import Mode, Modes, changes
 from chatroom._entities.definition import type_of
 from chatroom._entities.maps import Versioned
 
 try:
     import pydantic
+    from annotated_types import MinLen
     from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, WrapValidator
 except ImportError:
     raise unittest.SkipTest("pydantic is not installed") from None
 
 SEEDS = 60
+# In JSON, its strict mode refuses integers as keys.
+IS_OLDEST = pydantic.VERSION.split(".")[1] == "0"
 DATE = datetime(2001, 2, 3, 4, 5, 6, 7, tzinfo=timezone.utc)
 SERIALS = itertools.count()
 MASK = PlainSerializer(lambda text: "**" + text[-2:])
@@ -68,7 +71,7 @@ def leaf(rng: random.Random) -> Sample:
 
     return rng.choice([
         *(Sample(hint, text) for hint in (str, Escaped, Masked, Lower, Annotated[Escaped, MASK])),
-        Sample(Annotated[Masked, Field(min_length=5)], text),
+        Sample(Annotated[Masked, MinLen(5)], text),
         Sample(Annotated[str, AfterValidator(lambda text: f"{next(SERIALS)}${text}")], text),
         Sample(Annotated[str, pydantic.PlainValidator(lambda text: text[::-1])], text),
         Sample(Annotated[int, AfterValidator(lambda n: n // 100)], number),
@@ -119,7 +122,7 @@ def model(rng: random.Random, depth: int) -> Sample:
         fields[name] = sample.hint, Field(**rng.choice([{}, {}, {}, {}, {"exclude": True}, *aliases]))
     fields["note"] = Optional[str], None
     fields["serial"] = int, Field(default_factory=lambda: next(SERIALS))
-    options = [{}, {"extra": "forbid"}, {"extra": "allow"}, {"frozen": True}, {"strict": True}]
+    options = [{}, {"extra": "forbid"}, {"extra": "allow"}, {"frozen": True}, {"strict": not IS_OLDEST}]
     config = {"populate_by_name": True, **rng.choice([*options, {"use_enum_values": True}])}
     serializer = pydantic.model_serializer(mode="wrap")(
         lambda self, inner: {key: item for key, item in inner(self).items() if item is not None}
@@ -248,7 +251,7 @@ class RoundTrip(unittest.TestCase):
             holder(dict[Union[int, str], int])(part={1: 2}),
             holder(int, extra="allow")(part=1, at=DATE),
         ]:
-            changes.warn_once.cache_clear()
+            changes.log_once.cache_clear()
             with self.subTest(value), self.assertLogs("chatroom") as logs:
                 outer = pydantic.create_model("Outer", all=(list[type(value)], ...), title=(Escaped, ...))
                 self.start(outer)
@@ -265,19 +268,10 @@ class RoundTrip(unittest.TestCase):
             def __post_init__(self) -> None:
                 self.path = unquote(self.path)
 
-        class Page(BaseModel):
-            path: str
-
-            @pydantic.model_validator(mode="after")
-            def decode(self) -> Any:
-                self.path = unquote(self.path)
-                return self
-
-        for kind in (Link, Page):
-            with self.subTest(kind), self.assertLogs("chatroom") as logs:
-                self.start(kind)
-                self.keeper.put(kind(path="%2541"))
-                self.assertIn(f"{kind.__name__}.path is read back as another value", logs.output[0])
+        with self.assertLogs("chatroom") as logs:
+            self.start(Link)
+            self.keeper.put(Link(path="%2541"))
+        self.assertIn("validation replaced the value of Link.path", logs.output[0])
 
     def test_a_strict_field_refuses_an_assignment_of_another_type(self) -> None:
         checked = Annotated[pydantic.StrictInt, AfterValidator(lambda n: abs(n))]
@@ -335,8 +329,8 @@ class RoundTrip(unittest.TestCase):
         value = Price(euros=500)
         options = {"version": 2, "upgrade": lambda data, version: copy.deepcopy(data)}
         self.assertEqual(contents(self.deploy(value, Price, **options)), contents(value))
-        codec = codec_for(Price)
-        item = Versioned(codec, chatroom.Map(**options)).decode(codec.encode(value, {}), {})
+        old, new = (Versioned(Modes(Mode(), lambda b: b.codec(Price)), chatroom.Map(**each)) for each in ({}, options))
+        item = new.decode(old.encode(value, {}), {})
         self.assertEqual(contents(item), contents(value))
 
     def test_what_b91f4b6_stored_opens_whole(self) -> None:
@@ -373,7 +367,9 @@ class RoundTrip(unittest.TestCase):
                 self.title = html.escape(self.title)
                 return self
 
-        for kind in (Plain, Checked, Whole, pydantic.RootModel[dict[str, Escaped]]):
+        # Pydantic 2.0 itself runs the validators of its dataclasses twice.
+        checked = [Checked] if Checked(title="&").title == "&amp;" else []
+        for kind in (Plain, *checked, Whole, pydantic.RootModel[dict[str, Escaped]]):
             with self.subTest(kind):
                 self.start(kind)
                 self.harness.get("Keeper", "a").put(value={"title": "&"})
@@ -481,15 +477,101 @@ class RoundTrip(unittest.TestCase):
         self.assertEqual(self.seen["argument"].total, 2)
         self.assertEqual(self.change(lambda cart: cart.prices.append(3)), Cart(title="&", prices=[2, 3]))
 
+    def test_a_replaced_value_is_stored_as_it_is_read_and_is_named(self) -> None:
+        class Invoice(BaseModel):
+            net: int
+            gross: int = 0
+
+            @pydantic.model_validator(mode="after")
+            def add_tax(self) -> Any:
+                self.gross = self.net + tax
+                return self
+
+        tax, kind = 1, type_of(application(list[Invoice], {}))
+        instance = kind.load("")
+        instance.kept = [Invoice(net=10)]
+        instance.kept[0].net = 20
+        state = ""
+        for expected in (21, 22):
+            changes.log_once.cache_clear()
+            with self.assertLogs("chatroom") as logs:
+                state = kind.dump(kind.load(state) if state else instance, {})
+            self.assertEqual(json.loads(state)["kept"], [{"net": 20, "gross": expected}])
+            self.assertRegex(logs.output[0], 'Invoice.gross: validate="input"')
+            tax = 2
+
+    def test_no_exception_of_a_validator_makes_stored_data_unreadable(self) -> None:
+        def look_up(value: Any) -> Any:
+            return [value][catalogue["tea"]]
+
+        class Whole(BaseModel):
+            part: str
+            check = pydantic.model_validator(mode="before")(classmethod(lambda _, data: look_up(data)))
+
+        class Custom(BaseModel):
+            part: str
+
+            def __init__(self, **fields: Any) -> None:
+                super().__init__(**look_up(fields))
+
+        kinds = (AfterValidator, BeforeValidator, pydantic.PlainValidator)
+        for kind in (Whole, Custom, *(holder(Annotated[str, each(look_up)]) for each in kinds)):
+            with self.subTest(kind):
+                catalogue = {"tea": 0}
+                self.start(kind)
+                self.keeper.put(value := kind(part="a"))
+                catalogue.clear()
+                with self.assertLogs("chatroom"):
+                    changes.log_once.cache_clear()
+                    self.assert_comes_back(value)
+
+    def test_a_converted_field_runs_no_validator_until_it_changes(self) -> None:
+        runs = []
+        hashed = Annotated[str, AfterValidator(lambda text: runs.append(text) or f"#{text}")]
+        kind = pydantic.create_model("Login", password=(hashed, ...), name=(Lower, ""))
+        self.start(list[kind])
+        self.keeper.put([kind(password="a")])
+        runs.clear()
+        login = self.change(lambda logins: setattr(logins[0], "name", "B"))[0]
+        self.assertEqual((login.password, login.name, runs), ("#a", "b", []))
+
+    def test_a_serializer_with_a_parser_is_never_bypassed(self) -> None:
+        def unseal(text: str) -> str:
+            return bytes.fromhex(text[1:]).decode()
+
+        seal = PlainSerializer(lambda text: "$" + text.encode().hex())
+        parsers = (unseal, lambda text: unseal(text) if text.startswith("$") else text)
+        for parse, other, later in itertools.product(
+            parsers, (str, Annotated[Masked, Field(min_length=5)]), (lambda text: text.strip(), html.escape)
+        ):
+            sealed = Annotated[str, BeforeValidator(parse), AfterValidator(later), seal]
+            with self.subTest(parse=parse, other=other, later=later):
+                kind = pydantic.create_model("Grant", token=(sealed, ...), other=(other, ...))
+                keeper = type_of(application(kind, {}))
+                instance = keeper.load("")
+                instance.kept = kind(token="$61", other="12345")
+                instance.kept.token = "secret& "
+                state = keeper.dump(instance, {})
+                self.assertNotIn("secret", state)
+                read = keeper.load(state).kept
+                self.assertEqual((read.token.strip(), read.other), ("secret&", "12345"))
+
+    def test_a_format_that_drops_fractions_of_a_second_is_kept(self) -> None:
+        parse = BeforeValidator(lambda text: datetime.strptime(text, "%Y %z") if isinstance(text, str) else text)
+        kind = holder(Annotated[datetime, parse, PlainSerializer(lambda at: at.strftime("%Y %z"))])
+        self.start(kind)
+        self.keeper.put(kind(part=DATE))
+        self.assert_comes_back(kind(part="2001 +0000"))
+
     def test_a_deep_tree_does_not_take_exponential_time(self) -> None:
         class Reply(BaseModel):
             text: Escaped
             to: "Optional[Reply]" = None
 
+        self.start(Reply)
         reply = None
         for _ in range(25):
             reply = Reply(text="&", to=reply)
-        self.start(Reply)
         self.store(reply.model_dump())
         self.assertEqual(self.keeper.echo(self.change(lambda _: None)), reply)
 

@@ -44,7 +44,7 @@ def leaf(rng: random.Random) -> Sample:
             Sample(Annotated[int, BeforeValidator(lambda n: n + 1), Field(gt=0)], number, number + 1),
             Sample(Annotated[int, WrapValidator(lambda n, inner: 2 * inner(n)), Field(gt=0)], number, 2 * number),
             Sample(Annotated[str, AfterValidator(lambda s: s.replace("&", "&amp;"))], text, f"a&amp;{number}"),
-            Sample(Annotated[str, pydantic.StringConstraints(to_upper=True)], text, text.upper()),
+            Sample(pydantic.constr(to_upper=True), text, text.upper()),
         ]
     )
 
@@ -225,6 +225,28 @@ class Validation(unittest.TestCase):
     def test_a_send_that_violates_a_constraint_fails_its_sender(self) -> None:
         till = chatroom.Harness(Till).get(Till, "a")
         self.assertRaisesRegex(chatroom.InvalidError, "Till.add.count", till.forward, -5)
+
+    def test_a_passed_value_meets_the_validators_that_accept_their_own_output(self) -> None:
+        money = Annotated[float, Field(gt=0), AfterValidator(lambda amount: round(amount, 2))]
+        seen = []
+
+        @chatroom.entity
+        class Account:
+            def deposit(self, ctx: Any, amounts: Any) -> None:
+                seen.append(amounts)
+
+            def forward(self, ctx: Any, amount: float, by_name: bool) -> None:
+                ctx.send("Account" if by_name else Account, "b").deposit(amounts=[amount])
+
+            deposit.__annotations__["amounts"] = list[money]
+
+        account = chatroom.Harness(Account).get(Account, "a")
+        account.deposit([0.129])
+        for by_name in (False, True):
+            account.forward(0.129, by_name)
+            with self.assertRaisesRegex((ValueError, chatroom.InvalidError), "amounts.*greater than 0"):
+                account.forward(-4, by_name)
+        self.assertEqual(seen, [[0.13]] * 3)
 
     def test_pending_work_of_any_release_runs_as_it_was_passed(self) -> None:
         for origin in (protocol.ENTITY, protocol.TIMER, protocol.CALLBACK):

@@ -25,7 +25,7 @@ from unittest import mock
 
 import chatroom
 from chatroom._entities.background_tasks import Policy, TaskFunction
-from chatroom._entities.codec import INFERRED, Schemas, codec_for, loads_exactly
+from chatroom._entities.codec import INFERRED, Mode, Schemas, codec_for, loads_exactly
 from chatroom._entities.definition import type_of
 from chatroom._entities.manifest import manifest
 from chatroom.testing._values import generate
@@ -389,7 +389,7 @@ class Description(unittest.TestCase):
 
         def charge(task): ...
 
-        tasks = {"charge": TaskFunction(charge, Policy(1, 2, 3, 4))}
+        tasks = {"charge": TaskFunction(charge, Policy(1, 2, 3, 4), Mode())}
         data = json.loads(manifest({"Order": type_of(Order), "Hook": type_of(Hook)}, tasks, True))
         options = {"attempts": 1, "timeout": 2, "backoff": 3, "concurrency": 4}
         order = data["types"]["Order"]

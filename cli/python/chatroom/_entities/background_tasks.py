@@ -7,13 +7,13 @@ import inspect
 import os
 import re
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from datetime import timedelta
 from functools import cached_property
-from typing import Any, NamedTuple, overload
+from typing import Any, Literal, NamedTuple, overload
 
 from . import protocol, run, wire
-from .codec import INFERRED
+from .codec import Mode
 from .definition import F, hints_of
 from .host import Host
 from .signature import Signature
@@ -33,7 +33,13 @@ _DEFINED: list[TaskFunction] = []
 def task(function: F, /) -> F: ...
 @overload
 def task(
-    *, attempts: int = 5, timeout: float | timedelta = 600, backoff: float | timedelta = 1, concurrency: int = 100
+    *,
+    attempts: int = 5,
+    timeout: float | timedelta = 600,
+    backoff: float | timedelta = 1,
+    concurrency: int = 100,
+    validate: Literal["always", "input"] = "always",
+    in_clear: Sequence[str] = (),
 ) -> Callable[[F], F]: ...
 def task(
     function: F | None = None,
@@ -43,6 +49,8 @@ def task(
     timeout: float | timedelta = 600,
     backoff: float | timedelta = 1,
     concurrency: int = 100,
+    validate: Literal["always", "input"] = "always",
+    in_clear: Sequence[str] = (),
 ) -> Any:
     """Lets handlers start a function with `Context.start`. Its first parameter is a `Task`.
 
@@ -52,7 +60,7 @@ def task(
 
     Further tasks wait in a queue. One that pauses between attempts does not count, and then goes to the back.
     Arguments and results have the types of a handler's. A result that is too large or of the wrong type ends the
-    task with `failed`.
+    task with `failed`. `validate` and `in_clear` are as for `entity`, and apply to the arguments and the result.
 
     Define the function in a module that the application imports when it starts. Workers serve no others, so a
     `Harness` refuses one that was defined or first imported while a handler ran.
@@ -74,7 +82,7 @@ def task(
             wire.milliseconds(backoff, f"{place}: backoff"),
             wire.count(concurrency, f"{place}: concurrency", 1, protocol.MAX_WINDOW),
         )
-        definition = TaskFunction(function, policy)
+        definition = TaskFunction(function, policy, Mode.of(place, validate, in_clear))
         # An annotation may name a class further down in its file. Then the first use checks it.
         with contextlib.suppress(NameError):
             definition.check()
@@ -134,15 +142,15 @@ class Policy(NamedTuple):
 class TaskFunction:
     """A function that has the decorator `task`."""
 
-    def __init__(self, function: Callable[..., Any], policy: Policy) -> None:
-        self.function, self.name, self.policy = function, function.__name__, policy
+    def __init__(self, function: Callable[..., Any], policy: Policy, mode: Mode) -> None:
+        self.function, self.name, self.policy, self.mode = function, function.__name__, policy, mode
         self.number = count_defined()
         if not re.fullmatch(f"[A-Za-z0-9_]{{1,{_MAX_NAME}}}", self.name):
             raise TypeError(f"the task {self.name}: expected a name of up to {_MAX_NAME} ASCII letters, digits or _")
 
     def check(self) -> None:
         """Raises `TypeError` for a mistake in the signature, or `NameError` for an undefined annotation."""
-        _ = self.signature
+        self.signature.check_stored()
 
     def check_stands_for(self, other: TaskFunction) -> None:
         """Raises `TypeError` unless another function of this name is this one."""
@@ -160,7 +168,7 @@ class TaskFunction:
         for first in parameters[:1]:
             is_task = hints.get(first.name) is Task or first.name.lstrip("_") in ("task", "")
             if is_task and first.kind <= first.POSITIONAL_OR_KEYWORD:
-                return Signature(self.name, parameters[1:], hints, parameters[:1])
+                return Signature(self.name, parameters[1:], hints, parameters[:1], self.mode)
         raise TypeError(f"the task {self.name}: expected the parameters (task: chatroom.Task, ...)")
 
 
@@ -232,7 +240,7 @@ class Task:
 
         Raises `asyncio.CancelledError` once the attempt is cancelled.
         """
-        text = wire.dumps(INFERRED.encode(event, None), "event")
+        text = wire.dumps(self._host.code.tasks[self._task.handler].mode.output.encode(event, None), "event")
         with self._lock:
             if self.cancelled:
                 import asyncio

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import maps, protocol, schedule, wire
 from .background_tasks import Task, function_of
-from .codec import INFERRED, STRING, marks
+from .codec import STRING, marks
 from .definition import E, EntityType, type_of
 from .events import EntityEvent
 from .proxy import Invocation, Sender
@@ -137,16 +137,16 @@ class Context:
                 self._scope.host.warn(self._scope.task, warning, fails_test=served.is_unrelated_to(meant))
 
         def send(call: Invocation) -> None:
+            arguments = call.arguments
             if call.signature is None and call.type in types:
                 # A call that the receiver does not understand would block its mailbox.
-                types[call.type].callable_handler(call.handler).check_passed(call.arguments)
-            arguments = call.arguments
+                arguments = types[call.type].callable_handler(call.handler).check_passed(arguments)
             if call.signature is not None and then is not None:
                 arguments = call.signature.for_callback(arguments, self._kind.handlers[callback[0]].result_hint)
             plain = protocol.Send(call.type, call.key, call.handler, arguments, *callback)
             self._add(plain if options == ("", "0", "") else protocol.Post(*options, *plain))
 
-        return Sender(entity, key, send)
+        return Sender(entity, key, send, self._kind.mode)
 
     def start(
         self,
@@ -300,7 +300,7 @@ class Context:
 
     def publish(self, event: object) -> None:
         """Appends an event, such as a dict or a dataclass, to this entity's stream."""
-        self._add(protocol.Event(wire.dumps(INFERRED.encode(event, None), "event")))
+        self._add(protocol.Event(wire.dumps(self._kind.mode.output.encode(event, None), "event")))
 
     def delete(self) -> None:
         """Removes the state, maps and timers when the handler ends, and fails the calls that still await a reply.
@@ -327,7 +327,8 @@ class Context:
         type when it arrives.
         """
         token = wire.name(token, "token")
-        self._add(protocol.Reply(token, protocol.OK, marks.dumps(INFERRED.encode(value, None), "reply")))
+        data = self._kind.mode.output.encode(value, None)
+        self._add(protocol.Reply(token, protocol.OK, marks.dumps(data, "reply")))
 
     def refuse(self, token: str, reason: str) -> None:
         """Answers a deferred call with `Refused`. The effects of the handler that deferred it remain."""
@@ -365,7 +366,7 @@ class Context:
             with self._scope.lock:
                 self._add(effect((call.handler, call.arguments)))
 
-        return Sender(self._kind.cls, self.key, set_timer)
+        return Sender(self._kind.cls, self.key, set_timer, self._kind.mode)
 
     def _callback(self, then: Callable[..., object] | None, context: Mapping[str, object] | None) -> tuple[str, str]:
         if then is None:

@@ -12,10 +12,10 @@ import sys
 import typing
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
-from typing import Any, ClassVar, TypeVar, overload
+from typing import Any, ClassVar, Literal, TypeVar, overload
 
 from . import maps, protocol, wire
-from .codec import ANY, INFERRED_WHOLE, NONE, Builder, Codec, Fields, Unknown, codec_for, default_of, marks, trust
+from .codec import ANY, NONE, Builder, Codec, Either, Fields, Mode, Modes, Unknown, default_of, infer, marks, trust
 from .defaults import closure, is_constant
 from .hints import of_class, of_function, unalias
 from .results import Result
@@ -23,6 +23,7 @@ from .signature import Signature
 from .wire import Mismatch
 
 E = TypeVar("E")
+T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 Upgrade = Callable[[dict[str, Any], int], dict[str, Any]]
 
@@ -38,7 +39,13 @@ _ORDERED = "str, int, float, bool, an Enum, Literal, UUID, date, datetime or Dec
 def entity(cls: type[E], /) -> type[E]: ...
 @overload
 def entity(
-    *, version: int = 1, upgrade: Upgrade | None = None, index: Sequence[str] = (), io: bool = True
+    *,
+    version: int = 1,
+    upgrade: Upgrade | None = None,
+    index: Sequence[str] = (),
+    io: bool = True,
+    validate: Literal["always", "input"] = "always",
+    in_clear: Sequence[str] = (),
 ) -> Callable[[type[E]], type[E]]: ...
 def entity(
     cls: type[E] | None = None,
@@ -48,6 +55,8 @@ def entity(
     upgrade: Upgrade | None = None,
     index: Sequence[str] = (),
     io: bool = True,
+    validate: Literal["always", "input"] = "always",
+    in_clear: Sequence[str] = (),
 ) -> Any:
     """Makes a class an entity type, with one durable instance for each key.
 
@@ -60,6 +69,10 @@ def entity(
     - `index` names the fields by which clients can `find` keys.
     - `io=False` declares that the handlers and `upgrade` do no I/O. Servers then run a key's calls in batches and
       ahead of the log, and may discard any run.
+    - `validate="input"` runs validators and `__post_init__` only on input, so stored values come back exactly as
+      they were. It is recommended wherever a class has a validator. By default, validators also run at each read.
+    - `in_clear` names the fields, such as `"Entry.at"`, that `validate="input"` may store without their serializers
+      although they have a validator too. Such a pair may be meant to encrypt the field, and is refused otherwise.
 
     **Fields.** A handler gets exactly the annotated type, so in a `dict` field a `defaultdict` or `Counter` becomes
     a plain `dict`, even as a default. Assigning to an undeclared attribute of the entity, or of a dataclass in it,
@@ -98,7 +111,7 @@ def entity(
     """
 
     def define(cls: type[E]) -> type[E]:
-        kind = EntityType(cls, version, upgrade, index, io=io)
+        kind = EntityType(cls, version, upgrade, index, io=io, mode=Mode.of(repr(cls), validate, in_clear))
         # An annotation may name a class further down in its file. Then the first use checks it.
         with contextlib.suppress(NameError):
             kind.check()
@@ -152,20 +165,20 @@ def hints_of(annotated: Any, place: str, owner: type | None = None) -> dict[str,
 class Handler(Signature):
     """A method of an entity class that calls can reach."""
 
-    def __init__(self, owner: type, name: str, function: Callable[..., Any]) -> None:
+    def __init__(self, owner: type, name: str, function: Callable[..., Any], mode: Mode) -> None:
         self.name, self.function = name, function
         self.place = place = f"{owner.__name__}.{name}"
         hints = hints_of(function, place, owner)
         parameters = self._after_context(hints)
         try:
             # The codec of the value in a callback's `Result`. Other handlers have none.
-            self.result = _result_codec(parameters[0].name, hints) if parameters else None
+            self.result = _result_codec(parameters[0].name, hints, mode) if parameters else None
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
         self.result_hint = next(iter(typing.get_args(hints.get(parameters[0].name))), Any) if self.result else None
         everything = list(inspect.signature(function).parameters.values())
         leading = 2 if self.result is None else 3
-        super().__init__(place, everything[leading:], hints, everything[:leading])
+        super().__init__(place, everything[leading:], hints, everything[:leading], mode)
         self.is_internal = self.result is not None or any(
             _is_hidden(vars(base).get(name), name) for base in owner.__mro__
         )
@@ -200,7 +213,7 @@ def _is_hidden(method: Any, name: str) -> bool:
     # An overridden method never had to be a valid handler.
     with contextlib.suppress(AttributeError, IndexError, NameError, TypeError):
         hints = {name: _plain(hint) for name, hint in hints_of(method, name).items()}
-        return _result_codec(list(inspect.signature(method).parameters)[2], hints) is not None
+        return _result_codec(list(inspect.signature(method).parameters)[2], hints, Mode()) is not None
     return False
 
 
@@ -208,19 +221,13 @@ def _plain(hint: Any) -> Any:
     return typing.get_args(hint)[0] if typing.get_origin(hint) is typing.Annotated else hint
 
 
-def _result_codec(parameter: str, hints: dict[str, Any]) -> Codec | None:
+def _result_codec(parameter: str, hints: dict[str, Any], mode: Mode) -> Codec | None:
     hint = hints.get(parameter, Result if parameter == "result" else Any)
     if (typing.get_origin(hint) or hint) is not Result:
         return None
-    codec = codec_for((*typing.get_args(hint), Any)[0])
+    modes = Modes(mode, lambda builder: builder.codec((*typing.get_args(hint), Any)[0]))
     # A callback that wants no value need not wait for new code when the handler begins to return one.
-    return ANY if codec is NONE else codec
-
-
-def _as_stored(codec: Codec, factories: dict[str, Callable[[], Any]], name: str) -> Any:
-    """Returns a default as later calls will read it, such as a plain dict for a `defaultdict`."""
-    # A `Harness` replaces a factory that reads the clock.
-    return codec.decode(codec.encode(factories[name](), None), None)
+    return ANY if modes.own is NONE else Either(modes)
 
 
 def _members(cls: type) -> dict[str, Any]:
@@ -246,7 +253,7 @@ class EntityType:
     """The state and the handlers of an entity class."""
 
     def __init__(
-        self, cls: type[Any], version: int, upgrade: Upgrade | None, index: Sequence[str] = (), *, io: bool = True
+        self, cls: type[Any], version: int, upgrade: Upgrade | None, index: Sequence[str], *, io: bool, mode: Mode
     ) -> None:
         if not isinstance(cls, type):
             raise TypeError(f"@chatroom.entity on {cls!r}: expected a class")
@@ -261,7 +268,7 @@ class EntityType:
             raise TypeError(f"{self.name}: index={index!r}: expected a list of at most {protocol.MAX_INDEXES} fields")
         if type(io) is not bool:
             raise TypeError(f"{self.name}: io={io!r}: expected True or False")
-        self._index, self.io = index, io
+        self._index, self.io, self.mode = index, io, mode
         self._members = _members(cls)
         module = sys.modules.get(cls.__module__)
         file = getattr(module, "__file__", None)
@@ -308,9 +315,23 @@ class EntityType:
 
     @cached_property
     def fields(self) -> Fields:
-        """The fields of the state."""
+        """The fields of the state, as this type writes them."""
+        return self._modes.own
+
+    @cached_property
+    def _modes(self) -> Modes[Fields]:
+        return self._storing(self._build_fields)
+
+    def _storing(self, build: Callable[[Builder], T]) -> Modes[T]:
+        modes = Modes(self.mode, build)
+        if modes.refusal:
+            raise TypeError(f"{self.name}: {modes.refusal}")
+        self.records = list(dict.fromkeys([*self.records, *modes.builder.dataclasses()]))
+        self.shared = [attribute for cls in (self.cls, *self.records) for attribute in _data_attributes(cls)]
+        return modes
+
+    def _build_fields(self, builder: Builder) -> Fields:
         fields, hints = Fields(), hints_of(self.cls, self.name)
-        builder = Builder()
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
         for name, hint in hints.items():
             if (typing.get_origin(hint) or hint) in (ClassVar, maps.Map):
@@ -319,24 +340,24 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
-            self.factories[name] = default
-            fields.defaults[name] = partial(_as_stored, fields.codecs[name], self.factories, name)
+            self.factories.setdefault(name, default)
+            fields.defaults[name] = partial(self._default, name)
         for name, member in self._members.items():
             is_exempt = name in hints or name.isupper() or name.startswith("__")
             if not is_exempt and isinstance(member, (list, dict, set, maps.Map, dataclasses.Field)):
                 raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
-        self._add_records(builder)
         return fields
 
-    def _add_records(self, builder: Builder) -> None:
-        self.records = list(dict.fromkeys([*self.records, *builder.dataclasses()]))
-        self.shared = [attribute for cls in (self.cls, *self.records) for attribute in _data_attributes(cls)]
+    def _default(self, name: str) -> Any:
+        """Returns a default as later calls will read it, such as a plain dict for a `defaultdict`."""
+        codec = self.fields.codecs[name]
+        # A `Harness` replaces a factory that reads the clock.
+        return codec.decode(codec.encode(self.factories[name](), None), None)
 
     @cached_property
     def maps(self) -> dict[str, maps.Versioned]:
         """The codec for the values of each `Map`. They are not among `fields`."""
         codecs = {}
-        builder = Builder()
         declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
         for name, hint in hints_of(self.cls, self.name).items():
             if (typing.get_origin(hint) or hint) is not maps.Map:
@@ -347,8 +368,7 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None or default() != {}:
                 raise TypeError(f"{place}: expected the default chatroom.Map(), since a new entity has no items")
-            codecs[name] = maps.Versioned(builder.field(arguments[0], place), default())
-        self._add_records(builder)
+            codecs[name] = maps.Versioned(self._storing(partial(Builder.field, hint=arguments[0], place=place)), default())
         return codecs
 
     @cached_property
@@ -386,7 +406,7 @@ class EntityType:
     def handlers(self) -> dict[str, Handler]:
         """The handlers by name, including internal ones and callbacks."""
         return {
-            name: Handler(self.cls, name, member)
+            name: Handler(self.cls, name, member, self.mode)
             for name, member in self._members.items()
             if inspect.isfunction(member) and not name.startswith("_")
         }
@@ -400,16 +420,23 @@ class EntityType:
             raise AttributeError(f"{self.name}.{name} {problem}: expected {' or '.join(known)}")
         return handler
 
-    def load(self, state: str, unknown: Unknown = None) -> Any:
-        """Returns an instance for a state's JSON, which is empty for a new entity."""
+    def load(self, state: str, unknown: Unknown = None, *, has_items: bool = False) -> Any:
+        """Returns an instance for a state's JSON, which is empty for a new entity.
+
+        With `has_items`, a test has added the items of the maps, each as it is stored.
+        """
         instance = object.__new__(self.cls)
-        data = self.upgraded(marks.loads(state, self.name)) if state else {}
+        data, is_exact = {}, self.mode.is_exact
+        if state:
+            data = marks.loads(state, self.name)
+            is_exact = self._modes.is_exact(data)
+            data = self.upgraded(data, is_exact=is_exact)
         items = {}
         for name, codec in self.maps.items():
-            items[name] = maps.load(self.name, name, codec, data.pop(name, {}))
+            items[name] = maps.load(self.name, name, codec, data.pop(name, {}), is_exact and not has_items)
         try:
             table = {} if unknown is None else unknown
-            instance.__dict__ = trust.run(trust.STORED, self.fields.decode, data, table, instance)
+            instance.__dict__ = trust.run(trust.STORED, self._modes.reader(is_exact).decode, data, table, instance)
         except Mismatch as error:
             raise error.within(self.name) from None
         if items:
@@ -438,9 +465,16 @@ class EntityType:
             raise error.within(self.name) from None
         if self.version > 1:
             data[_VERSION] = self.version
-        return marks.dumps(data, f"the state of {self.name}")
+        return marks.dumps(self._modes.mark(data), f"the state of {self.name}")
 
-    def upgraded(self, data: Any) -> Any:
+    def validate(self, instance: object) -> None:
+        """Writes a state and its items as the default mode would, which reports what it replaces or raises."""
+        self._modes.reader(False).encode(instance, None)
+        for name, codec in self.maps.items():
+            for value in vars(instance)[name].values():
+                codec.modes.reader(False).encode(value, None)
+
+    def upgraded(self, data: Any, *, is_exact: bool = False) -> Any:
         """Upgrades a stored state to this version."""
         if type(data) is not dict:
             raise wire.expected("an object", data, self.name)
@@ -452,4 +486,4 @@ class EntityType:
         upgraded = self._upgrade(data, version)
         if not isinstance(upgraded, dict):
             raise wire.expected("a dict from `upgrade`", upgraded, self.name)
-        return INFERRED_WHOLE.encode(upgraded, None)
+        return infer(upgraded, is_exact)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, overload
 from .._errors import ForbiddenError, UncertainError
 from . import protocol, wire
 from .background_tasks import function_of
-from .codec import INFERRED, INFERRED_WHOLE, marks
+from .codec import ANY, INFERRED, infer, marks
 from .definition import E, EntityType, type_of
 from .finding import Found
 from .hook import Hook
@@ -298,18 +298,27 @@ class Harness:
             for name, items in stored.maps.items():
                 values = {key: marks.loads(value, name) for key, value in items.values.items()}
                 state[name] = {**values, **state.get(name, {})}
-        instance: E = type_of(entity).load(marks.spell(state))
+        instance: E = type_of(entity).load(marks.spell(state), has_items=True)
         return instance
 
     def set_state(self, entity: type[Any], key: str, state: dict[str, Any], *, version: int | None = None) -> None:
         """Stores the fields of a state unchecked, as code of the current or another `version` might have.
 
-        The items of its maps have their current version, or the first one if `version` is given.
+        The items of its maps have their current version, or the first one if `version` is given. Under
+        `validate="input"`, a state of plain JSON data stands for one that was stored before that option.
         """
-        data = {**INFERRED_WHOLE.encode(state, None), "$version": version or type_of(entity).version}
+        try:
+            data, is_exact = ANY.encode(state, None), False
+        except wire.Mismatch:
+            data, is_exact = infer(state, type_of(entity).mode.is_exact), type_of(entity).mode.is_exact
+        data["$version"] = version or type_of(entity).version
         for name, codec in type_of(entity).maps.items():
             if version is None and isinstance(data.get(name), dict):
                 data[name] = {item: codec.with_version(value) for item, value in data[name].items()}
+        if is_exact:
+            tables = [data[name] for name in type_of(entity).maps if isinstance(data.get(name), dict)]
+            for whole in (data, *(item for table in tables for item in table.values())):
+                marks.make_exact(whole)
         with self._agenda.turn():
             stored = self._servers.entities[self._address(entity, key)]
             stored.state = marks.dumps(data, "state")

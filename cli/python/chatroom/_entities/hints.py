@@ -121,13 +121,18 @@ def is_alias(hint: object) -> bool:
     return type(hint).__name__ == "TypeAliasType"
 
 
+def evaluate(hint: Any, module: str, scope: dict[str, Any] | None = None) -> Any:
+    """Returns an annotation without quotes."""
+    alone = type("Alone", (), {"__annotations__": {"value": hint}})
+    names = getattr(sys.modules.get(module), "__dict__", {})
+    return typing.get_type_hints(alone, names, scope or {}, include_extras=True)["value"]
+
+
 def unalias(hint: Any) -> Any:
     """Returns what an alias stands for, or any other annotation as it is."""
     while is_alias(alias := typing.get_origin(hint) or hint):
         # A value in quotes, or one from `typing_extensions`, is not evaluated yet.
-        alone = type("Alias", (), {"__annotations__": {"value": alias.__value__}})
-        module = getattr(sys.modules.get(alias.__module__), "__dict__", {})
-        value = typing.get_type_hints(alone, module, _type_parameters(alias), include_extras=True)["value"]
+        value = evaluate(alias.__value__, alias.__module__, _type_parameters(alias))
         hint = _substitute(value, dict(zip(alias.__type_params__, typing.get_args(hint))))
     return hint
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Mu
 from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
 from . import protocol, wire
-from .codec import ANY, INFERRED_WHOLE, Codec, Schemas, Unknown, marks, trust
+from .codec import ANY, Codec, Either, Modes, Unknown, infer, marks, trust
 from .read_ahead import ReadAhead
 from .wire import Mismatch
 
@@ -63,20 +63,23 @@ class Range(NamedTuple):
         return bool(self.high) and (low > high or (low == high and not (low and self.has(low))))
 
 
-class Versioned(Codec):
+class Versioned(Either):
     """The values of a map, each stored with its version."""
 
-    def __init__(self, values: Codec, declared: object) -> None:
-        self.name = values.name
-        self._values = values
+    def __init__(self, modes: Modes[Codec], declared: object) -> None:
+        super().__init__(modes)
         # A field's default may also be `{}`.
         items = declared if isinstance(declared, Map) else Map()
         self._version = items._version
         self._upgrade = items._upgrade
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self.read(data, unknown, self.modes.is_exact(data))
+
+    def read(self, data: Any, unknown: Unknown, is_exact: bool) -> Any:
+        values = self.modes.reader(is_exact)
         if self._version == 1 and type(data) is not list:
-            return self._values.decode(data, unknown)
+            return values.decode(data, unknown)
         version = 1
         if _has_version(data):
             _, version, data = data
@@ -84,20 +87,17 @@ class Versioned(Codec):
             raise wire.expected(f"a version up to {self._version}", version)
         if version < self._version and self._upgrade is not None:
             try:
-                upgraded = INFERRED_WHOLE.encode(self._upgrade(data, version), None)
+                upgraded = infer(self._upgrade(data, version), is_exact)
             except Exception as error:
                 raise Mismatch(f"the `upgrade` from version {version} failed: {wire.describe(error)}") from error
             # Where the values are optional, a forgotten `return` would otherwise empty every item.
             if upgraded is None and data is not None:
                 raise Mismatch(f"the `upgrade` from version {version} returned None: expected the item's data")
             data = upgraded
-        return self._values.decode(data, unknown)
+        return values.decode(data, unknown)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        return self.with_version(self._values.encode(value, unknown))
-
-    def schema(self, schemas: Schemas) -> dict[str, Any]:
-        return self._values.schema(schemas)
+        return self.with_version(super().encode(value, unknown))
 
     def with_version(self, data: Any) -> Any:
         """Returns what is stored for a value's data. One that only looks as if it had a version gets one too."""
@@ -348,15 +348,15 @@ class Map(MutableMapping[str, V]):
         return text != self._encode(key, self._decode(key, unknown)[0], unknown)
 
 
-def load(owner: str, name: str, codec: Codec, data: object) -> Map[Any]:
-    """Returns a field's map, into which the items that a state has under its name are moved."""
+def load(owner: str, name: str, codec: Versioned, data: object, is_exact: bool) -> Map[Any]:
+    """Returns a field's map, into which the items that a state has under its name are moved. It may be exact."""
     items: Map[Any] = Map()
     items._name, items._place, items._codec = name, f"{owner}.{name}", codec
     if not isinstance(data, (dict, Mapping)):
         raise wire.expected("an object", data, items._place)
     for key, item in data.items():
         try:
-            value = trust.run(trust.STORED, codec.decode, item, items._unknown)
+            value = trust.run(trust.STORED, codec.read, item, items._unknown, codec.modes.is_exact(item) or is_exact)
         except Mismatch as error:
             raise error.within(f"{items._place}[{key!r}]") from None
         items[key] = value

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import inspect
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -11,17 +12,20 @@ from typing import Any
 from . import protocol, wire
 from .codec import (
     ANY,
-    INFERRED,
     NONE,
     STRING,
     Builder,
     Checks,
     Codec,
+    Either,
     Fields,
+    Mode,
+    Modes,
     Schemas,
     default_of,
     loads_exactly,
     marks,
+    receiving,
     trust,
 )
 from .wire import Mismatch
@@ -52,8 +56,8 @@ class Signature:
 
     A function with `**rest` takes any further arguments, and ignores unknown fields within the others.
 
-    Arguments are either input, which is JSON from outside, or values that typed code has passed. Only input is
-    converted by validators. A value that violates a constraint fails the code that passes it.
+    Arguments are either input, which is JSON from outside, or values that typed code has passed. Validators convert
+    only input. A passed value that they reject, or that violates a constraint, fails the code that passes it.
     """
 
     def __init__(
@@ -61,37 +65,93 @@ class Signature:
         place: str,
         parameters: Sequence[inspect.Parameter],
         hints: Mapping[str, Any],
-        leading: Sequence[inspect.Parameter] = (),
+        leading: Sequence[inspect.Parameter],
+        mode: Mode,
     ) -> None:
-        self.place = place
+        self.place, self._mode = place, mode
         returns = hints.get("return", Any)
-        builder = Builder(is_shown=True)
-        self.returns = INFERRED if returns is Any else builder.field(returns, place)
+        builder = Builder(is_shown=True, is_exact=mode.is_exact)
+        self.returns = mode.output if returns is Any else builder.field(returns, place)
         self._result_hint = returns
         # Only a result with models or checks may hold more than is shown.
-        self._whole_result = Builder().field(returns, place) if builder.has_checks else None
+        self._has_whole_result = builder.has_checks or (mode.is_exact and builder.has_classes)
         self._positional = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
         # Python can't pass a further argument with one of these names.
         self._taken = {parameter.name for parameter in leading if parameter.kind is not parameter.POSITIONAL_ONLY}
+        self._build = functools.partial(_Parameters, place, parameters, hints)
         builder = Builder(checks=Checks.ALL)
-        self.parameters = self._constrained = self._plain = _Parameters(place, parameters, hints, builder)
+        self.parameters = self._build(builder)
         # Without checks, input and passed values are read alike.
-        self.has_checks = builder.has_checks
-        if self.has_checks:
-            self._constrained = _Parameters(place, parameters, hints, Builder(checks=Checks.CONSTRAINTS))
-            self._plain = _Parameters(place, parameters, hints, Builder())
+        self.has_checks = builder.has_checks or (mode.is_exact and builder.has_classes)
+        if not mode.is_exact and self.has_checks:
+            # The default mode must see how the application makes its models, before the first call.
+            _ = self._passed
 
-    def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = protocol.MAX_PAYLOAD) -> str:
+    @functools.cached_property
+    def _passed(self) -> Modes[_Parameters]:
+        return Modes(self._mode, self._build, Checks.PASSED)
+
+    @functools.cached_property
+    def _plain(self) -> Modes[_Parameters]:
+        return Modes(self._mode, self._build)
+
+    @functools.cached_property
+    def _whole_result(self) -> Either:
+        return Either(Modes(self._mode, lambda builder: builder.field(self._result_hint, self.place)))
+
+    @functools.cached_property
+    def _from_client(self) -> tuple[_Parameters, Modes[_Parameters]]:
+        """What writes a client's arguments, and what completes them. They must be valid as input too."""
+        if self._mode.is_exact:
+            with contextlib.suppress(Mismatch):
+                if not self._exact().builder.pairs:
+                    return self._build(Builder(checks=Checks.PASSED, is_exact=True)), self._passed
+        # A parser may need what its serializer writes.
+        modes = Modes(Mode(), self._build, Checks.PASSED) if self._mode.is_exact else self._passed
+        return modes.own, modes
+
+    def _exact(self) -> Modes[_Parameters]:
+        """Few handlers get their arguments from other handlers, so only then must the exact mode support them."""
+        try:
+            return self._passed
+        except TypeError as error:
+            raise Mismatch(str(error)) from None
+
+    def check_stored(self) -> None:
+        """Raises `TypeError` unless the arguments and the result can be stored in this mode."""
+        for modes in (self._passed, self._whole_result.modes):
+            if modes.refusal:
+                raise TypeError(f"{self.place}: {modes.refusal}")
+
+    def dump_arguments(
+        self,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        limit: int = protocol.MAX_PAYLOAD,
+        *,
+        is_client: bool = False,
+    ) -> str:
         """Checks the arguments of a call, and returns their JSON. The receiver fills in defaults."""
+        if not self.has_checks:
+            return marks.dumps(self._encode(self.parameters, args, kwargs), self.place, limit)
+        writer, modes = self._from_client if is_client else (self._exact().own, self._passed)
+        # A client's context outlives the call, and must not keep what is overruled.
+        data = contextvars.copy_context().run(self._encode, writer, args, kwargs)
+        try:
+            return marks.dumps(modes.mark(data), self.place, limit)
+        except Mismatch as error:
+            raise (error if error.path else error.within(self.place)) from None
+
+    def _encode(self, writer: _Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         if len(args) > len(self._positional):
             raise wire.expected(f"at most {len(self._positional)} positional arguments", len(args), self.place)
         given, data = dict(zip(self._positional, args)), {}
-        codecs = self._constrained.codecs
+        codecs = writer.codecs
         for name, value in kwargs.items():
             if name not in codecs:
-                if self._constrained.rest is None:
+                if writer.rest is None:
                     raise self.parameters.unknown_field(name).within(self.place)
-                codecs = {**codecs, name: self._constrained.rest}
+                codecs = {**codecs, name: writer.rest}
             if name in given:
                 raise Mismatch("expected one value, got two", f"{self.place}.{name}")
             given[name] = value
@@ -103,17 +163,18 @@ class Signature:
                     raise Mismatch(f"missing, expected {codec.name}")
         except Mismatch as error:
             raise error.within(f"{self.place}.{name}") from None
-        return marks.dumps(data, self.place, limit)
+        return data
 
     def as_typed(self, text: str) -> str:
         """Checks what `dump_arguments` has returned as a worker checks a client's call, and marks it as passed."""
         if self.has_checks:
             self._check(self.parameters, text)
-        return self._begin(protocol.TYPED, text) if self.has_checks or self._whole_result else text
+        return self._begin(protocol.TYPED, text) if self.has_checks or self._has_whole_result else text
 
     def for_callback(self, text: str, result_hint: object) -> str:
         """Asks for the whole result if a callback takes it as the same type, which keeps hiding what it hides."""
-        return self._begin(protocol.WHOLE, text) if self._whole_result and result_hint == self._result_hint else text
+        is_whole = self._has_whole_result and result_hint == self._result_hint
+        return self._begin(protocol.WHOLE, text) if is_whole else text
 
     def dump_result(self, value: object, task: protocol.Task) -> str:
         """Checks what the function has returned, and returns its JSON."""
@@ -121,7 +182,7 @@ class Signature:
             # Whoever has the call's id can fetch this over HTTP, so even a typed client gets only what is shown.
             dumps = marks.dumps if task.arguments.startswith(protocol.TYPED) else wire.dumps
             return dumps(self.returns.encode(value, None), "")
-        if self._whole_result and task.arguments.startswith(protocol.WHOLE):
+        if self._has_whole_result and task.arguments.startswith(protocol.WHOLE):
             return marks.dumps(self._whole_result.encode(value, None), "")
         return marks.dumps(self.returns.encode(value, None), "")
 
@@ -132,6 +193,9 @@ class Signature:
         """Returns the arguments of a call by their names, with the defaults."""
         if text == "{}" and not self.parameters.codecs:
             return {}
+        return receiving(self._receive, text, origin) if self.has_checks else self._load(self.parameters, text)
+
+    def _receive(self, text: str, origin: str) -> dict[str, Any]:
         if origin not in (protocol.CLIENT, protocol.QUERY):
             return self.load_passed(text, trust.ACCEPTED if origin == protocol.ENTITY else trust.STORED)
         # Whatever a client says of itself, its call must pass the checks of this code.
@@ -144,12 +208,21 @@ class Signature:
 
     def load_passed(self, text: str, level: trust.Trust = trust.STORED) -> dict[str, Any]:
         """Reads what typed code has passed. It may be older than a constraint, and nobody could pass it again."""
-        if self.has_checks:
-            # Constraints choose among the alternatives of a union, and some normalize, as `to_lower` does.
-            with contextlib.suppress(Mismatch):
-                return trust.run(level, self._load, self._constrained, text)
-            return trust.run(level, self._load, self._plain, text)
-        return self._load(self._plain, text)
+        if not self.has_checks:
+            return self._load(self.parameters, text)
+        # Constraints choose among the alternatives of a union, and some normalize, as `to_lower` does.
+        with contextlib.suppress(Mismatch):
+            return trust.run(level, self._load, self._reader(Checks.PASSED, text), text)
+        return trust.run(level, self._load, self._reader(Checks.NONE, text), text)
+
+    def _reader(self, checks: Checks, text: str) -> _Parameters:
+        is_exact = bool(" :" in text and marks.take_exact(marks.loads(text, "")))
+        try:
+            modes = self._passed if checks is Checks.PASSED else self._plain
+        except TypeError:
+            # The exact mode can't have written it.
+            return self._from_client[0] if checks is Checks.PASSED else self._build(Builder())
+        return modes.reader(is_exact)
 
     def _load(self, parameters: _Parameters, text: str) -> dict[str, Any]:
         try:
@@ -170,13 +243,21 @@ class Signature:
             raise error.within(f".{name}") from None
         return {name: value for name, value in arguments.items() if name not in self._taken}
 
-    def check_passed(self, text: str) -> None:
-        """Raises `Mismatch` unless a handler may pass this JSON as the function's arguments."""
-        self._check(self._constrained, text)
+    def check_passed(self, text: str) -> str:
+        """Returns JSON that a handler passes as the function's arguments as validators have it, or raises."""
+        if not self.has_checks:
+            self._check(self.parameters, text)
+            return text
+        reader = self._reader(Checks.PASSED, text)
+        arguments = self._check(reader, text)
+        if not self._exact().builder.has_converters:
+            return text
+        given = wire.loads(text, self.place)
+        return self.dump_arguments((), {name: value for name, value in arguments.items() if name in given})
 
-    def _check(self, parameters: _Parameters, text: str) -> None:
+    def _check(self, parameters: _Parameters, text: str) -> dict[str, Any]:
         try:
-            self._load(parameters, text)
+            return self._load(parameters, text)
         except Mismatch as error:
             raise error.within(self.place) from None
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import collections
+import contextvars
 import inspect
 import json
+import re
 from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
 from typing import Any
 
 from .._entities import wire
-from .._entities.codec import Unknown, marks
+from .._entities.codec import Unknown, changes, marks
+from .._entities.definition import EntityType
 from ._explain import explain
 from ._isolation import NetworkUse
 from ._outside import Outside
@@ -22,6 +25,8 @@ from ._world import Reads, World, read_state
 
 # The type in a `check` that asks only how the last task has gone.
 _NO_TYPE = "-"
+# An index or a key in the path of a value.
+_POSITION = r"\[.*?]"
 
 
 class Invariants:
@@ -30,6 +35,7 @@ class Invariants:
     def __init__(self, outside: Outside, warnings: list[str], old: Version | None) -> None:
         self._outside = outside
         self._warnings = warnings
+        self._old = old
         self._renames = Renames(old)
         self._evaluations: collections.Counter[Function] = collections.Counter()
 
@@ -46,6 +52,8 @@ class Invariants:
             name = "no-network" if isinstance(error, NetworkUse) else "servable"
             return violated(name, f"the state of {type_name}({key!r}) is unreadable: {explain(error)}")
         warnings = self._renames.warnings(kind, state, instance, unknown) if unknown or kind.maps else []
+        if kind.mode.is_exact and self._is_switching(type_name):
+            warnings += _unvalidated(kind, instance)
         for name, function, count in version.suite.invariants:
             if name == type_name:
                 self._evaluations[function] += 1
@@ -56,6 +64,10 @@ class Invariants:
                 # An invariant may have changed it.
                 instance = None
         return "holds\t" + json.dumps(warnings) if warnings else "holds"
+
+    def _is_switching(self, type_name: str) -> bool:
+        earlier = None if self._old is None else self._old.code.types.get(type_name)
+        return earlier is not None and not earlier.mode.is_exact
 
     def check_world(self, text: str) -> str:
         """Checks the invariants over all entities, and sums up the run."""
@@ -107,6 +119,16 @@ class Invariants:
 def violated(name: str, reason: str) -> str:
     """Returns the answer for a violation."""
     return f"violated\t{name}\t{wire.reason(reason)}"
+
+
+def _unvalidated(kind: EntityType, instance: object) -> list[str]:
+    """Returns what the default mode would do to a state, and no longer does after this deploy."""
+    change = f'with validate="input" for {kind.name}, validation no longer'
+    try:
+        _, places = contextvars.Context().run(changes.collect, kind.validate, instance)
+    except wire.Mismatch as error:
+        return [f"{change} refuses a wrong {re.sub(_POSITION, '', error.path).lstrip('.') or 'value'}"]
+    return [f"{change} updates {place}: assign it in the handler, or make it a property" for place in places]
 
 
 def _evaluate(invariant: Function, *arguments: object) -> str | None:

@@ -69,10 +69,11 @@ def _generate(schema: Schema, named: Mapping[str, Schema], depth: int = 0) -> An
         return schema["const"]
     if choices := schema.get("enum") or schema.get("examples"):
         return random.choice(choices)
-    if members := schema.get("anyOf") or schema.get("oneOf"):
+    # Early versions of pydantic wrap a single reference in `allOf`.
+    if members := schema.get("anyOf") or schema.get("oneOf") or schema.get("allOf"):
         if depth >= _MAX_DEPTH:
             members = [member for member in members if _is_scalar(member)] or members
-        bounds = {word: value for word, value in schema.items() if word not in ("anyOf", "oneOf")}
+        bounds = {word: value for word, value in schema.items() if word not in ("anyOf", "oneOf", "allOf")}
         return _generate({**bounds, **random.choice(members)}, named, depth)
     kind = schema.get("type") or random.choice(["integer", "string"])
     if kind == "array":

@@ -18,7 +18,7 @@ from .._entities import batch, no_io, protocol, run, wire
 from .._entities import task as tasks
 from .._entities.application import format_failure
 from .._entities.background_tasks import Cancellation
-from .._entities.codec import marks
+from .._entities.codec import changes, marks
 from .._entities.host import Code, Host
 from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
@@ -236,6 +236,7 @@ class _Run(Host):
         self._violation: str | None = None
         # Why no further run begins. Class attributes are not reset, so a shrunk story could not be trusted.
         self.refusal: str | None = None
+        changes.warn = self._warn_of_value
         SESSIONS.reset()
         seed(run_seed)
         CLOCK.reset()
@@ -361,6 +362,10 @@ class _Run(Host):
             self.refusal = f"{task.type}.{task.handler}: {warning}"
             self.report(task, wire.Mismatch(warning))
         elif warning not in self._warnings:
+            self._warnings.append(warning)
+
+    def _warn_of_value(self, warning: str) -> None:
+        if Version.active is self._new and warning not in self._warnings:
             self._warnings.append(warning)
 
     def report_attempt(self, task: protocol.Task, error: BaseException, *, is_mistake: bool) -> None:

@@ -157,7 +157,7 @@ def read_state(kind: EntityType, state: str, unknown: Unknown = None) -> Any:
     """Reads a state as a call would, but leaves no trace on the mocks that an `upgrade` or a default calls."""
     TRAFFIC.activity = Activity.READING
     try:
-        return contextvars.Context().run(kind.load, state, unknown)
+        return contextvars.Context().run(kind.load, state, unknown, has_items=True)
     finally:
         TRAFFIC.activity = Activity.TESTS
 

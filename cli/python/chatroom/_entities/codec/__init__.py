@@ -5,24 +5,30 @@ call that produced it, and never reaches a later call.
 """
 
 from .base import Codec, Extra, Schemas, Unknown
-from .builder import ANY, INFERRED, INFERRED_WHOLE, Builder, Checks, codec_for
+from .builder import ANY, INFERRED, Builder, Checks, codec_for
+from .constraints import receiving
+from .modes import Either, Mode, Modes, infer
 from .records import Fields, default_of
 from .scalars import NONE, STRING, loads_exactly
 
 __all__ = [
     "ANY",
     "INFERRED",
-    "INFERRED_WHOLE",
     "NONE",
     "STRING",
     "Builder",
     "Checks",
     "Codec",
+    "Either",
     "Extra",
     "Fields",
+    "Mode",
+    "Modes",
     "Schemas",
     "Unknown",
     "codec_for",
     "default_of",
+    "infer",
     "loads_exactly",
+    "receiving",
 ]

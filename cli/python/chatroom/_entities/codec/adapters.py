@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from ..wire import Mismatch, message
@@ -61,21 +62,22 @@ def schema_of(adapter: Any) -> Schema:
     return schema
 
 
-def dump(serializer: Any, value: Any) -> Any:
-    """Returns what pydantic writes, in a form that it reads, with the marks of unset fields."""
+def dump(serializer: Any, value: Any, verbatim: Callable[[Any], Collection[str]] = lambda _: ()) -> Any:
+    """Returns what pydantic writes, in a form that it reads, with marks. `verbatim` names such fields of a model."""
     text = serializer.to_json(value, **DUMP_OPTIONS).decode()
-    return rewrite(value, json.loads(text), _readable, leaf=str if _MASK in text else dict, is_written=True)
+    visit = functools.partial(_readable, verbatim)
+    return rewrite(value, json.loads(text), visit, leaf=str if _MASK in text else dict, is_written=True)
 
 
-def _readable(part: Any, data: Any) -> Any:
+def _readable(verbatim: Callable[[Any], Collection[str]], part: Any, data: Any) -> Any:
     if type(data) is dict and (layout := layout_of(type(part))):
         if layout.renamed:
             data = {layout.renamed.get(key, key): item for key, item in data.items()}
-        if layout.is_model and (unset := layout.keys.keys() - part.__pydantic_fields_set__):
-            return {
-                marks.marked(key, marks.UNSET, item) if layout.names.get(key) in unset else key: item
-                for key, item in data.items()
-            }
+        if layout.is_model:
+            unset = layout.keys.keys() - part.__pydantic_fields_set__
+            for mark, names in ((marks.UNSET, unset), (marks.VERBATIM, verbatim(part))):
+                if names:
+                    data = marks.with_mark(mark, data, [layout.keys[name] for name in names])
     elif type(data) is list and isinstance(part, (set, frozenset)):
         return in_order(data)
     elif data == _MASK and hasattr(part, "get_secret_value"):

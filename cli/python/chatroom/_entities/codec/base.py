@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import itertools
 import re
 from abc import ABC, abstractmethod
@@ -27,6 +28,19 @@ Schema = dict[str, Any]
 REFERENCE = "#/components/schemas/"
 
 
+class Role(enum.Enum):
+    """What the codec of a class with validators is for."""
+
+    INPUT = enum.auto()
+    # A value that is stored or passed, and a field of such a model.
+    STORED = enum.auto()
+    PART = enum.auto()
+    # Output that anyone may read, in which serializers and `exclude` hide what they are meant to. Only the default
+    # mode validates it.
+    SHOWN = enum.auto()
+    UNCHECKED = enum.auto()
+
+
 class Codec(ABC):
     """Converts the values of one annotation, and raises `Mismatch` for others."""
 
@@ -50,6 +64,14 @@ class Codec(ABC):
     def passes(self, items: Collection[Any]) -> bool:
         """Returns True only if both directions leave all these as they are, which spares a call for each."""
         return False
+
+    def decode_all(self, items: list[Any]) -> list[Any] | None:
+        """Reads many items faster than one by one, or returns None if any of them is unusual or wrong."""
+        return items if self.passes(items) else None
+
+    def encode_all(self, values: list[Any], unknown: Unknown) -> list[Any] | None:
+        """The reverse of `decode_all`."""
+        return values if self.passes(values) else None
 
     def as_key(self) -> Codec | None:
         """Returns the codec for these values as keys of an object, where JSON allows only strings."""

@@ -10,17 +10,19 @@ import functools
 import types
 import typing
 from collections import abc
-from datetime import timedelta
+from datetime import date, datetime, timedelta
 from typing import Annotated, Any, Literal, TypeVar
 
 from .. import hints
 from ..wire import Mismatch, expected
-from .adapters import is_pydantic_type
-from .base import Codec, Schema, Schemas, Unknown
-from .constraints import Constrained, has_constraints, is_converter, is_parser
+from .adapters import adapter_for, is_pydantic_type
+from .base import Codec, Role, Schema, Schemas, Unknown
+from .constraints import Constrained, Passed, has_constraints, is_converter, is_parser
 from .containers import Array, Dict, Tuple
+from .core_schemas import UserCode, nodes_of, own_function
+from .exact import Atom, ExactModel
 from .models import Model
-from .records import Dataclass, NamedTuple, Record, TypedDict
+from .records import Dataclass, ExactDataclass, NamedTuple, Record, TypedDict
 from .scalars import NONE, SCALARS, STRING, Choice, Flags
 from .texts import text_codec
 from .unions import Union
@@ -76,9 +78,9 @@ class _Inferred(_Any):
 
     name = "JSON data, or a value of a type that an annotation could name"
 
-    def __init__(self, *, is_shown: bool) -> None:
+    def __init__(self, *, is_shown: bool, is_exact: bool = False) -> None:
         super().__init__()
-        self.is_shown = is_shown
+        self.is_shown, self.is_exact = is_shown, is_exact
         self._codecs.update({kind: Array(kind, self) for kind in (tuple, set, frozenset)})
         self._codecs[collections.deque] = Array(list, self, collections.deque)
 
@@ -97,13 +99,15 @@ ANY = _Any()
 INFERRED = _Inferred(is_shown=True)
 # For what is going to be stored, such as the result of an `upgrade`.
 INFERRED_WHOLE = _Inferred(is_shown=False)
+INFERRED_OUTPUT = _Inferred(is_shown=True, is_exact=True)
+INFERRED_EXACT = _Inferred(is_shown=False, is_exact=True)
 
 
 @functools.lru_cache(maxsize=1024)
 def _codec_for_class(kind: type, inferred: _Inferred) -> Codec | None:
     is_plain = issubclass(kind, (*SCALARS, list, tuple, set, frozenset, dict))
     if issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind) or (is_pydantic_type(kind) and not is_plain):
-        return Builder(unbound=inferred, is_shown=inferred.is_shown).codec(kind)
+        return Builder(unbound=inferred, is_shown=inferred.is_shown, is_exact=inferred.is_exact).codec(kind)
     return next(filter(None, map(text_codec, kind.__mro__)), None)
 
 
@@ -130,9 +134,11 @@ class Checks(enum.Enum):
     """What a codec applies of the rest of an `Annotated`."""
 
     NONE = enum.auto()
-    # Constraints that hold for every value that validation yields, so that repeating them changes nothing.
     CONSTRAINTS = enum.auto()
+    VALIDATORS = enum.auto()
     ALL = enum.auto()
+    # A reader applies the constraints that hold for every value that validation yields, and a writer is `Passed`.
+    PASSED = enum.auto()
 
 
 class Builder:
@@ -141,33 +147,82 @@ class Builder:
     `checks` are only for arguments: version 0.1.0 has stored states without them.
     `unbound` is the codec for a type variable that has no value.
     `is_shown` is for output that anyone may read, in which serializers and `exclude` hide what they are meant to.
+    `is_exact` is for `validate="input"`. With `keeps_history`, the default mode can write what its codecs read.
     """
 
-    def __init__(self, *, checks: Checks = Checks.NONE, unbound: Codec = ANY, is_shown: bool = False) -> None:
+    def __init__(
+        self,
+        *,
+        checks: Checks = Checks.NONE,
+        unbound: Codec = ANY,
+        is_shown: bool = False,
+        is_exact: bool = False,
+        keeps_history: bool = False,
+        role: Role | None = None,
+    ) -> None:
+        if is_shown:
+            role = Role.UNCHECKED if is_exact else Role.SHOWN
+        self._role = role or (Role.INPUT if checks is Checks.ALL else Role.STORED)
         self._is_shown = is_shown
+        self._is_exact = is_exact and not is_shown
+        self._keeps_history = keeps_history
         self._models: list[Model] = []
         self._checks = checks
         # Whether some codec so far has a check or a model, and so reads input in another way than a passed value.
         self.has_checks = False
+        # Whether one has a validator in an `Annotated`, and whether one is for a dataclass or a type of pydantic.
+        self.has_converters = self.has_classes = False
+        # The fields that an exact codec would store without a serializer that may encrypt them.
+        self.pairs: set[str] = set()
         self._unbound = unbound
         # Whether it is at the fields of a dataclass of pydantic, whose constructor runs their validators.
         self._is_validated_later = False
+        # The configuration of the model at whose fields it is. Their data is as pydantic writes it.
+        self._config: dict[str, Any] | None = None
+        self._place = ""
         self._known: dict[object, Codec] = {}
 
     def dataclasses(self) -> list[type]:
         """Returns those that were met so far."""
         within = [kind for model in self._models for kind in model.classes() if dataclasses.is_dataclass(kind)]
-        return [*within, *(codec.kind for codec in self._known.values() if isinstance(codec, Dataclass))]
+        return [*within, *(codec.kind for codec in self._known.values() if isinstance(codec, ExactDataclass))]
 
     def field(self, hint: Any, place: str, default: object = None) -> Codec:
         """Returns the codec of a field or a parameter, or raises a `TypeError` that names its place."""
+        outer, self._place = self._place, place
         try:
             return self.codec(Annotated[hint, default] if hints.is_pydantic_field(default) else hint)
         except TypeError as error:
             raise TypeError(f"{place}: {error}") from None
+        finally:
+            self._place = outer
+
+    @contextlib.contextmanager
+    def within(self, model: Any) -> abc.Iterator[Builder]:
+        """Within this block, it makes the codecs for the fields of a model."""
+        outer = self._config, self._checks
+        self._config, self._checks = {**model.model_config, "defer_build": False}, Checks.NONE
+        try:
+            yield self
+        finally:
+            self._config, self._checks = outer
 
     def codec(self, hint: Any) -> Codec:
         """Returns the codec of an annotation, or raises `TypeError`."""
+        if self._config is None:
+            return self._codec(hint)
+        is_value = isinstance(hint, enum.EnumMeta) and self._config.get("use_enum_values")
+        if hint in (bytes, bytearray, timedelta) or is_value:
+            return self._model(hint, self._config, is_custom=True)
+        try:
+            return self._codec(hint)
+        except TypeError as error:
+            try:
+                return self._model(hint, self._config)
+            except TypeError:
+                raise error from None
+
+    def _codec(self, hint: Any) -> Codec:
         kind, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
         if hint is Any or hint is object:
             return ANY
@@ -195,17 +250,7 @@ class Builder:
         raise TypeError(getattr(kind, "_not_a_value", f"unsupported type {hint!r}: expected {_SUPPORTED}"))
 
     def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
-        builder, checks = self, list(metadata)
-        if self._is_validated_later and self._checks is Checks.ALL:
-            checks = [] if any(map(is_converter, metadata)) else checks
-        elif self._checks is Checks.CONSTRAINTS:
-            checks = []
-            for item in metadata:
-                if not is_converter(item):
-                    checks.append(item)
-                elif not is_parser(item):
-                    # The constraints so far are about what it takes, and not about what it returns.
-                    builder, checks = Builder(), []
+        builder, checks = self._select(metadata)
         known = dict(self._known)
         try:
             codec = builder.codec(plain)
@@ -213,21 +258,76 @@ class Builder:
             if not has_constraints(metadata):
                 raise
             self._known = known
-            return self._model(hint)
-        if self._checks is Checks.NONE or not has_constraints(checks):
+            return self._model(hint, is_custom=True)
+        self.has_classes |= builder.has_classes
+        self.pairs |= builder.pairs
+        if self._checks is Checks.NONE or not has_constraints(metadata):
             return codec
         self.has_checks = True
         # A discriminator needs the fields of its alternatives.
         is_tagged = any(hasattr(item, "discriminator") and item.discriminator for item in checks)
         # What such a validator hands to pydantic has not been through the codecs of the parts.
         is_parsed = any(is_parser(item) or type(item).__name__ == "WrapValidator" for item in checks)
-        return Constrained(codec, plain if is_tagged else _outline(plain, _PARSED_DEPTH if is_parsed else 0), checks)
+        is_exact = self._checks is Checks.CONSTRAINTS
+        outline = plain if is_tagged else _outline(plain, _PARSED_DEPTH if is_parsed and not is_exact else 0)
+        # Pydantic runs some validators of a class even on an instance.
+        if has_constraints(checks) and not (is_exact and _has_class(outline)):
+            codec = Constrained(codec, outline, checks, is_exact=is_exact)
+        if self._checks is Checks.PASSED and not self._is_validated_later:
+            return self._passed(hint, codec, metadata) if self._is_exact or any(map(is_converter, metadata)) else codec
+        return codec
 
-    def _model(self, hint: Any, config: Any = None) -> Codec:
-        self.has_checks = True
+    def _select(self, metadata: tuple[Any, ...]) -> tuple[Builder, list[Any]]:
+        """Returns the builder for the type in an `Annotated`, and the items that apply to it."""
+        if self._is_validated_later and (self._is_exact or self._checks is not Checks.PASSED):
+            return self, [] if self._is_exact or any(map(is_converter, metadata)) else list(metadata)
+        if self._checks is Checks.VALIDATORS:
+            return self, list(filter(is_converter, metadata))
+        if self._checks is not Checks.PASSED:
+            return self, list(metadata)
+        builder, checks = self, []
+        for item in metadata:
+            if not is_converter(item):
+                checks.append(item)
+            elif not is_parser(item):
+                # The constraints so far are about what it takes, and not about what it returns.
+                builder, checks = Builder(is_exact=self._is_exact), []
+        return builder, [] if self._is_exact else checks
+
+    def _passed(self, hint: Any, plain: Codec, metadata: tuple[Any, ...]) -> Codec:
+        self.has_converters = True
+        checked, unchecked = (
+            Builder(checks=checks, is_exact=self._is_exact, role=Role.STORED).codec(hint)
+            for checks in (Checks.ALL, Checks.VALIDATORS)
+        )
+        # Only clients have exact codecs of this kind, and their arguments are input.
+        return Passed(plain, checked, unchecked, metadata, None if self._is_exact else self._place)
+
+    def _model(self, hint: Any, config: Any = None, *, is_custom: bool = False) -> Codec:
+        self.has_checks = self.has_classes = True
+        if self._is_exact:
+            is_model = isinstance(hint, type) and hasattr(hint, "model_fields")
+            return self._exact_model(hint) if is_model else _atom(hint, config or self._config, is_custom=is_custom)
         bare = functools.partial(_bare_field, self._is_shown)
-        model = Model(hint, bare, config, is_input=self._checks is Checks.ALL, is_shown=self._is_shown)
+        model = Model(hint, config, self._role, bare, lambda: Builder(is_exact=True, keeps_history=True).codec(hint))
         self._models.append(model)
+        return model
+
+    def _exact_model(self, kind: Any) -> Codec:
+        if kind in self._known:
+            return self._known[kind]
+        if self._config is None:
+            self.pairs.update(UserCode(adapter_for(kind).core_schema).pairs())
+        elif not kind.__pydantic_complete__:
+            kind.model_rebuild(raise_errors=False)
+        model = self._known[kind] = ExactModel(kind, hints.title_of(kind), kind)
+        model.keeps_history = self._keeps_history
+        with self.within(kind):
+            for name, field in kind.model_fields.items():
+                hint = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
+                model.fields.codecs[name] = self.field(hint, f"{kind.__name__}.{name}")
+            if kind.model_config.get("extra") == "allow":
+                model.extra = self.codec(_extra_of(kind))
         return model
 
     def _alias(self, hint: Any) -> Codec:
@@ -243,6 +343,9 @@ class Builder:
         if kind in _ARRAYS:
             # An iterator would be used up by its first check.
             accepted = abc.Collection if kind is abc.Iterable else kind
+            if self._is_exact and self._config is not None and _ARRAYS[kind] is list:
+                # A model with a list does not equal one with a tuple.
+                accepted = list
             return Array(_ARRAYS[kind], self.codec(arguments[0]) if arguments else ANY, accepted)
         if kind is collections.Counter:
             arguments = (*(arguments or [str]), int)
@@ -259,9 +362,10 @@ class Builder:
         if issubclass(kind, enum.Enum):
             return Flags(kind) if issubclass(kind, enum.Flag) else Choice(kind)
         if dataclasses.is_dataclass(kind):
-            return self._record(Dataclass, hint, kind)
+            self.has_classes = True
+            return self._record(ExactDataclass if self._is_exact else Dataclass, hint, kind)
         if is_pydantic_type(kind):
-            return self._model(hint)
+            return self._model(hint, is_custom=True)
         if issubclass(kind, dict) and hasattr(kind, "__total__"):
             return self._record(TypedDict, hint, kind)
         if issubclass(kind, tuple) and hasattr(kind, "_fields"):
@@ -275,13 +379,14 @@ class Builder:
         annotations = hints.of_class(kind, typing.get_args(hint))
         record = self._known[key] = form(kind, hints.title_of(hint), key)
         if isinstance(record, Dataclass):
-            record.is_input = self._checks is Checks.ALL
+            record.role = self._role
             self.has_checks |= record.validates
+        if isinstance(record, ExactDataclass):
             defaults = {field.name: field.default for field in dataclasses.fields(kind)}
         else:
             defaults = dict.fromkeys(getattr(kind, "_fields", annotations))
         outer = self._is_validated_later
-        if form is Dataclass:
+        if isinstance(record, ExactDataclass):
             self._is_validated_later = hasattr(kind, "__pydantic_validator__")
         for name, default in defaults.items():
             annotation = annotations.get(name, Any)
@@ -296,30 +401,44 @@ class Builder:
     def _identity(self, hint: Any) -> object:
         # The arguments need not be hashable, and unions are equal even if their order differs.
         kind = typing.get_origin(hint) or hint
-        return kind, repr(typing.get_args(hint)), self._checks, self._is_validated_later
-
-
-class _FieldBuilder(Builder):
-    """Makes the codecs for the fields of a model, whose data pydantic must be able to read."""
-
-    def __init__(self, config: Any, *, is_shown: bool) -> None:
-        super().__init__(is_shown=is_shown)
-        self._config = {**config, "defer_build": False}
-
-    def codec(self, hint: Any) -> Codec:
-        is_value = isinstance(hint, enum.EnumMeta) and self._config.get("use_enum_values")
-        if hint not in (bytes, bytearray, timedelta) and not is_value:
-            with contextlib.suppress(TypeError):
-                return super().codec(hint)
-        return self._model(hint, self._config)
+        return kind, repr(typing.get_args(hint)), self._checks, self._is_validated_later, repr(self._config)
 
 
 @functools.lru_cache(maxsize=1024)
 def _bare_field(is_shown: bool, model: Any, name: str) -> Codec:
     try:
-        return _FieldBuilder(model.model_config, is_shown=is_shown).codec(model.model_fields[name].annotation)
+        with Builder(is_shown=is_shown, role=Role.PART).within(model) as builder:
+            return builder.codec(model.model_fields[name].annotation)
     except (TypeError, NameError) as error:
         raise Mismatch(f"expected a value that is read as it is written: {error}") from None
+
+
+def _atom(hint: Any, config: Any, *, is_custom: bool) -> Codec:
+    """With `is_custom`, the hint itself tells pydantic how to make its values, which nothing else can."""
+    adapter = adapter_for(hint, config)
+    schema = adapter.core_schema
+    # Such as `FutureDate`, whose constraint holds only for input.
+    if moment := {"date": date, "datetime": datetime}.get(schema["type"]):
+        return Builder().codec(moment)
+    nodes = list(nodes_of(schema))
+    has_class = schema["type"] == "is-instance" or any(node["type"] in ("model", "dataclass") for node in nodes)
+    if has_class or (not is_custom and any(map(own_function, nodes))):
+        raise TypeError(f'unsupported type {hint!r} under validate="input": expected {_SUPPORTED}')
+    return Atom(hints.title_of(hint), adapter)
+
+
+def _extra_of(model: type) -> Any:
+    """Returns the type of a model's further fields, which it may declare as `__pydantic_extra__: dict[str, int]`."""
+    for base in model.__mro__[:-2]:
+        hint = getattr(base, "__annotations__", {}).get("__pydantic_extra__")
+        if hint is not None and not base.__module__.startswith("pydantic."):
+            return hints.evaluate(hint, base.__module__)
+    return dict[str, Any]
+
+
+def _has_class(hint: Any) -> bool:
+    kind = typing.get_origin(hint) or hint
+    return dataclasses.is_dataclass(kind) or is_pydantic_type(kind) or any(map(_has_class, typing.get_args(hint)))
 
 
 def _outline(hint: Any, depth: int) -> Any:

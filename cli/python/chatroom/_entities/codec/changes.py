@@ -1,17 +1,70 @@
-"""Judges how a value that was read back differs from the one that was written."""
+"""Reports how a value that was read back differs from the one that was written."""
 
 from __future__ import annotations
 
 import functools
 import importlib
-import numbers
-from collections.abc import Iterator
-from typing import Any
+import reprlib
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from typing import Any, TypeVar
 
-from .parts import COLLECTIONS, differences, layout_of
+from ..wire import Mismatch, expected
+from .base import Convert, Unknown
+from .parts import COLLECTIONS, Difference, differences, layout_of
 
-# More than the usual ratio of two units.
-_MAGNIFICATION = 1 << 20
+T = TypeVar("T")
+
+_REPLACED: ContextVar[list[str] | None] = ContextVar("chatroom.replaced", default=None)
+
+
+@functools.lru_cache(maxsize=1024)
+def log_once(warning: str) -> None:
+    # Most workers never need this module, and should start quickly.
+    import logging
+
+    logging.getLogger("chatroom").warning("warning: %s", warning)
+
+
+# `chatroom test` replaces this, to list the warnings in its report.
+warn: Callable[[str], None] = log_once
+
+
+def replaced(place: str) -> None:
+    """Reports that validation has replaced a value that was stored or assigned."""
+    if (places := _REPLACED.get()) is not None:
+        places.append(place)
+    else:
+        warn(f'validation replaced the value of {place}: validate="input" keeps such values (docs/entities/types.md)')
+
+
+def collect(function: Callable[..., T], *arguments: Any) -> tuple[T, list[str]]:
+    """Calls a function, and returns the places that it has passed to `replaced` instead of reporting them."""
+    places: list[str] = []
+    token = _REPLACED.set(places)
+    try:
+        return function(*arguments), places
+    finally:
+        _REPLACED.reset(token)
+
+
+def settled(encode: Convert, decode: Convert, value: Any, unknown: Unknown) -> Any:
+    """Returns the data of the value that the next reader will see, so that exports and indexes agree with it."""
+    data, places = collect(encode, value, unknown)
+    if not places:
+        return data
+    for place in places:
+        replaced(place)
+    unknown = None if unknown is None else {}
+    data, places = collect(encode, decode(data, unknown), unknown)
+    if places:
+        problem = f"expected that only an `after` validator converts {places[0]}, since it has a serializer and a parser"
+        raise Mismatch(problem, f".{places[0].rpartition('.')[2]}")
+    return data
+
+
+def loss(found: Difference) -> Mismatch:
+    return expected(f"a value that is not read as {reprlib.repr(found.read)}", found.written, found.path)
 
 
 def is_retyped(written: Any, read: Any) -> bool:
@@ -38,52 +91,3 @@ def _has_same_data(written: Any, read: Any) -> bool:
         return bool(as_data(written) == as_data(read))
     except ValueError:
         return False
-
-
-def is_tidied(written: Any, read: Any) -> bool:
-    """Returns whether a change is typical of a normalizer: of case, punctuation or order, a cap, or a rounding."""
-    if isinstance(written, str) and isinstance(read, str):
-        return _letters(written) == _letters(read)
-    if isinstance(written, COLLECTIONS) and isinstance(read, COLLECTIONS):
-        return bool(read) and {_letters(repr(item)) for item in read} <= {_letters(repr(item)) for item in written}
-    if _are_numbers(written, read):
-        return bool(1 < read < written or written < 0 == read or (read and abs(written - read) * 100 < 1))
-    return False
-
-
-def warn_unless_tidied(written: Any, read: Any, name: str) -> None:
-    """Warns of a field that validation changes once more, and then no longer.
-
-    That may catch up with an assignment, as programs expect, or convert twice, as `unquote` does with "%2541".
-    """
-    if not is_tidied(getattr(written, name), getattr(read, name)):
-        warn_once(
-            f"{type(written).__name__}.{name} is read back as another value, since its class validates it again: "
-            "convert input in a handler or a field's validator, and derive values in a property"
-        )
-
-
-@functools.lru_cache(maxsize=1024)
-def warn_once(warning: str) -> None:
-    # Most workers never need this module, and should start quickly.
-    import logging
-
-    logging.getLogger("chatroom").warning("warning: %s", warning)
-
-
-def magnified(written: Any, read: Any) -> Any:
-    """Returns a larger number if `read` may be all that a division has left of `written`, and otherwise None.
-
-    Another division would leave that as it is, like a normalizer. A larger number tells them apart.
-    """
-    is_used_up = _are_numbers(written, read) and abs(read) <= 1 and abs(read) < abs(written)
-    return written * _MAGNIFICATION if is_used_up else None
-
-
-def _letters(text: str) -> str:
-    return "".join(filter(str.isalnum, text.casefold()))
-
-
-def _are_numbers(written: Any, read: Any) -> bool:
-    kind = type(written)
-    return kind is type(read) and kind not in (bool, complex) and issubclass(kind, numbers.Number)

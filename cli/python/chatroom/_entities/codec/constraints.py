@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
-import dis
-import re
-from collections.abc import Sequence
-from typing import Annotated, Any
+import contextlib
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
+from contextvars import ContextVar
+from typing import Annotated, Any, TypeVar
 
+from ..wire import Mismatch
+from . import changes, guesses
 from .adapters import adapter_for, checking, is_pydantic_type, pydantic, schema_of
 from .base import Codec, Schema, Schemas, Unknown
+from .parts import difference
 
+T = TypeVar("T")
+
+# Both have at most one entry for each part of a call's arguments.
+_RECEIVING: ContextVar[set[object] | None] = ContextVar("chatroom.receiving", default=None)
+_RECEIVED: ContextVar[AbstractSet[object]] = ContextVar("chatroom.received", default=frozenset())
 # The keywords of a schema that `Annotated` can add.
 _KEYWORDS = (
     "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength", "pattern",
@@ -38,25 +47,40 @@ def is_parser(item: object) -> bool:
     return type(item).__name__ == "BeforeValidator"
 
 
-def _is_parsed_already(value: object, error: Exception) -> bool:
-    """Returns whether a parser of text has failed only for a value's type: "'int' object has no attribute 'split'"."""
-    # Otherwise a check may have tripped over a text, or over a part.
-    if isinstance(value, (str, dict)) or (isinstance(value, list) and any(isinstance(p, (list, dict)) for p in value)):
-        return False
-    last = error.__traceback__
-    while last is not None and last.tb_next is not None:
-        last = last.tb_next
-    # What the application raises itself is a rejection, whatever it says.
-    if last is None or dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS":
-        return False
-    return type(value).__name__ in re.findall(r"\w+", str(error))
+def receiving(load: Callable[..., T], *arguments: Any) -> T:
+    """Reads a call's arguments. For the rest of that call, it is known which values their validators have yielded."""
+    _RECEIVED.set(received := set[object]())
+    token = _RECEIVING.set(received)
+    try:
+        return load(*arguments)
+    finally:
+        _RECEIVING.reset(token)
+
+
+def _fingerprint(metadata: Sequence[object], value: object) -> object:
+    return *(id(getattr(item, "func", item)) for item in metadata if is_converter(item)), repr(value)
+
+
+def _was_received(metadata: Sequence[object], value: object) -> bool:
+    return bool(received := _RECEIVED.get()) and _fingerprint(metadata, value) in received
+
+
+def _note(metadata: Sequence[object], value: T) -> T:
+    if (received := _RECEIVING.get()) is not None and any(map(is_converter, metadata)):
+        received.add(_fingerprint(metadata, value))
+    return value
 
 
 class Constrained(Codec):
-    """A type that has a codec of its own, with validators, or constraints such as `Field(gt=0)`."""
+    """A type that has a codec of its own, with validators, or constraints such as `Field(gt=0)`.
 
-    def __init__(self, plain: Codec, outline: Any, metadata: Sequence[Any]) -> None:
-        self._plain = plain
+    With `is_exact`, no validator runs, and constraints don't normalize a value as `to_lower` would.
+    """
+
+    def __init__(self, plain: Codec, outline: Any, metadata: Sequence[Any], *, is_exact: bool = False) -> None:
+        self._plain, self._metadata, self._is_exact = plain, metadata, is_exact
+        if is_exact:
+            metadata = [item for item in metadata if not is_converter(item)] or [None]
         self.name, self.collation = plain.name, plain.collation
         others = [item for item in metadata if not is_parser(item)]
         self._without_parsers: Codec | None = None
@@ -71,11 +95,14 @@ class Constrained(Codec):
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = self._plain.decode(data, unknown)
+        if self._is_exact and _was_received(self._metadata, _note(self._metadata, value)):
+            return value
         with checking(self.name):
             try:
-                return self._adapter.validate_python(value)
+                valid = self._adapter.validate_python(value)
+                return value if self._is_exact else _note(self._metadata, valid)
             except (AttributeError, TypeError) as error:
-                if self._without_parsers is None or not _is_parsed_already(value, error):
+                if self._without_parsers is None or not guesses.is_parsed_already(value, error):
                     raise
         return self._without_parsers.decode(data, unknown)
 
@@ -90,6 +117,67 @@ class Constrained(Codec):
         parts = [*theirs.get("anyOf", ()), theirs]
         keywords = {word: part[word] for part in parts for word in _KEYWORDS if word in part}
         return {**keywords, **self._plain.schema(schemas)}
+
+    def as_key(self) -> Codec | None:
+        return self if self._plain.as_key() is self._plain else self._plain.as_key()
+
+
+class Passed(Codec):
+    """An argument with validators that typed code passes. They apply unless they would convert it again.
+
+    `plain` runs none of them. `checked` runs them with the constraints, and `unchecked` without.
+    """
+
+    def __init__(
+        self, plain: Codec, checked: Codec, unchecked: Codec, metadata: Sequence[Any], place: str | None
+    ) -> None:
+        self._plain, self._checked, self._unchecked = plain, checked, unchecked
+        self._metadata = metadata
+        # What a warning calls the argument, if a change deserves one.
+        self._place = place
+        self.name, self.collation = plain.name, plain.collation
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return _note(self._metadata, self._plain.decode(data, unknown))
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        data = self._plain.encode(value, unknown)
+        value = self._plain.decode(data, {})
+        if _was_received(self._metadata, value):
+            return data
+        try:
+            once = self._unchecked.decode(data, {})
+        except Mismatch as error:
+            # A parser need not expect its own output.
+            if isinstance(error.__cause__, (AttributeError, TypeError)):
+                return data
+            raise
+        is_converted = bool(difference(value, once)) and self._converts(value, once)
+        try:
+            valid = self._checked.decode(data, {})
+        except Mismatch as error:
+            if not is_converted:
+                raise
+            # The constraints may be about the input, such as euros, and not about the value, such as cents.
+            if self._place:
+                changes.warn(f"{self._place} was passed a value that would be invalid as input: {error}")
+            return data
+        if is_converted or not difference(value, valid):
+            return data
+        if self._place:
+            changes.replaced(self._place)
+        return self._plain.encode(valid, unknown)
+
+    def _converts(self, value: Any, once: Any) -> bool:
+        def validate(value: Any) -> Any:
+            return self._unchecked.decode(self._plain.encode(value, None), {})
+
+        with contextlib.suppress(Mismatch):
+            return bool(difference(once, validate(once))) or guesses.divides(value, once, validate)
+        return True
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return self._plain.schema(schemas)
 
     def as_key(self) -> Codec | None:
         return self if self._plain.as_key() is self._plain else self._plain.as_key()

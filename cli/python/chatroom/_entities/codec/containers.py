@@ -35,7 +35,7 @@ class Array(Codec):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         if type(data) is not list:
             raise expected(self.name, data)
-        items = data if self._item.passes(data) else each(itertools.repeat(self._item.decode), data, unknown)
+        items = self._item.decode_all(data) or each(itertools.repeat(self._item.decode), data, unknown)
         try:
             return self._kind(items)
         except TypeError:
@@ -49,8 +49,7 @@ class Array(Codec):
         if self._kind is collections.deque and value.maxlen is not None:
             raise expected("a deque without `maxlen`, which would not be stored", value)
         items = list(value)
-        if not self._item.passes(items):
-            items = each(itertools.repeat(self._item.encode), items, unknown)
+        items = self._item.encode_all(items, unknown) or each(itertools.repeat(self._item.encode), items, unknown)
         return in_order(items) if self._kind in (set, frozenset) or isinstance(value, (set, frozenset)) else items
 
     def schema(self, schemas: Schemas) -> Schema:

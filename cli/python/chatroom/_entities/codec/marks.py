@@ -7,7 +7,7 @@ has become untrue. Every other reader of JSON skips spaces, and no common format
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection
 from json.encoder import encode_basestring
 from typing import Any, ClassVar
 
@@ -18,9 +18,13 @@ from ..protocol import MAX_PAYLOAD
 UNSET = 1
 # Validation would change the field, so the reader takes it as it is.
 VERBATIM = 2
+# On the first key of a whole state, item, list of arguments or result: `validate="input"` has written it.
+EXACT = 4
+# The data is the field's serializer's. The reader parses it, and skips the validators that run after that.
+PARSED = 8
 
 _COLON = re.compile(r'"(\s*:\s?)')
-_MARKS = {" " * marks + ":": marks for marks in (UNSET, VERBATIM, UNSET | VERBATIM)}
+_MARKS = {" " * marks + ":": marks for marks in range(1, 2 * PARSED)}
 _NESTED = frozenset([list, dict])
 
 
@@ -55,8 +59,41 @@ def has(key: str, mark: int) -> bool:
     return type(key) is Key and bool(key.marks & mark)
 
 
-def with_verbatim(data: dict[str, Any], keys: list[str]) -> dict[str, Any]:
-    return {marked(key, VERBATIM, item) if key in keys else key: item for key, item in data.items()}
+def with_mark(mark: int, data: dict[str, Any], keys: Collection[str]) -> dict[str, Any]:
+    return {marked(key, mark, item) if key in keys else key: item for key, item in data.items()}
+
+
+def unset_keys(data: dict[str, Any]) -> list[str]:
+    """Returns the keys that are marked as unset, unless their data has been replaced."""
+    if Key not in map(type, data):
+        return []
+    return [key for key, item in data.items() if type(key) is Key and key.marks & UNSET and key.item == item]
+
+
+def _first_object(data: Any) -> dict[str, Any] | None:
+    if type(data) is list:
+        return next(filter(None, map(_first_object, data)), None)
+    return data if type(data) is dict else None
+
+
+def make_exact(data: Any) -> Any:
+    """Marks the first key of new data, in place."""
+    if first := _first_object(data):
+        (key, item), *rest = first.items()
+        first.clear()
+        first[marked(key, EXACT, item)] = item
+        first.update(rest)
+    return data
+
+
+def take_exact(data: Any) -> bool | None:
+    """Returns whether data is exact, or None if it has no key to say so. The mark is removed, since keys may move."""
+    if not (first := _first_object(data)):
+        return None
+    if type(key := next(iter(first))) is not Key or not key.marks & EXACT:
+        return False
+    key.marks &= ~EXACT
+    return True
 
 
 def _quote(text: str) -> str:
@@ -83,23 +120,25 @@ def loads(text: str, place: str) -> Any:
 
 def attach(data: Any, text: str) -> Any:
     """Returns parsed JSON with the marks of its text."""
-    if " :" not in text:
+    if (last := text.rfind(" :")) < 0:
         return data
+    text = text[: last + 3]
     if "\\" in text:
         text = text.replace("\\\\", "").replace('\\"', "")
     # One quote stands for each string.
     outline = '"'.join(text.split('"')[::2])
-    return _attach(data, map(_MARKS.get, _COLON.findall(outline)))
+    return _attach(data, [_MARKS.get(colon) for colon in reversed(_COLON.findall(outline))])
 
 
-def _attach(data: Any, colons: Iterator[int | None]) -> Any:
+def _attach(data: Any, colons: list[int | None]) -> Any:
+    """`colons` has the marks of the keys in reverse order, up to the last key that has any."""
     if type(data) is list:
-        return [_attach(item, colons) for item in data]
+        return [_attach(item, colons) if colons else item for item in data]
     if type(data) is not dict:
         return data
     fields = {}
     for key, parsed in data.items():
-        marks = next(colons)
-        item = _attach(parsed, colons) if type(parsed) in _NESTED else parsed
+        marks = colons.pop() if colons else None
+        item = _attach(parsed, colons) if colons and type(parsed) in _NESTED else parsed
         fields[marked(key, marks, item) if marks else key] = item
     return fields

@@ -1,46 +1,39 @@
-"""Reads pydantic's types: input by pydantic's rules, and other data as it was written."""
+"""Reads pydantic's types: input by pydantic's rules, and what the default mode has written by its marks."""
 
 from __future__ import annotations
 
 import contextlib
 import contextvars
+import copy
+import functools
 import itertools
 from collections.abc import Callable
 from typing import Any
 
 from .. import wire
 from ..wire import Mismatch
-from . import marks, trust
+from . import changes, history, marks, trust
 from .adapters import DUMP_OPTIONS, checking, dump, pydantic
 from .base import Codec
+from .core_schemas import NO_HOOKS, core
 from .parts import changed_fields, difference, layout_of, rewrite
-from .scalars import Number
-from .validators import Validators
+from .scalars import SCALARS, Number
+from .validators import Skipped, Validators
 
 _COPIED = frozenset([dict, list, Number])
 
-
-class StoredFields(set[str]):
-    """The `model_fields_set` of a model that was read, which copies of the model inherit.
-
-    Whatever its validators change in such a model was assigned since, and has not been through them.
-    """
-
-    # What they made of each verbatim field.
-    discarded: dict[str, Any]
-
-    def has_discarded(self, name: str, part: Any) -> bool:
-        return name in self.discarded and not difference(self.discarded[name], part)
-
-    def __repr__(self) -> str:
-        return repr(set(self))
+# Returns the codec for the type of a model's field, without the field's validators and serializers.
+Bare = Callable[[type, str], Codec]
 
 
 class ModelReader:
-    def __init__(self, name: str, adapter: Any, bare: Callable[[type, str], Codec]) -> None:
+    """`exact` returns a codec that reads the type without running the application's code."""
+
+    def __init__(self, name: str, adapter: Any, bare: Bare, exact: Callable[[], Codec]) -> None:
         self._name = name
         self._adapter = adapter
         self._bare = bare
+        self._exact = functools.cache(exact)
         self.validators = Validators(adapter.core_schema, self._read_model)
 
     def read_input(self, data: Any, *, is_open: bool = False) -> Any:
@@ -49,6 +42,8 @@ class ModelReader:
             if (exact := rewrite(value, data, _keep_digits, leaf=Number)) != data:
                 value = _validate(self._validate_json, exact, is_open)
             rewrite(value, data, _unset_defaults)
+            if self.validators.has_validators:
+                history.snapshot(value)
             return value
 
     def read(self, data: Any, *, is_open: bool = False) -> Any:
@@ -60,14 +55,25 @@ class ModelReader:
             return value
 
     def _read(self, data: Any, is_open: bool) -> Any:
+        validators = self.validators
+        first = self._validate_plain if validators.is_plain else self._validate_marked
+        # The lenient validator would convert types that a strict model refuses.
+        is_lenient = validators.has_validators or validators.reads_clock or not validators.is_strict
+        if is_lenient and trust.current() is not trust.NONE:
+            with contextlib.suppress(Exception):
+                return _validate(first, data, is_open)
+            first = functools.partial(self._validate_marked, is_lenient=True)
         try:
-            return _validate(self._validate_plain if self.validators.is_plain else self._validate_marked, data, is_open)
-        except ValueError:
-            if trust.current() is not trust.NONE and (self.validators.has_validators or self.validators.reads_clock):
-                with contextlib.suppress(ValueError):
-                    return _validate(self._validate_marked, data, is_open, is_lenient=True)
-        # Pydantic has a few rules that hold only for JSON text. Otherwise this raises the error as it words it.
-        return _validate(self._validate_plain, data, is_open)
+            return _validate(first, data, is_open)
+        except Exception as error:
+            # Pydantic has a few rules that hold only for JSON text.
+            with contextlib.suppress(Exception):
+                return _validate(self._validate_plain, data, is_open)
+            if validators.has_validators and not validators.code.pairs() and trust.overrules(error):
+                # Such as a `PlainValidator` or an `__init__`, without which pydantic can't go on.
+                with contextlib.suppress(Mismatch, TypeError):
+                    return self._exact().decode(data, {} if is_open else None)
+            raise
 
     def _validate_json(self, data: Any, **options: Any) -> Any:
         return self._adapter.validate_json(wire.spell(data), **options)
@@ -79,81 +85,150 @@ class ModelReader:
             rewrite(value, data, self._apply_marks)
         return value
 
-    def _validate_marked(self, data: Any, **options: Any) -> Any:
-        return self.validators.validate(_copy(data), **options)
+    def _apply_marks(self, value: Any, data: Any) -> Any:
+        if type(data) is dict and (layout := layout_of(type(value))) and layout.is_model:
+            _restore(value, data, self._verbatim(type(value), data))
+        return data
+
+    def _validate_marked(self, data: Any, *, is_lenient: bool = False, **options: Any) -> Any:
+        return self.validators.validate(_copy(data), is_lenient=is_lenient, **options)
 
     def _read_model(self, kind: Any, data: Any, validate: Callable[[Any], Any]) -> Any:
-        # A validator may change its argument.
-        value = validate(_copy(data) if self.validators.has_validators else data)
+        has_marks = type(data) is dict and marks.Key in map(type, data)
+        verbatim = self._verbatim(kind, data) if has_marks else {}
+        value = self._validate_model(kind, validate, data, verbatim)
         is_root = layout_of(kind).is_root
         if not isinstance(value, kind) or isinstance(data, kind) or not (is_root or type(data) is dict):
             return value
-        if self.validators.has_validators:
-            stored = StoredFields(value.model_fields_set)
-            stored.discarded = {}
-            object.__setattr__(value, "__pydantic_fields_set__", stored)
-            # A root has no key that could bear a mark.
-            if is_root or trust.current() is trust.STORED:
-                for name, item in _converted_twice(value, data, validate).items():
-                    self._restore(value, name, item)
-        if not is_root:
-            self._apply_marks(value, data)
+        # A root has no key that could bear a mark.
+        if self.validators.has_validators and (is_root or trust.current() is trust.STORED):
+            verbatim.update(self._unconverted(value, data, functools.partial(self._validate_model, kind, validate)))
+        if has_marks or verbatim:
+            _restore(value, {} if is_root else data, verbatim)
+        if self.validators.has_validators or verbatim:
+            history.begin(value, list(verbatim))
         return value
 
-    def _apply_marks(self, value: Any, data: Any) -> Any:
-        if type(data) is dict and (layout := layout_of(type(value))) and layout.is_model:
-            for key in data:
-                if type(key) is marks.Key and (name := layout.names.get(key)):
-                    if key.marks & marks.UNSET and key.item == data[key]:
-                        value.__pydantic_fields_set__.discard(name)
-                    if key.marks & marks.VERBATIM:
-                        self._restore(value, name, data[key])
-                        if not key.marks & marks.UNSET:
-                            value.__pydantic_fields_set__.add(name)
-        return data
+    def _verbatim(self, kind: Any, data: Any) -> dict[str, Any]:
+        """Returns the values of the verbatim fields, unless one has an earlier type, which a validator migrates."""
+        values = {}
+        if type(data) is dict and marks.Key in map(type, data) and not (layout := layout_of(kind)).is_root:
+            for key, item in data.items():
+                if marks.has(key, marks.VERBATIM) and (name := layout.names.get(key)):
+                    with contextlib.suppress(Mismatch):
+                        values[name] = self._bare(kind, name).decode(item, {})
+        return values
 
-    def _restore(self, value: Any, name: str, item: Any) -> None:
-        """Sets a field to its data, unless that has an earlier type, from which a validator has migrated it."""
-        with contextlib.suppress(Mismatch):
-            part = self._bare(type(value), name).decode(item, {})
-            if isinstance(value.model_fields_set, StoredFields):
-                value.model_fields_set.discarded.setdefault(name, getattr(value, name))
-            vars(value)[name] = part
+    def _validate_model(self, kind: Any, validate: Callable[[Any], Any], data: Any, verbatim: Any = None) -> Any:
+        """Validates the data of one model, apart from the fields that are unset or already converted."""
+        # A validator may change its argument.
+        given = _copy(data) if self.validators.has_validators else data
+        if type(data) is not dict or marks.Key not in map(type, data) or (layout := layout_of(kind)).is_root:
+            return validate(given)
+        verbatim = self._verbatim(kind, data) if verbatim is None else verbatim
+        unset = marks.unset_keys(data)
 
+        def skipped(key: str) -> str:
+            name = layout.names.get(key)
+            if name not in verbatim and not (name and (key in unset or marks.has(key, marks.PARSED))):
+                return key
+            new = Skipped(key)
+            new.name, new.item, new.make = name, data[key], None
+            if name in verbatim:
+                new.make = functools.partial(history.snapshot, verbatim[name])
+            elif marks.has(key, marks.PARSED):
+                new.keep = lambda part: verbatim.update({name: history.snapshot(part)})
+            else:
+                new.make = functools.partial(self._default, kind, name, data[key])
+            return new
 
-def _converted_twice(value: Any, data: Any, validate: Callable[[Any], Any]) -> dict[str, Any]:
-    """Returns the data of the unmarked fields that every validation changes anew. A migration changes them once."""
-    with contextlib.suppress(ValueError):
-        if value.__pydantic_serializer__.to_python(value, mode="json", **DUMP_OPTIONS) == data:
+        return validate({skipped(key): item for key, item in given.items()})
+
+    def _default(self, kind: Any, name: str, item: Any) -> Any:
+        """Returns the value of an unset field, unless it may have been changed in place, or need its parser."""
+        is_serialized = name in self.validators.code.models.get(kind, NO_HOOKS).serialized
+        default = _constant_default(kind, name)
+        with contextlib.suppress(ValueError):
+            if (item is None or not is_serialized) and core().to_jsonable_python(default) == item:
+                return copy.deepcopy(default)
+        if is_serialized or type(item) not in SCALARS:
+            raise Mismatch("expected the default")
+        return self._bare(kind, name).decode(item, {})
+
+    def _unconverted(self, value: Any, data: Any, validate: Callable[[Any], Any]) -> dict[str, Any]:
+        """Returns the stored values of unmarked fields that validation has converted, and reports other changes."""
+        try:
+            if value.__pydantic_serializer__.to_python(value, mode="json", **DUMP_OPTIONS) == data:
+                return {}
+            written = _dump(value)
+        except ValueError:
             return {}
-    layout = layout_of(type(value))
+        kind, layout = type(value), layout_of(type(value))
+        given, once = _by_name(kind, data), _by_name(kind, written)
+        marked = [] if layout.is_root else [key for key in data if marks.has(key, marks.VERBATIM | marks.PARSED)]
+        changed = [name for name in once if once[name] != given.get(name, once[name])]
+        changed = [name for name in changed if layout.keys[name] not in marked]
+        # A migration may have moved a verbatim field.
+        moved = [data[key] for key in marked if key not in layout.names]
+        if not changed and not moved:
+            return {}
+        serialized = self.validators.code.models.get(kind, NO_HOOKS).serialized
+        values = {}
+        for name, item in _converted_twice(value, given, written, changed, moved, validate).items():
+            with contextlib.suppress(ValueError):
+                part = self._bare(kind, name).decode(item, {})
+                # Otherwise the data needs its parser.
+                if name not in serialized or _by_name(kind, _dump(value.model_copy(update={name: part})))[name] == item:
+                    values[name] = part
+        for name in changed if trust.current() is trust.STORED else ():
+            if name not in values and self._is_replaced(value, name, given[name], once[name], name in serialized):
+                changes.replaced(f"{kind.__name__}.{name}")
+        return values
 
-    def by_name(whole: Any) -> dict[str, Any]:
-        if layout.is_root:
-            return {"root": whole}
-        return {layout.names[key]: whole[key] for key in whole if key in layout.names} if type(whole) is dict else {}
+    def _is_replaced(self, value: Any, name: str, stored: Any, written: Any, is_serialized: bool) -> bool:
+        """Returns whether a field that is no longer written as it was stored has another value."""
+        part = getattr(value, name)
+        # The models within report their own fields.
+        if rewrite(part, stored, _without_models) == rewrite(part, written, _without_models):
+            return False
+        try:
+            if not difference(self._bare(type(value), name).decode(stored, {}), part):
+                return False
+        except Mismatch:
+            # A validator has migrated an earlier type, or parsed what the serializer wrote.
+            if not is_serialized:
+                return False
+        # A cipher may write the same value differently each time.
+        return not is_serialized or _by_name(type(value), _dump(value)).get(name) == written
 
-    try:
-        written = dump(value.__pydantic_serializer__, value)
-    except ValueError:
-        return {}
-    given = by_name(data)
-    once = by_name(written)
-    verbatim = [] if layout.is_root else [key for key in data if marks.has(key, marks.VERBATIM)]
-    changed = [name for name in once if name in given and once[name] != given[name]]
-    changed = [name for name in changed if layout.keys[name] not in verbatim]
-    # A migration may have moved a verbatim field.
-    moved = [data[key] for key in verbatim if key not in layout.names]
-    if not changed and not moved:
-        return {}
+
+def _dump(model: Any) -> Any:
+    return dump(model.__pydantic_serializer__, model)
+
+
+def _by_name(kind: type, data: Any) -> dict[str, Any]:
+    if (layout := layout_of(kind)).is_root:
+        return {"root": data}
+    return {layout.names[key]: data[key] for key in data if key in layout.names} if type(data) is dict else {}
+
+
+def _without_models(part: Any, data: Any) -> Any:
+    return None if hasattr(type(part), "model_fields") else data
+
+
+def _converted_twice(
+    value: Any, given: dict[str, Any], written: Any, changed: list[str], moved: list[Any], validate: Callable[..., Any]
+) -> dict[str, Any]:
+    """Returns the data of the fields that every validation changes anew. A migration changes them once."""
+    layout, once = layout_of(type(value)), _by_name(type(value), written)
     # Asking the same of the models within at each level would take exponential time.
     level = trust.current() if any(type(given[name]) in (dict, list) for name in changed) else trust.ACCEPTED
     if not layout.is_root and type(written) is dict:
         # An excluded field may be required.
         written = {**{layout.keys[name]: item for name, item in given.items()}, **written}
     try:
-        again = contextvars.copy_context().run(trust.run, level, validate, _copy(written))
-        twice = by_name(dump(value.__pydantic_serializer__, again))
+        again = contextvars.copy_context().run(trust.run, level, validate, written)
+        twice = _by_name(type(value), _dump(again))
     except Exception:  # noqa: BLE001 (validators need not expect their own output)
         # They have converted it beyond its constraints, or a mask violates those.
         return {name: given[name] for name in changed}
@@ -161,9 +236,22 @@ def _converted_twice(value: Any, data: Any, validate: Callable[[Any], Any]) -> d
     converted = {name: given[name] for name in unstable if name in changed}
     for name, item in itertools.product([name for name in unstable if name not in given], moved):
         with contextlib.suppress(Exception):
-            if not changed_fields(value, validate(_copy({**written, layout.keys[name]: item})), [name]):
+            if not changed_fields(value, validate({**written, layout.keys[name]: item}), [name]):
                 converted[name] = item
     return converted
+
+
+def _restore(value: Any, data: dict[str, Any], verbatim: dict[str, Any]) -> None:
+    """Undoes what validation has done to the verbatim fields, and to the set of fields that were given."""
+    names = layout_of(type(value)).names
+    vars(value).update(verbatim)
+    value.__pydantic_fields_set__.update(verbatim)
+    value.__pydantic_fields_set__.difference_update(map(names.get, marks.unset_keys(data)))
+
+
+def _constant_default(kind: Any, name: str) -> Any:
+    field = kind.model_fields[name]
+    return field.default_factory() if field.default_factory in (list, dict, set) else field.default
 
 
 def _validate(validate: Callable[..., Any], data: Any, is_open: bool, **options: Any) -> Any:
@@ -192,8 +280,6 @@ def _unset_defaults(part: Any, data: Any) -> Any:
     """Believes the marks of input only where leaving the field out would have said the same."""
     if type(data) is dict and (layout := layout_of(type(part))) and layout.is_model:
         for name in [layout.names[key] for key in data if marks.has(key, marks.UNSET) and key in layout.names]:
-            field = type(part).model_fields[name]
-            default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
-            if getattr(part, name) == default:
+            if getattr(part, name) == _constant_default(type(part), name):
                 part.model_fields_set.discard(name)
     return data

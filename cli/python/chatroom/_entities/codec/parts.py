@@ -48,6 +48,12 @@ def _layout_of(kind: type) -> Layout | None:
 layout_of: Callable[[type], Any] = functools.lru_cache(maxsize=1024)(_layout_of)
 
 
+def has_record(value: Any) -> bool:
+    """Returns whether a value is a model or a dataclass, or a collection with one."""
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, COLLECTIONS) else ()
+    return bool(layout_of(type(value))) or any(map(has_record, parts))
+
+
 def parts_of(value: Any, data: dict[str, Any]) -> dict[str, Any] | None:
     """Returns the parts of a value by their keys in its data, if it can tell them."""
     if layout := layout_of(type(value)):
@@ -93,6 +99,8 @@ class Difference(NamedTuple):
 
 
 def difference(written: Any, read: Any) -> Difference | None:
+    if written is read:
+        return None
     return next(differences(written, read), None)
 
 
@@ -102,9 +110,16 @@ def differences(written: Any, read: Any) -> Iterator[Difference]:
         return
     pairs: Iterable[tuple[str, Any, Any]]
     if (layout := layout_of(type(written))) and _class_of(written) is _class_of(read):
-        pairs = [(f".{name}", getattr(written, name, None), getattr(read, name, None)) for name in layout.keys]
+        pairs = [
+            (f".{name}", part, again)
+            for name in layout.keys
+            if type(part := getattr(written, name, None)) is not type(again := getattr(read, name, None))
+            or type(part) not in SCALARS
+            or part != again
+        ]
         if layout.is_model:
-            pairs.append(("", written.__pydantic_extra__ or {}, read.__pydantic_extra__ or {}))
+            if written.__pydantic_extra__ or read.__pydantic_extra__:
+                pairs.append(("", written.__pydantic_extra__ or {}, read.__pydantic_extra__ or {}))
             pairs += [(f".{name}", "set", "unset") for name in dropped_fields(written, read)]
     elif isinstance(written, dict) and isinstance(read, dict) and written.keys() == read.keys():
         pairs = ((f"[{key!r}]", part, read[key]) for key, part in written.items())

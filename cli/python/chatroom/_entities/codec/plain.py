@@ -19,8 +19,8 @@ from .. import wire
 from . import marks
 from .adapters import DUMP_OPTIONS, pydantic
 from .containers import in_order
+from .core_schemas import Node, core, has_models
 from .scalars import SCALARS, STRING, Number
-from .validators import Node, core, has_models
 
 Function = Callable[[Any], Any]
 

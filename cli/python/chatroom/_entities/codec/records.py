@@ -7,17 +7,23 @@ import copy
 import dataclasses
 import functools
 import inspect
-from collections.abc import Callable
+import itertools
+import operator
+from abc import abstractmethod
+from collections.abc import Callable, Collection
 from typing import Any
 
 from ..hints import is_pydantic_field
 from ..wire import Mismatch, expected, message
-from . import marks, trust
-from .base import Codec, Extra, Schema, Schemas, Unknown
-from .changes import magnified, warn_unless_tidied
+from . import changes, guesses, marks, trust
+from .base import Codec, Extra, Role, Schema, Schemas, Unknown
 from .containers import each, tuple_schema
 from .parts import changed_fields, difference
-from .scalars import SCALARS
+from .scalars import SCALARS, are_all
+
+_MUTABLE = frozenset([list, dict, set])
+# Fewer instances are quicker to convert one by one.
+_MIN_ROWS = 3
 
 
 class Fields:
@@ -109,15 +115,115 @@ class Record(Codec):
         return self.fields.schema(schemas)
 
 
-class Dataclass(Record):
+class Row(Record):
+    """A class whose instances keep their fields in a dict. A list of them is converted column by column."""
+
+    @abstractmethod
+    def _is_ordinary(self) -> bool:
+        """Returns whether an instance is nothing but its fields."""
+
+    @abstractmethod
+    def _from_columns(self, columns: list[list[Any]]) -> list[Any]:
+        """Returns the instances that have these values in each field."""
+
+    @functools.cached_property
+    def _has_columns(self) -> bool:
+        # Only codecs of single values have a collation. With nested ones, a failure would be repeated at each level.
+        codecs = self.fields.codecs.values()
+        return bool(codecs) and all(codec.collation for codec in codecs) and self._is_ordinary()
+
+    def decode_all(self, items: list[Any]) -> list[Any] | None:
+        columns = self._columns(items, "decode")
+        return None if columns is None else self._from_columns(columns)
+
+    def encode_all(self, values: list[Any], unknown: Unknown) -> list[Any] | None:
+        if not (self._has_columns and are_all(self.kind, values)):
+            return None
+        if unknown and not unknown.keys().isdisjoint(map(id, values)):
+            return None
+        columns = self._columns(list(map(vars, values)), "encode")
+        return None if columns is None else self._rows(columns)
+
+    def _columns(self, rows: list[Any], direction: str) -> list[list[Any]] | None:
+        codecs = self.fields.codecs
+        if len(rows) < _MIN_ROWS or not (self._has_columns and are_all(dict, rows)):
+            return None
+        columns = []
+        try:
+            for name, codec in codecs.items():
+                column = list(map(operator.itemgetter(name), rows))
+                if not codec.passes(column):
+                    column = list(map(getattr(codec, direction), column, itertools.repeat(None)))
+                columns.append(column)
+        except (KeyError, Mismatch):
+            return None
+        return columns if sum(map(len, rows)) == len(rows) * len(codecs) else None
+
+    def _rows(self, columns: list[list[Any]]) -> list[dict[str, Any]]:
+        return list(map(dict, map(zip, itertools.repeat(tuple(self.fields.codecs)), zip(*columns))))
+
+
+class ExactDataclass(Row):
+    """A dataclass whose constructor does not run. It serves `validate="input"`."""
+
+    def __init__(self, kind: type[Any], title: str, identity: object) -> None:
+        super().__init__(kind, title, identity)
+        fields = dataclasses.fields(kind)
+        self._declared = {"__orig_class__", *(field.name for field in fields)}
+        self.fields.defaults = {field.name: default for field in fields if (default := default_of(field))}
+        # Slots and properties take the place of the instance's dict.
+        self._has_dict = bool(kind.__dictoffset__) and not any(
+            inspect.isdatadescriptor(inspect.getattr_static(kind, field.name, None)) for field in fields
+        )
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        value = object.__new__(self.kind)
+        fields = self.fields.decode(data, unknown, value)
+        if self._has_dict:
+            object.__setattr__(value, "__dict__", fields)
+        else:
+            for name, item in fields.items():
+                object.__setattr__(value, name, item)
+        return value
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        # A subclass would lose its type and its own fields.
+        if type(value) is not self.kind:
+            raise expected(f"an instance of {self.kind.__name__}", value)
+        data = self.fields.encode(value, unknown)
+        if not self._declared.issuperset(getattr(value, "__dict__", ())):
+            self._check_attributes(value, ExactDataclass.decode(self, data, {}))
+        return data
+
+    def _is_ordinary(self) -> bool:
+        return self._has_dict
+
+    def _from_columns(self, columns: list[list[Any]]) -> list[Any]:
+        values = [object.__new__(self.kind) for _ in columns[0]]
+        for value, fields in zip(values, self._rows(columns)):
+            object.__setattr__(value, "__dict__", fields)
+        return values
+
+    def _check_attributes(self, value: Any, reread: Any) -> None:
+        """Raises for an attribute that would be lost. What a reader or a cached property derives is not."""
+        undeclared = getattr(value, "__dict__", {}).keys() - self._declared
+        for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):
+            if not isinstance(getattr(self.kind, name, None), functools.cached_property):
+                raise Mismatch(f"expected a field that {self.kind.__name__} declares", f".{name}")
+
+
+class Dataclass(ExactDataclass):
+    """A dataclass whose constructor runs at each read."""
+
     def __init__(self, kind: type[Any], title: str, identity: object) -> None:
         super().__init__(kind, title, identity)
         fields = dataclasses.fields(kind)
         self._not_in_init = [field.name for field in fields if not field.init]
-        self._declared = {"__orig_class__", *(field.name for field in fields)}
-        self.validates = hasattr(kind, "__post_init__") or hasattr(kind, "__pydantic_validator__")
-        self.is_input = False
-        self.fields.defaults = {field.name: default for field in fields if (default := default_of(field))}
+        is_pydantic = hasattr(kind, "__pydantic_validator__")
+        self.validates = is_pydantic or hasattr(kind, "__post_init__")
+        # Pydantic runs no validator on a default, and few expect None.
+        self._omitted = [field.name for field in fields if is_pydantic and field.init and _is_none(field.default)]
+        self.role = Role.STORED
         try:
             inspect.signature(kind).bind(**{field.name: None for field in fields if field.init})
         except TypeError as error:
@@ -126,31 +232,39 @@ class Dataclass(Record):
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = object.__new__(self.kind)
         fields = self.fields.decode(data, unknown, value)
+        if not self.validates or self.role is Role.INPUT:
+            self._construct(value, fields, data if self._omitted else ())
+            return value
+        # The constructor may change its arguments.
+        stored = {name: copy.copy(item) if type(item) in _MUTABLE else item for name, item in fields.items()}
         self._construct(value, fields)
-        if self.validates and not self.is_input:
-            for name in self._verbatim(value, fields, data):
-                # The constructor may have changed its argument.
-                object.__setattr__(value, name, self.fields.codecs[name].decode(data[name], unknown))
+        names = [key for key in data if marks.has(key, marks.VERBATIM) and key in fields]
+        if not names and trust.current() is trust.STORED:
+            changed = [name for name in fields if name in data and difference(stored[name], getattr(value, name))]
+            names = self._converted(value, changed)
+            self._report(changed, names)
+        for name in map(str, names):
+            object.__setattr__(value, name, self.fields.codecs[name].decode(data[name], unknown))
         return value
 
-    def _construct(self, value: Any, fields: dict[str, Any]) -> None:
+    def _is_ordinary(self) -> bool:
+        # `dataclass` compiles its own constructor from a string.
+        kind: Any = self.kind
+        is_generated = inspect.isfunction(kind.__init__) and kind.__init__.__code__.co_filename == "<string>"
+        is_hooked = kind.__setattr__ is not object.__setattr__ and not kind.__dataclass_params__.frozen
+        return self._has_dict and is_generated and not (self.validates or is_hooked)
+
+    def _construct(self, value: Any, fields: dict[str, Any], given: Collection[str] = ()) -> None:
         later = {name: fields.pop(name) for name in self._not_in_init} if self._not_in_init else {}
+        omitted = self._omitted and [name for name in self._omitted if fields[name] is None and name not in given]
         try:
-            value.__init__(**fields)
+            value.__init__(**({name: fields[name] for name in fields if name not in omitted} if omitted else fields))
         except Exception as error:
-            if self.is_input or not _is_overruled(error):
+            if self.role is Role.INPUT or not trust.overrules(error):
                 raise Mismatch(f"expected a valid {self.kind.__name__}: {message(error)}") from error
             later.update(fields)
         for name, item in later.items():
             object.__setattr__(value, name, item)
-
-    def _verbatim(self, value: Any, fields: dict[str, Any], data: dict[str, Any]) -> list[str]:
-        keys = data if marks.Key in map(type, data) else ()
-        names = [str(key) for key in keys if marks.has(key, marks.VERBATIM) and key in fields]
-        if names or trust.current() is not trust.STORED:
-            return names
-        replaced = [name for name in fields if name in data and getattr(value, name) is not fields[name]]
-        return self._converted(value, [name for name in replaced if difference(fields[name], getattr(value, name))])
 
     def _converted(self, value: Any, changed: list[str]) -> list[str]:
         """Returns which of the fields that the constructor has changed it would change again, unlike a normalizer."""
@@ -159,50 +273,55 @@ class Dataclass(Record):
                 return changed_fields(value, self._rebuild(value, {}), changed)
         return changed
 
-    def _divides(self, value: Any, reread: Any, name: str) -> bool:
-        if larger := magnified(getattr(value, name), getattr(reread, name)):
-            with contextlib.suppress(Mismatch):
-                return bool(self._converted(self._rebuild(value, {name: larger}), [name]))
-        return False
-
-    def _rebuild(self, value: Any, changes: dict[str, Any]) -> Any:
+    def _rebuild(self, value: Any, replacements: dict[str, Any]) -> Any:
         again = object.__new__(self.kind)
         fields = copy.deepcopy({name: getattr(value, name) for name in self.fields.codecs})
-        trust.run(trust.NONE, self._construct, again, {**fields, **changes})
+        trust.run(trust.NONE, self._construct, again, {**fields, **replacements})
         return again
 
+    def _report(self, changed: list[str], converted: list[str]) -> None:
+        for name in changed:
+            if name not in converted:
+                changes.replaced(f"{self.kind.__name__}.{name}")
+
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        # A subclass would lose its type and its own fields.
         if type(value) is not self.kind:
             raise expected(f"an instance of {self.kind.__name__}", value)
+        if not self.validates:
+            data = self.fields.encode(value, unknown)
+            if not self._declared.issuperset(getattr(value, "__dict__", ())):
+                self._check_attributes(value, self.decode(data, {}))
+            return data
+        if self.role is Role.UNCHECKED:
+            data = self.fields.encode(value, unknown)
+            return marks.with_mark(marks.VERBATIM, data, data)
+        if self.role is Role.SHOWN:
+            return trust.run(trust.WRITTEN, self._validate, value, unknown)
+        return trust.run(trust.WRITTEN, changes.settled, self._validate, self.decode, value, unknown)
+
+    def _validate(self, value: Any, unknown: Unknown) -> Any:
+        """The object may have changed since its own validation, which the next reader repeats."""
         data = self.fields.encode(value, unknown)
-        attributes = getattr(value, "__dict__", ())
-        if self.validates or not self._declared.issuperset(attributes):
-            undeclared = set(attributes) - self._declared
-            # The object may have changed since its own validation, which the next reader repeats.
-            reread = trust.run(trust.WRITTEN, self.decode, data, {})
-            changed = changed_fields(value, reread, self.fields.codecs)
-            divided = [name for name in changed if self._divides(value, reread, name)]
-            if converted := self._converted(reread, changed) + divided:
-                data = marks.with_verbatim(data, converted)
-            for name in changed:
-                if name not in converted:
-                    warn_unless_tidied(value, reread, name)
-            # What the constructor or a cached property derives from the fields is not lost.
-            for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):
-                if not isinstance(getattr(self.kind, name, None), functools.cached_property):
-                    raise Mismatch(f"expected a field that {self.kind.__name__} declares", f".{name}")
-        return data
+        reread = self.decode(data, {})
+        self._check_attributes(value, reread)
+        if not (changed := changed_fields(value, reread, self.fields.codecs)):
+            return data
+        # Its parts account for their own changes.
+        changed = changed_fields(ExactDataclass.decode(self, data, {}), reread, changed)
+
+        def divides(name: str) -> bool:
+            def validate(number: Any) -> Any:
+                return getattr(self._rebuild(value, {name: number}), name)
+
+            return guesses.divides(getattr(value, name), getattr(reread, name), validate)
+
+        converted = self._converted(reread, changed) + list(filter(divides, changed))
+        self._report(changed, converted)
+        return marks.with_mark(marks.VERBATIM, data, converted)
 
 
-def _is_overruled(error: Any) -> bool:
-    """Looks into the error of a dataclass that pydantic validates."""
-    if not type(error).__module__.startswith("pydantic_core"):
-        return trust.overrules(error)
-    return trust.current() is not trust.NONE and all(
-        each["type"].endswith(("_future", "_past")) or trust.overrules(each.get("ctx", {}).get("error"))
-        for each in error.errors()
-    )
+def _is_none(default: Any) -> bool:
+    return (default.default if is_pydantic_field(default) else default) is None
 
 
 class TypedDict(Record):

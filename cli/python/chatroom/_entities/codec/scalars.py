@@ -60,7 +60,7 @@ def _integer(data: Any) -> Any:
     return data.whole if type(data) is Number and data.whole is not None else data
 
 
-def _are_all(kind: type, items: Collection[Any]) -> bool:
+def are_all(kind: type, items: Collection[Any]) -> bool:
     return operator.countOf(map(type, items), kind) == len(items)
 
 
@@ -95,7 +95,7 @@ class _Exact(_Scalar):
         return self.decode(value.value if isinstance(value, enum.IntEnum) else value, unknown)
 
     def passes(self, items: Collection[Any]) -> bool:
-        return _are_all(self._kind, items)
+        return are_all(self._kind, items)
 
     def as_key(self) -> Codec | None:
         return _Numeral(self) if self._kind is int else None
@@ -116,7 +116,7 @@ class _Float(_Scalar):
         return value if type(value) is float and math.isfinite(value) else self.decode(value, unknown)
 
     def passes(self, items: Collection[Any]) -> bool:
-        return _are_all(float, items) and math.isfinite(sum(items))
+        return are_all(float, items) and math.isfinite(sum(items))
 
 
 class _String(_Scalar):
@@ -133,7 +133,7 @@ class _String(_Scalar):
         return value
 
     def passes(self, items: Collection[Any]) -> bool:
-        return _are_all(str, items) and all(map(str.isascii, items))
+        return are_all(str, items) and all(map(str.isascii, items))
 
     def as_key(self) -> Codec:
         return self

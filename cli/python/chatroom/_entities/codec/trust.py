@@ -11,6 +11,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
+from . import changes
+
 T = TypeVar("T")
 
 
@@ -43,15 +45,34 @@ def run(trust: Trust, read: Callable[..., T], *arguments: Any) -> T:
         _TRUST.reset(token)
 
 
-def overrules(error: Exception) -> bool:
-    """Returns whether data is read although the application's code has raised this."""
-    if current() is NONE or not isinstance(error, (ValueError, AssertionError)):
+def overrules(error: Any) -> bool:
+    """Returns whether data is read although the application's code has raised this, or has made pydantic raise it."""
+    if current() is NONE or error is None:
         return False
+    if type(error).__module__.startswith("pydantic_core") and hasattr(error, "errors"):
+        return all(map(_overrules_part, error.errors()))
     # A message may hold the time, so a check is known by its place.
-    last = error.__traceback__
-    while last is not None and last.tb_next is not None:
+    last = getattr(error, "__traceback__", None)
+    if last is None:
+        return False
+    while last.tb_next is not None:
         last = last.tb_next
-    check = last and (last.tb_frame.f_code, last.tb_lineno)
+    check = last.tb_frame.f_code, last.tb_lineno
+    if current() is not WRITTEN and not isinstance(error, (ValueError, AssertionError)):
+        place = f"{check[0].co_filename}:{check[1]}"
+        changes.warn(f"data was read although its validation raised {type(error).__name__} at {place}")
+    return _is_overruled(check)
+
+
+def _overrules_part(error: dict[str, Any]) -> bool:
+    cause = error.get("ctx", {}).get("error")
+    if isinstance(cause, str) and error["type"] in ("value_error", "assertion_error"):
+        # Pydantic 2.0 keeps only the message.
+        return _is_overruled(error["loc"])
+    return error["type"].endswith(("_future", "_past")) or overrules(cause)
+
+
+def _is_overruled(check: object) -> bool:
     if current() is not WRITTEN:
         _OVERRULED.set(_OVERRULED.get() | {check})
     return check in _OVERRULED.get()

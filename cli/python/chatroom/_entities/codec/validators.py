@@ -1,99 +1,91 @@
-"""Derives from a type's core schema the validators for data that typed code has written.
+"""Derives from a type's core schema the validators with which the default mode reads what typed code has written.
 
 The application's validators run on it too, since they may migrate an old field or derive a private attribute.
 """
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import functools
-import importlib
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
+from ..wire import Mismatch
 from . import trust
+from .core_schemas import Node, UserCode, core, has_models, map_children, model_of, nodes_of, own_function, validates
 
-Node = dict[str, Any]
 # Takes a model's class, its data, and the function that validates such data.
 Hook = Callable[[type, Any, Callable[[Any], Any]], Any]
 
-_CHILDREN = (
-    "schema", "items_schema", "keys_schema", "values_schema", "extras_schema", "choices", "steps", "fields",
-    "definitions", "lax_schema", "strict_schema", "json_schema", "python_schema", "arguments_schema",
-)
-_VALIDATING = ("post_init", "custom_init", "to_lower", "to_upper", "strip_whitespace")
 _SERIALIZING = ("serialization_exclude", "serialization_exclude_if", "serialization_alias", "validation_alias")
 _DATA: ContextVar[Any] = ContextVar("chatroom.data")
+# The class and the name of the field whose data is only being parsed.
+_PARSING: ContextVar[tuple[type, str] | None] = ContextVar("chatroom.parsing", default=None)
 
 
-def core() -> Any:
-    return importlib.import_module("pydantic_core")
+class Skipped(str):
+    """The key of a field that skips its validators. A model's own validators still see its data."""
+
+    __slots__ = ("item", "keep", "make", "name")
+
+    name: str
+    # The data for which that holds.
+    item: Any
+    # Returns the field's value, or raises `Mismatch` if it must be validated after all. Without it, parsers still run.
+    make: Callable[[], Any] | None
+    # Is told what the parsers have made of the data.
+    keep: Callable[[Any], object]
 
 
-def _map_children(node: Node, convert: Callable[[Node], Node]) -> Node:
-    def each(child: Any) -> Any:
-        if isinstance(child, (list, tuple)):
-            return type(child)(map(each, child))
-        if not isinstance(child, dict):
-            return child
-        return convert(child) if isinstance(child.get("type"), str) else {key: each(child[key]) for key in child}
-
-    return {word: each(child) if word in _CHILDREN else child for word, child in node.items()}
+class _Value(NamedTuple):
+    value: Any
 
 
-def _nodes(schema: Node) -> Iterator[Node]:
-    pending = [schema]
-
-    def add(child: Node) -> Node:
-        pending.append(child)
-        return child
-
-    for node in pending:
-        yield node
-        _map_children(node, add)
+class _Unparsed(NamedTuple):
+    key: Skipped
 
 
-def has_models(schema: Node) -> bool:
-    return any(node["type"] in ("model", "definition-ref") for node in _nodes(schema))
+def _replace_skipped(names: set[str], data: Any) -> Any:
+    if type(data) is not dict or Skipped not in map(type, data):
+        return data
+    data = dict(data)
+    for key, item in data.items():
+        if type(key) is Skipped and key.name in names and key.item == item:
+            with contextlib.suppress(Mismatch):
+                data[key] = _Value(key.make()) if key.make else _Unparsed(key)
+    return data
 
 
-def _own_function(node: Node) -> Any:
-    """Returns the function of a validator or a serializer, unless it is one of pydantic's."""
-    function = node.get("function") if node.get("type", "").startswith("function-") else None
-    if isinstance(function, dict):
-        function = function["function"]
-    module = getattr(getattr(function, "func", function), "__module__", None) or ""
-    return None if module.startswith("pydantic.") else function
+def _field(place: tuple[type, str], item: Any, validate: Callable[[Any], Any]) -> Any:
+    if type(item) is not _Unparsed:
+        return item.value if type(item) is _Value else validate(item)
+    token = _PARSING.set(place)
+    try:
+        value = validate(copy.deepcopy(item.key.item))
+    finally:
+        _PARSING.reset(token)
+    item.key.keep(value)
+    return value
 
 
-def _validates(node: Node) -> bool:
-    config = node.get("config", {})
-    return bool(_own_function(node)) or any(node.get(word) or config.get(f"str_{word}") for word in _VALIDATING)
+def _unless_parsing(place: tuple[type, str], function: Callable[..., Any], value: Any, *rest: Any) -> Any:
+    return value if _PARSING.get() == place else function(value, *rest)
 
 
-def _model_of(node: Node) -> Any:
-    """Returns the class of a model's node, or of one of the model's own validators around that."""
-    if node["type"] == "model":
-        return node["cls"]
-    if node["type"] in ("function-after", "function-wrap") and (kind := _model_of(node["schema"])):
-        validators = kind.__pydantic_decorators__.model_validators.values()
-        if any(validator.func == node["function"]["function"] for validator in validators):
-            return kind
-    return None
-
-
-def _overruled(function: Callable[..., Any], is_wrap: bool, value: Any, *rest: Any) -> Any:
+def _overruled(function: Callable[..., Any], errors: Any, is_wrap: bool, value: Any, *rest: Any) -> Any:
     try:
         return function(value, *rest)
-    except Exception as error:
+    except errors as error:
         if not trust.overrules(error):
             raise
     return rest[0](value) if is_wrap else value
 
 
 def _post_init(method: str, arguments: tuple[Any, ...], value: Any) -> Any:
-    _overruled(getattr(type(value), method), False, value, *arguments)
+    _overruled(getattr(type(value), method), Exception, False, value, *arguments)
     return value
 
 
@@ -111,31 +103,17 @@ class Validators:
         self._schema = schema
         self._hook = hook
         self._built: dict[bool, Any] = {}
-        nodes = list(_nodes(schema))
+        nodes = list(nodes_of(schema))
+        self.code = UserCode(schema)
         self.classes = [node["cls"] for node in nodes if node["type"] in ("model", "dataclass")]
-        self.has_validators = any(map(_validates, nodes))
-        self.has_serializers = any(_own_function(node.get("serialization", {})) for node in nodes)
+        self.has_validators = any(map(validates, nodes))
+        self.has_serializers = any(own_function(node.get("serialization", {})) for node in nodes)
         is_renamed = any(node.get(word) for node in nodes for word in _SERIALIZING)
         self.reads_clock = any("now_op" in node for node in nodes)
         self.is_strict = any(node.get("strict") or node.get("config", {}).get("strict") for node in nodes)
         has_set_of_models = any(node["type"] in ("set", "frozenset") and has_models(node) for node in nodes)
         # Whether data and value have the same parts in the same order, as with a dataclass.
         self.is_plain = not (self.has_validators or self.has_serializers or is_renamed or has_set_of_models)
-
-    def validates_field(self, kind: type, name: str) -> bool:
-        """Returns whether a field of a model has validators of its own, or within it."""
-        return (kind, name) in self._validated
-
-    @functools.cached_property
-    def _validated(self) -> set[tuple[type, str]]:
-        validated = set()
-        for model in (node for node in _nodes(self._schema) if node["type"] == "model"):
-            tables = (node["fields"] for node in _nodes(model) if node["type"] == "model-fields")
-            fields = {"root": model["schema"]} if model.get("root_model") else next(tables, {})
-            for name, field in fields.items():
-                if any(_validates(node) or node["type"] == "definition-ref" for node in _nodes(field)):
-                    validated.add((model["cls"], name))
-        return validated
 
     def validate(self, data: Any, *, is_lenient: bool = False, **options: Any) -> Any:
         """With `is_lenient`, the constraints on the present don't hold, nor the checks that `trust` overrules."""
@@ -163,29 +141,53 @@ class Validators:
 
     def _derive(self, original: Node, is_lenient: bool, *, is_hooked: bool = False) -> Node:
         schemas = core().core_schema
-        model = _model_of(original)
+        model = model_of(original)
         is_around = model is not None and original["type"] != "model"
-        node = _map_children(original, lambda child: self._derive(child, is_lenient, is_hooked=is_around))
+        node = map_children(original, lambda child: self._derive(child, is_lenient, is_hooked=is_around))
         reference = node.pop("ref", None)
+        place = self.code.places.get(id(original))
+        if place and node["type"] == "function-after" and (function := own_function(node)):
+            node["function"] = {**node["function"], "function": functools.partial(_unless_parsing, place, function)}
         if is_lenient:
-            node = self._lenient(node)
+            node = self._lenient(node, original)
+        if node["type"] == "model-fields" and (kind := self.code.tables.get(id(original))):
+            node = _skipping(kind, node, original, is_lenient)
         if node["type"] == "union" and not has_models(node):
             # In `float | Decimal`, only the rules for JSON take "1.5" for a decimal.
             parsed = schemas.no_info_before_validator_function(_as_json, schemas.json_schema(node))
-            node = schemas.union_schema([parsed, node], mode="left_to_right")
+            # Pydantic 2.0 has no modes.
+            has_modes = "mode" in schemas.UnionSchema.__annotations__
+            node = schemas.union_schema([parsed, node], **({"mode": "left_to_right"} if has_modes else {}))
         if model is not None and not is_hooked:
             node = schemas.no_info_wrap_validator_function(functools.partial(self._hook, model), node)
         return {**node, "ref": reference} if reference else node
 
-    def _lenient(self, node: Node) -> Node:
+    def _lenient(self, node: Node, original: Node) -> Node:
         node.pop("now_op", None)
         if method := node.pop("post_init", None):
             call = (method, (None,)) if node["type"] == "model" else ("__post_init__", ())
             after = core().core_schema.no_info_after_validator_function
             return dict(after(functools.partial(_post_init, *call), node))
-        # Beside a serializer, a validator that sees the raw data may be what decrypts it.
-        kinds = ("function-after",) if self.has_serializers else ("function-after", "function-before", "function-wrap")
-        if node["type"] in kinds and (function := _own_function(node)):
-            lenient = functools.partial(_overruled, function, node["type"] == "function-wrap")
-            node["function"] = {**node["function"], "function": lenient}
-        return node
+        if not own_function(original) or node["type"] == "function-plain":
+            return node
+        errors: Any = Exception
+        if id(original) in self.code.parsers:
+            # Data that has not been decrypted must not pass for the value.
+            errors = (ValueError, AssertionError) if node["type"] == "function-after" else ()
+        lenient = functools.partial(_overruled, node["function"]["function"], errors, node["type"] == "function-wrap")
+        return {**node, "function": {**node["function"], "function": lenient}}
+
+
+def _skipping(kind: type, table: Node, original: Node, is_lenient: bool) -> Node:
+    """Lets the fields of a model heed `Skipped`. Those that pydantic checks quickly do so only after a failure."""
+    schemas = core().core_schema
+    fields, names = dict(table["fields"]), set()
+    for name, field in table["fields"].items():
+        if is_lenient or has_models(field) or any(map(validates, nodes_of(original["fields"][name]))):
+            wrap = functools.partial(schemas.no_info_wrap_validator_function, functools.partial(_field, (kind, name)))
+            inner = field["schema"]
+            inner = {**inner, "schema": wrap(inner["schema"])} if inner["type"] == "default" else wrap(inner)
+            fields[name] = {**field, "schema": inner}
+            names.add(name)
+    replace = functools.partial(_replace_skipped, names)
+    return dict(schemas.no_info_before_validator_function(replace, {**table, "fields": fields})) if names else table

@@ -1,0 +1,170 @@
+"""Pydantic's types under `validate="input"`: written by their annotations, and rebuilt without validation."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import json
+from typing import Any
+
+from ..wire import Mismatch, expected, spell
+from . import history, marks
+from .adapters import checking, dump, schema_of
+from .base import Codec, Schema, Schemas, Unknown
+from .changes import loss
+from .parts import difference, layout_of
+from .records import Row, default_of
+
+_set = object.__setattr__
+
+
+class Atom(Codec):
+    """A type without fields that only pydantic can convert, such as a URL."""
+
+    def __init__(self, title: str, adapter: Any) -> None:
+        self.name = f"a valid {title}"
+        self._adapter = adapter
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        with checking(self.name):
+            return self._adapter.validate_json(spell(data))
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        with checking(self.name):
+            data = dump(self._adapter.serializer, value)
+            json.dumps(data, allow_nan=False)
+        if found := difference(value, self.decode(data, unknown)):
+            raise loss(found)
+        return data
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return schema_of(self._adapter)
+
+
+class ExactModel(Row):
+    """The data has the same keys as in the default mode, so indexes, exports and an `upgrade` need no change."""
+
+    def __init__(self, kind: type[Any], title: str, identity: object) -> None:
+        super().__init__(kind, title, identity)
+        layout = layout_of(kind)
+        self._is_root = layout.is_root
+        self._keys = layout.keys
+        self._names = {**layout.names, **{key: name for name, key in layout.keys.items()}}
+        self._is_renamed = any(key != name for key, name in self._names.items())
+        self._private = kind.__private_attributes__
+        # The codec of further fields, if the model allows them.
+        self.extra: Codec | None = None
+        # Whether the default mode is going to write what this reads.
+        self.keeps_history = False
+        for name, field in kind.model_fields.items():
+            if getattr(field, "default_factory_takes_validated_data", False):
+                self.fields.optional.add(name)
+            elif default := default_of(field):
+                self.fields.defaults[name] = default
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        value = object.__new__(self.kind)
+        if self._is_root:
+            _set(value, "__dict__", {"root": self.fields.codecs["root"].decode(data, unknown)})
+            _set(value, "__pydantic_fields_set__", {"root"})
+        else:
+            self._fill(value, data, unknown)
+        if self._private or not self._is_root:
+            _set(value, "__pydantic_private__", self._private_defaults() if self._private else None)
+        if self.keeps_history:
+            history.begin(value)
+        return value
+
+    def _fill(self, value: Any, data: Any, unknown: Unknown) -> None:
+        if type(data) is not dict:
+            raise expected("an object", data)
+        unset = marks.unset_keys(data)
+        extra = None
+        if self.extra is not None:
+            extra = self.extra.decode({key: item for key, item in data.items() if key not in self._names}, unknown)
+            data = {key: item for key, item in data.items() if key in self._names}
+        if self._is_renamed:
+            data = {self._names.get(key, key): item for key, item in data.items()}
+        fields = self.fields.decode(data, unknown, value)
+        given = {name for name in fields if name in data}
+        if unset:
+            given.difference_update(map(self._names.get, unset))
+        for name in self.fields.optional:
+            if name not in fields:
+                fields[name] = self.kind.model_fields[name].default_factory(fields)
+        _set(value, "__dict__", fields)
+        _set(value, "__pydantic_fields_set__", given.union(extra) if extra else given)
+        _set(value, "__pydantic_extra__", extra)
+
+    def _is_ordinary(self) -> bool:
+        return not (self._is_root or self._is_renamed or self._private or self.extra or self.keeps_history)
+
+    def decode_all(self, items: list[Any]) -> list[Any] | None:
+        values = super().decode_all(items)
+        if values and marks.Key in map(type, itertools.chain.from_iterable(items)):
+            for value, data in zip(values, items):
+                value.__pydantic_fields_set__.difference_update(marks.unset_keys(data))
+        return values
+
+    def _from_columns(self, columns: list[list[Any]]) -> list[Any]:
+        values = [object.__new__(self.kind) for _ in columns[0]]
+        for value, fields in zip(values, self._rows(columns)):
+            _set(value, "__dict__", fields)
+            _set(value, "__pydantic_fields_set__", set(fields))
+            _set(value, "__pydantic_extra__", None)
+            _set(value, "__pydantic_private__", None)
+        return values
+
+    def encode_all(self, values: list[Any], unknown: Unknown) -> list[Any] | None:
+        rows = super().encode_all(values, unknown)
+        return rows and [
+            data if (given := value.__pydantic_fields_set__).issuperset(data) else _with_unset(data, given)
+            for value, data in zip(values, rows)
+        ]
+
+    def _private_defaults(self) -> dict[str, Any]:
+        defaults = {
+            name: attribute.default_factory() if attribute.default_factory else attribute.get_default()
+            for name, attribute in self._private.items()
+        }
+        return {name: item for name, item in defaults.items() if type(item).__name__ != "PydanticUndefinedType"}
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        # A subclass would lose its type and its own fields.
+        if type(value) is not self.kind:
+            raise expected(f"an instance of {self._title}", value)
+        if self._private or len(value.__dict__) != len(self.fields.codecs):
+            self._check_attributes(value)
+        if self._is_root:
+            return self.fields.codecs["root"].encode(value.root, unknown)
+        given, fields, data = value.__pydantic_fields_set__, value.__dict__, {}
+        for name, codec in self.fields.codecs.items():
+            try:
+                item = codec.encode(fields[name], unknown)
+            except Mismatch as error:
+                # Pydantic does not check defaults, as in `count: int = None`. The reader supplies such a one again.
+                if name not in given and name in self.fields.defaults and fields[name] == self.fields.defaults[name]():
+                    continue
+                raise error.within(f".{name}") from None
+            key = self._keys[name]
+            data[key if name in given else marks.marked(key, marks.UNSET, item)] = item
+        if unknown and id(value) in unknown:
+            data.update(unknown[id(value)][1])
+        if self.extra is not None and value.__pydantic_extra__:
+            data.update(self.extra.encode(value.__pydantic_extra__, unknown))
+        return data
+
+    def _check_attributes(self, value: Any) -> None:
+        for name in sorted(value.__dict__.keys() ^ self.fields.codecs.keys()):
+            if not (name.startswith("__") or isinstance(getattr(self.kind, name, None), functools.cached_property)):
+                raise Mismatch(f"expected exactly the fields that {self._title} declares", f".{name}")
+        if self._private:
+            defaults, private = self._private_defaults(), value.__pydantic_private__ or {}
+            for name in self._private:
+                if (name in defaults, defaults.get(name)) != (name in private, private.get(name)):
+                    problem = "expected a field or a cached property, since a private attribute is not stored"
+                    raise Mismatch(problem, f".{name}")
+
+
+def _with_unset(data: dict[str, Any], given: set[str]) -> dict[str, Any]:
+    return marks.with_mark(marks.UNSET, data, data.keys() - given)

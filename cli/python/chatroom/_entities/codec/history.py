@@ -1,0 +1,118 @@
+"""Remembers what validation has made of a model, so that the default mode knows which fields have changed since.
+
+Pydantic itself does not tell `Post(text="&amp;")` from an assignment of that text, which has bypassed the validators.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import functools
+import weakref
+from collections.abc import Collection
+from typing import Any
+
+from .parts import changed_fields, layout_of
+from .scalars import SCALARS
+
+_set = object.__setattr__
+_COPIED = frozenset([list, tuple, set, frozenset, collections.deque, bytearray])
+_WATCHED: weakref.WeakSet[type] = weakref.WeakSet()
+
+
+class History(set[str]):
+    """Takes the place of a model's `model_fields_set`, which copies of the model inherit."""
+
+    # A copy of the model as validation left it.
+    model: Any
+    # The fields that were read without their validators, which would have converted them again.
+    verbatim: Collection[str]
+
+    def __repr__(self) -> str:
+        return repr(set(self))
+
+
+def of(model: Any) -> History | None:
+    given = model.__pydantic_fields_set__
+    return given if type(given) is History else None
+
+
+def assigned(model: Any) -> list[str]:
+    """Returns the fields that have changed since validation. Without a history, any may have."""
+    names, history = layout_of(type(model)).keys, of(model)
+    return list(names) if history is None else changed_fields(history.model, model, names)
+
+
+def begin(model: Any, verbatim: Collection[str] = ()) -> None:
+    """Notes that a model has just been validated."""
+    history = History(model.__pydantic_fields_set__)
+    _set(model, "__pydantic_fields_set__", set(history))
+    history.model, history.verbatim = _copy_fields(model), verbatim
+    _set(model, "__pydantic_fields_set__", history)
+
+
+def snapshot(part: Any) -> Any:
+    """Returns a copy that later changes do not reach. The models in it that lack a history begin one."""
+    kind = type(part)
+    if kind in SCALARS:
+        return part
+    if kind in _COPIED:
+        return kind(map(snapshot, part))
+    if isinstance(part, dict):
+        return {key: snapshot(item) for key, item in part.items()}
+    if isinstance(part, tuple) and hasattr(part, "_make"):
+        return part._make(map(snapshot, part))
+    if not layout_of(kind):
+        return part
+    if kind in _WATCHED and of(part) is None:
+        begin(part)
+    return _copy_fields(part)
+
+
+def _copy_fields(record: Any) -> Any:
+    layout = layout_of(type(record))
+    if layout.is_model:
+        # This is several times faster than `model_copy`, which the application may also have overridden.
+        twin = object.__new__(type(record))
+        _set(twin, "__dict__", {name: snapshot(part) for name, part in vars(record).items()})
+        _set(twin, "__pydantic_fields_set__", copy.copy(record.__pydantic_fields_set__))
+        if not layout.is_root:
+            _set(twin, "__pydantic_extra__", snapshot(record.__pydantic_extra__))
+            _set(twin, "__pydantic_private__", record.__pydantic_private__ and dict(record.__pydantic_private__))
+        return twin
+    twin = copy.copy(record)
+    for name in layout.keys:
+        with contextlib.suppress(AttributeError):
+            _set(twin, name, snapshot(getattr(record, name)))
+    return twin
+
+
+def watch(kind: Any) -> None:
+    """Wraps the constructors of a model's class, so that each new instance begins a history."""
+    if kind in _WATCHED:
+        return
+    _WATCHED.add(kind)
+    initialize = kind.__init__
+
+    @functools.wraps(initialize)
+    def __init__(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        initialize(self, *args, **kwargs)
+        # A model may contain a cycle.
+        with contextlib.suppress(RecursionError):
+            begin(self)
+
+    def wrapped(validate: Any) -> Any:
+        @functools.wraps(validate)
+        def construct(*args: Any, **kwargs: Any) -> Any:
+            model = validate(*args, **kwargs)
+            with contextlib.suppress(RecursionError):
+                snapshot(model)
+            return model
+
+        return classmethod(construct)
+
+    kind.__init__ = __init__
+    for name in ("model_validate", "model_validate_json"):
+        if validate := getattr(getattr(kind, name), "__func__", None):
+            setattr(kind, name, wrapped(validate))

@@ -1,0 +1,106 @@
+"""Chooses between the two modes. The type's option selects the writer, and the data selects the reader.
+
+The default mode runs validators again on what it reads. The exact mode, which is `validate="input"`, marks what it
+writes, and nobody validates that. So an application can switch in either direction, and its hosts may differ.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from ..wire import Mismatch
+from . import marks
+from .base import Codec, Schema, Schemas, Unknown
+from .builder import INFERRED, INFERRED_EXACT, INFERRED_OUTPUT, INFERRED_WHOLE, Builder, Checks
+
+T = TypeVar("T")
+
+
+class Mode(NamedTuple):
+    is_exact: bool = False
+    # The fields that may be stored without their serializers, although validators may undo those.
+    in_clear: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, place: str, validate: object, in_clear: object) -> Mode:
+        """Checks the options of an entity type or a task."""
+        if validate not in ("always", "input"):
+            raise TypeError(f"{place}: validate={validate!r}: expected 'input' or 'always'")
+        if not isinstance(in_clear, (list, tuple)) or not all(isinstance(name, str) for name in in_clear):
+            raise TypeError(f"{place}: in_clear={in_clear!r}: expected a list of fields, such as ['Entry.at']")
+        return cls(validate == "input", tuple(in_clear))
+
+    @property
+    def output(self) -> Codec:
+        """The codec for output without an annotation."""
+        return INFERRED_OUTPUT if self.is_exact else INFERRED
+
+    def refusal(self, builder: Builder) -> str:
+        """Returns why the codecs of a builder must not write anything, or else an empty string."""
+        if names := sorted(builder.pairs.difference(self.in_clear)):
+            return (
+                f'{names[0]} has a serializer and a validator, which may encrypt it, but validate="input" stores a '
+                f"field as it is: expected in_clear={[*self.in_clear, *names]!r}, or a field that holds the ciphertext"
+            )
+        return ""
+
+
+def infer(value: object, is_exact: bool) -> Any:
+    """Returns the data to store for a value without an annotation, such as the result of an `upgrade`."""
+    return (INFERRED_EXACT if is_exact else INFERRED_WHOLE).encode(value, None)
+
+
+class Modes(Generic[T]):
+    """Has what `build` makes for each mode, such as a codec. That of the other mode is made when data needs it."""
+
+    def __init__(self, mode: Mode, build: Callable[[Builder], T], checks: Checks = Checks.NONE) -> None:
+        self._mode, self._build, self._checks = mode, build, checks
+        self.builder = self._builder(mode.is_exact)
+        self.own = build(self.builder)
+        self.refusal = mode.refusal(self.builder)
+        # Without classes, both modes have the same data.
+        self._marks = mode.is_exact and self.builder.has_classes
+
+    def _builder(self, is_exact: bool) -> Builder:
+        checks = Checks.CONSTRAINTS if is_exact and self._checks is Checks.PASSED else self._checks
+        return Builder(checks=checks, is_exact=is_exact, keeps_history=not self._mode.is_exact)
+
+    @functools.cached_property
+    def _other(self) -> T:
+        try:
+            return self._build(self._builder(not self._mode.is_exact))
+        except TypeError as error:
+            raise Mismatch(f"the data was written with another `validate`: {error}") from None
+
+    def is_exact(self, data: Any) -> bool:
+        """Returns which mode has written some data, and removes the mark."""
+        is_marked = marks.take_exact(data) if marks.Key.exists or self._marks else False
+        return self._mode.is_exact if is_marked is None else is_marked
+
+    def reader(self, is_exact: bool) -> T:
+        return self.own if is_exact == self._mode.is_exact or not self.builder.has_classes else self._other
+
+    def mark(self, data: Any) -> Any:
+        """Completes what `own` has written."""
+        if self.refusal:
+            raise Mismatch(self.refusal)
+        return marks.make_exact(data) if self._marks else data
+
+
+class Either(Codec):
+    """A whole value that either mode may have written, such as a result."""
+
+    def __init__(self, modes: Modes[Codec]) -> None:
+        self.modes = modes
+        self.name = modes.own.name
+
+    def decode(self, data: Any, unknown: Unknown) -> Any:
+        return self.modes.reader(self.modes.is_exact(data)).decode(data, unknown)
+
+    def encode(self, value: Any, unknown: Unknown) -> Any:
+        return self.modes.mark(self.modes.own.encode(value, unknown))
+
+    def schema(self, schemas: Schemas) -> Schema:
+        return self.modes.own.schema(schemas)
