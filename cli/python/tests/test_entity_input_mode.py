@@ -8,13 +8,14 @@ import dataclasses
 import enum
 import functools
 import html
+import ipaddress
 import random
 import unittest
 import uuid
 from collections.abc import Callable, Sequence
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Annotated, Any, Literal, NamedTuple, Optional, Union
+from typing import Annotated, Any, Generic, Literal, NamedTuple, Optional, TypeVar, Union
 
 import chatroom
 from chatroom._entities.definition import type_of
@@ -23,10 +24,12 @@ try:
     import pydantic
     from annotated_types import Gt, MinLen
     from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer
+    from typing_extensions import Self, TypedDict
 except ImportError:
     raise unittest.SkipTest("pydantic is not installed") from None
 
 SEEDS = 120
+VERSION = tuple(map(int, pydantic.VERSION.split(".")[:2]))
 DATE = datetime(2001, 2, 3, 4, 5, 6, 7, tzinfo=timezone.utc)
 # Every hook of the generated classes appends to this.
 RUNS: list[str] = []
@@ -75,6 +78,7 @@ def leaf(rng: random.Random) -> Sample:
         Sample(uuid.UUID, lambda: uuid.UUID(int=rng.getrandbits(128))),
         Sample(bytes, lambda: text().encode()),
         Sample(Colour, lambda: Colour.RED),
+        Sample(pydantic.Base64Bytes, lambda: b"\xff" + text().encode()),
         Sample(set[int], lambda: {number(), number()}),
         Sample(Any, lambda: {text(): [number(), None]}),
         rng.choice([
@@ -87,13 +91,17 @@ def leaf(rng: random.Random) -> Sample:
 
 
 def part(rng: random.Random, depth: int) -> Sample:
-    hint, make, is_lossy = record(rng, depth - 1) if depth and rng.random() < 0.6 else leaf(rng)
+    return shaped(rng, *(record(rng, depth - 1) if depth and rng.random() < 0.6 else leaf(rng)))
+
+
+def shaped(rng: random.Random, hint: Any, make: Callable[[], Any], is_lossy: bool) -> Sample:
     shapes = [
         (hint, make),
         (hint, make),
         (Optional[hint], lambda: rng.choice([None, make()])),
         (list[hint], lambda: [make() for _ in range(rng.randint(0, 4))]),
         (dict[int, hint], lambda: {1: make()}),
+        (dict[Literal["a"], hint], lambda: {"a": make()}),
         (tuple[hint, bool], lambda: (make(), True)),
         (Annotated[list[hint], AfterValidator(noting(sorted))], lambda: [make(), make()]),
     ]
@@ -117,6 +125,8 @@ def record(rng: random.Random, depth: int) -> Sample:
         return Sample(plain, fill, is_lossy)
     options = [{}, {}, {"exclude": True}, *({kind: "other"} for kind in ("alias", "serialization_alias"))]
     members = {name: Field(**rng.choice(options if name == "field_0" else options[:3])) for name in parts}
+    if "field_1" in parts and rng.random() < 0.2:
+        members["field_1"] = Field(validation_alias="field_0")
     members["__annotations__"] = {**{name: sample.hint for name, sample in parts.items()}, "note": int}
     members["note"] = rng.choice([0, None])
     members["model_config"] = rng.choice([{}, {"extra": "forbid"}, {"extra": "allow"}, {"frozen": True}])
@@ -211,6 +221,19 @@ class Grant(BaseModel):
     ]
 
 
+T = TypeVar("T", bound=Card)
+
+
+class Tree(BaseModel, Generic[T]):
+    top: T
+    below: "list[Tree[T]]" = []
+
+
+class Stage(str, enum.Enum):
+    OPEN = "open"
+    PAID = "paid"
+
+
 def spent(value: int, remaining: int) -> Card:
     card = Card(value=value, owner="&")
     card.remaining = remaining
@@ -241,7 +264,8 @@ class InputMode(unittest.TestCase):
         refused = 0
         for seed in range(SEEDS):
             with self.subTest(seed=seed):
-                hint, make, is_lossy = record(random.Random(seed), seed % 3)
+                rng = random.Random(seed)
+                hint, make, is_lossy = shaped(rng, *record(rng, seed % 3))
                 self.start(hint, value := make())
                 RUNS.clear()
                 try:
@@ -362,6 +386,88 @@ class InputMode(unittest.TestCase):
                 self.start(type(value), value)
                 self.keeper.put()
                 self.assert_comes_back(value)
+
+    @unittest.skipIf(VERSION < (2, 8), "earlier versions lack some of these")
+    def test_annotations_that_pydantic_resolves_itself_come_back(self) -> None:
+        class Chain(BaseModel):
+            card: Card
+            rest: Optional[Self] = None
+
+        class Box(BaseModel, Generic[T]):
+            content: T
+
+        class Open(BaseModel, use_enum_values=True):
+            stage: Literal[Stage.OPEN] = Stage.OPEN
+
+        class Paid(BaseModel, use_enum_values=True):
+            stage: Literal[Stage.PAID] = Stage.PAID
+
+        class Host(BaseModel):
+            cards: dict[ipaddress.IPv4Address, Card]
+            bills: list[Annotated[Union[Open, Paid], Field(discriminator="stage")]]
+
+        card = spent(100, 30)
+        for value in (
+            Chain(card=card, rest=Chain(card=card)),
+            Box(content=card),
+            Tree[Card](top=card, below=[Tree[Card](top=card)]),
+            Host(cards={"127.0.0.1": card}, bills=[Paid(), Paid(stage="paid"), Open()]),
+        ):
+            with self.subTest(value):
+                self.start(type(value), value)
+                self.keeper.put()
+                self.assert_comes_back(value)
+
+    @unittest.skipUnless(hasattr(pydantic.PrivateAttr(), "default_factory_takes_validated_data"), "a later feature")
+    def test_the_default_of_a_private_attribute_may_take_the_fields(self) -> None:
+        class Page(BaseModel):
+            text: str
+            _size: int = pydantic.PrivateAttr(default_factory=lambda fields: len(fields["text"]))
+
+        self.start(Page, Page(text="abc"))
+        self.keeper.put()
+        self.assertEqual(self.harness.state(self.entity, "a").kept._size, 3)
+
+    def test_a_nested_class_with_an_unsupported_field_is_refused_when_the_application_loads(self) -> None:
+        inner = pydantic.create_model("Inner", cards=(dict[float, Card], ...))
+        outer = pydantic.create_model("Outer", inner=(inner, ...))
+        self.assertRaisesRegex(TypeError, "Inner.cards", application, outer, {})
+
+    def test_a_typed_client_passes_and_gets_what_input_spells_in_another_way(self) -> None:
+        class Name(TypedDict):
+            first: Annotated[str, Field(alias="First")]
+
+        @dataclasses.dataclass
+        class Voucher:
+            value: int
+            remaining: int = 0
+
+            def __post_init__(self) -> None:
+                self.remaining = self.value
+
+        for hint, given in ((pydantic.Json[list[int]], "[1]"), (pydantic.Base64Str, "YWJj"), (Name, {"First": "a"})):
+            with self.subTest(hint):
+                kind = pydantic.create_model("Holder", part=(hint, ...))
+                self.start(kind)
+                self.assertEqual(self.keeper.enter(kind(part=given)), kind(part=given))
+        value = pydantic.create_model("Holder", part=(Voucher, ...))(part=Voucher(100))
+        value.part.remaining = 30
+        self.start(type(value))
+        self.assertEqual(self.keeper.enter(value).part.remaining, 30)
+
+    def test_an_item_without_a_key_for_the_mark_survives_the_switch(self) -> None:
+        root = pydantic.RootModel[Grant.__annotations__["token"]]
+        options = {"in_clear": [f"{root.__name__}.root"]}
+        default, exact = (type_of(application(root, {}, way, **options)).maps["items"] for way in ("always", "input"))
+        for writer, reader in ((default, exact), (exact, exact), (exact, default)):
+            self.assertEqual(reader.decode(writer.encode(root("secret"), {}), {}).root, "secret")
+
+    def test_a_root_that_validation_would_replace_can_be_written_after_the_way_back(self) -> None:
+        root = pydantic.RootModel[Annotated[int, AfterValidator(lambda level: min(level, 100))]]
+        default = type_of(application(root, {}, "always"))
+        instance = default.load(self.stored(root, root.model_construct(150)))
+        with self.assertLogs("chatroom"):
+            self.assertEqual(default.load(default.dump(instance, {})).kept.root, 100)
 
     def test_a_parameter_keeps_its_constraints_and_only_clients_run_its_validators(self) -> None:
         @chatroom.entity(validate="input")

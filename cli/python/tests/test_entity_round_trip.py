@@ -9,6 +9,7 @@ import enum
 import html
 import itertools
 import json
+import pickle
 import random
 import unittest
 from collections.abc import Callable
@@ -48,6 +49,10 @@ Tags = Annotated[
 
 class Colour(enum.Enum):
     RED = 1
+
+
+class Login(BaseModel):
+    name: Lower = ""
 
 
 class Sample(NamedTuple):
@@ -476,6 +481,70 @@ class RoundTrip(unittest.TestCase):
         self.keeper.put(cart)
         self.assertEqual(self.seen["argument"].total, 2)
         self.assertEqual(self.change(lambda cart: cart.prices.append(3)), Cart(title="&", prices=[2, 3]))
+
+    def test_a_field_follows_one_that_is_normalized_later(self) -> None:
+        def measure(self: Any) -> Any:
+            self.words = len(self.text.split(" "))
+            self.text = self.text.strip()
+            return self
+
+        @dataclasses.dataclass
+        class Plain:
+            text: str
+            words: int = 0
+            __post_init__ = measure
+
+        class Whole(BaseModel):
+            text: str
+            words: int = 0
+            check = pydantic.model_validator(mode="after")(measure)
+
+        # Only a model has a history, which tells that validation has run on the assigned text already.
+        for kind, text in ((Plain, "a b"), (Whole, "a b ")):
+            self.start(kind)
+            self.keeper.put(kind(text="a"))
+            self.assertEqual(self.change(lambda note: setattr(note, "text", "a b ")), kind(text=text))
+
+    def test_a_default_that_pydantic_validates_keeps_its_validators(self) -> None:
+        check = pydantic.field_validator("gross")(classmethod(lambda _, gross, info: info.data["net"] * 2))
+        for config, default in (({"validate_default": True}, 0), ({}, Field(0, validate_default=True))):
+            members = {"model_config": config, "gross": default, "check": check}
+            kind = type("Bill", (BaseModel,), {"__annotations__": {"net": int, "gross": int}, **members})
+            self.start(kind)
+            self.keeper.put(kind(net=1))
+            self.assertEqual(self.change(lambda bill: setattr(bill, "net", 5)).gross, 10)
+
+    def test_a_typed_client_may_omit_a_field_whose_validator_expects_no_default(self) -> None:
+        class Contact(BaseModel):
+            name: Escaped
+            phone: Annotated[Optional[str], AfterValidator(lambda text: text.strip())] = None
+
+        for validate in ("always", "input"):
+            self.start(list[Contact], validate=validate)
+            self.keeper.put([Contact(name="&")])
+            self.assertEqual(contents(self.seen["argument"]), contents([Contact(name="&")]))
+            self.assertRaises(chatroom.InvalidError, self.keeper.put, [Contact.model_construct(name="", phone=None)])
+
+    def test_storing_a_model_changes_neither_its_subclasses_nor_its_pickles(self) -> None:
+        class Audited(BaseModel):
+            by: str = ""
+
+            def __init__(self, **fields: Any) -> None:
+                super().__init__(**{"by": "system", **fields})
+
+        class Earlier(Login, Audited):
+            pass
+
+        self.start(Login)
+
+        class Later(Login, Audited):
+            pass
+
+        self.assertEqual((Earlier().by, Later().by, holder(Later)(part={}).part.by), ("system",) * 3)
+        login = Login(name="secret")
+        login.name = "a"
+        self.assertNotRegex(pickle.dumps(login), b"secret|_entities")
+        self.assertEqual(pickle.loads(pickle.dumps(login)), login)
 
     def test_a_replaced_value_is_stored_as_it_is_read_and_is_named(self) -> None:
         class Invoice(BaseModel):

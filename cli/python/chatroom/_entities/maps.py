@@ -73,13 +73,9 @@ class Versioned(Either):
         self._version = items._version
         self._upgrade = items._upgrade
 
-    def decode(self, data: Any, unknown: Unknown) -> Any:
-        return self.read(data, unknown, self.modes.is_exact(data))
-
     def read(self, data: Any, unknown: Unknown, is_exact: bool) -> Any:
-        values = self.modes.reader(is_exact)
         if self._version == 1 and type(data) is not list:
-            return values.decode(data, unknown)
+            return super().read(data, unknown, is_exact)
         version = 1
         if _has_version(data):
             _, version, data = data
@@ -94,7 +90,7 @@ class Versioned(Either):
             if upgraded is None and data is not None:
                 raise Mismatch(f"the `upgrade` from version {version} returned None: expected the item's data")
             data = upgraded
-        return values.decode(data, unknown)
+        return super().read(data, unknown, is_exact)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         return self.with_version(super().encode(value, unknown))

@@ -23,10 +23,12 @@ from .codec import (
     Modes,
     Schemas,
     default_of,
+    difference,
     loads_exactly,
     marks,
     receiving,
     trust,
+    without_defaults,
 )
 from .wire import Mismatch
 
@@ -49,6 +51,10 @@ class _Parameters(Fields):
             self.codecs[parameter.name] = codec
             if parameter.default is not parameter.empty and (default := default_of(parameter.default)):
                 self.defaults[parameter.name] = default
+
+
+# What writes arguments, and what marks them.
+_Writer = tuple[_Parameters, Modes[_Parameters]]
 
 
 class Signature:
@@ -100,13 +106,15 @@ class Signature:
         return Either(Modes(self._mode, lambda builder: builder.field(self._result_hint, self.place)))
 
     @functools.cached_property
-    def _from_client(self) -> tuple[_Parameters, Modes[_Parameters]]:
-        """What writes a client's arguments, and what completes them. They must be valid as input too."""
-        if self._mode.is_exact:
-            with contextlib.suppress(Mismatch):
-                if not self._exact().builder.pairs:
-                    return self._build(Builder(checks=Checks.PASSED, is_exact=True)), self._passed
-        # A parser may need what its serializer writes.
+    def _from_client(self) -> _Writer:
+        """A client's arguments must be valid as input too, so a parser may need what its serializer writes."""
+        with contextlib.suppress(TypeError):
+            if self._mode.is_exact and not self._passed.builder.pairs:
+                return self._build(Builder(checks=Checks.PASSED, is_exact=True)), self._passed
+        return self._serializing
+
+    @functools.cached_property
+    def _serializing(self) -> _Writer:
         modes = Modes(Mode(), self._build, Checks.PASSED) if self._mode.is_exact else self._passed
         return modes.own, modes
 
@@ -168,8 +176,29 @@ class Signature:
     def as_typed(self, text: str) -> str:
         """Checks what `dump_arguments` has returned as a worker checks a client's call, and marks it as passed."""
         if self.has_checks:
-            self._check(self.parameters, text)
+            try:
+                self._check(self.parameters, text)
+            except Mismatch:
+                if not (text := contextvars.copy_context().run(self._respell, text)):
+                    raise
         return self._begin(protocol.TYPED, text) if self.has_checks or self._has_whole_result else text
+
+    def _respell(self, text: str) -> str:
+        """Returns other JSON for the same arguments that is valid as input, or else an empty string.
+
+        Validators may not expect a default, and input may need pydantic's format, as with `Json`.
+        """
+        for writer, modes in (self._from_client, self._serializing):
+            with contextlib.suppress(Mismatch):
+                arguments, names = self.load_passed(text, trust.WRITTEN), wire.loads(text, self.place)
+                given = {name: value for name, value in arguments.items() if name in names}
+                data = without_defaults(given, self._encode(writer, (), given))
+                other = marks.dumps(modes.mark(data), self.place)
+                self._check(self.parameters, other)
+                read = self.load_passed(other, trust.WRITTEN)
+                if not difference(given, {name: read[name] for name in given}):
+                    return other
+        return ""
 
     def for_callback(self, text: str, result_hint: object) -> str:
         """Asks for the whole result if a callback takes it as the same type, which keeps hiding what it hides."""
@@ -221,7 +250,7 @@ class Signature:
             modes = self._passed if checks is Checks.PASSED else self._plain
         except TypeError:
             # The exact mode can't have written it.
-            return self._from_client[0] if checks is Checks.PASSED else self._build(Builder())
+            return self._serializing[0] if checks is Checks.PASSED else self._build(Builder())
         return modes.reader(is_exact)
 
     def _load(self, parameters: _Parameters, text: str) -> dict[str, Any]:

@@ -7,7 +7,9 @@ call that produced it, and never reaches a later call.
 from .base import Codec, Extra, Schemas, Unknown
 from .builder import ANY, INFERRED, Builder, Checks, codec_for
 from .constraints import receiving
+from .model_reader import without_defaults
 from .modes import Either, Mode, Modes, infer
+from .parts import difference
 from .records import Fields, default_of
 from .scalars import NONE, STRING, loads_exactly
 
@@ -28,7 +30,9 @@ __all__ = [
     "Unknown",
     "codec_for",
     "default_of",
+    "difference",
     "infer",
     "loads_exactly",
     "receiving",
+    "without_defaults",
 ]

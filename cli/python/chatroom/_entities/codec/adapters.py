@@ -63,7 +63,7 @@ def schema_of(adapter: Any) -> Schema:
 
 
 def dump(serializer: Any, value: Any, verbatim: Callable[[Any], Collection[str]] = lambda _: ()) -> Any:
-    """Returns what pydantic writes, in a form that it reads, with marks. `verbatim` names such fields of a model."""
+    """Returns what pydantic writes, in a form that it reads, with marks. `verbatim` names such fields of a record."""
     text = serializer.to_json(value, **DUMP_OPTIONS).decode()
     visit = functools.partial(_readable, verbatim)
     return rewrite(value, json.loads(text), visit, leaf=str if _MASK in text else dict, is_written=True)
@@ -73,11 +73,10 @@ def _readable(verbatim: Callable[[Any], Collection[str]], part: Any, data: Any) 
     if type(data) is dict and (layout := layout_of(type(part))):
         if layout.renamed:
             data = {layout.renamed.get(key, key): item for key, item in data.items()}
-        if layout.is_model:
-            unset = layout.keys.keys() - part.__pydantic_fields_set__
-            for mark, names in ((marks.UNSET, unset), (marks.VERBATIM, verbatim(part))):
-                if names:
-                    data = marks.with_mark(mark, data, [layout.keys[name] for name in names])
+        unset = layout.keys.keys() - part.__pydantic_fields_set__ if layout.is_model else ()
+        for mark, names in ((marks.UNSET, unset), (marks.VERBATIM, verbatim(part))):
+            if names:
+                data = marks.with_mark(mark, data, [layout.keys[name] for name in names])
     elif type(data) is list and isinstance(part, (set, frozenset)):
         return in_order(data)
     elif data == _MASK and hasattr(part, "get_secret_value"):

@@ -19,7 +19,7 @@ from .adapters import adapter_for, is_pydantic_type
 from .base import Codec, Role, Schema, Schemas, Unknown
 from .constraints import Constrained, Passed, has_constraints, is_converter, is_parser
 from .containers import Array, Dict, Tuple
-from .core_schemas import UserCode, nodes_of, own_function
+from .core_schemas import UserCode, model_of, nodes_of, own_function
 from .exact import Atom, ExactModel
 from .models import Model
 from .records import Dataclass, ExactDataclass, NamedTuple, Record, TypedDict
@@ -177,7 +177,8 @@ class Builder:
         self._unbound = unbound
         # Whether it is at the fields of a dataclass of pydantic, whose constructor runs their validators.
         self._is_validated_later = False
-        # The configuration of the model at whose fields it is. Their data is as pydantic writes it.
+        # The model at whose fields it is, and its configuration. Their data is as pydantic writes it.
+        self._owner: Any = None
         self._config: dict[str, Any] | None = None
         self._place = ""
         self._known: dict[object, Codec] = {}
@@ -200,23 +201,29 @@ class Builder:
     @contextlib.contextmanager
     def within(self, model: Any) -> abc.Iterator[Builder]:
         """Within this block, it makes the codecs for the fields of a model."""
-        outer = self._config, self._checks
-        self._config, self._checks = {**model.model_config, "defer_build": False}, Checks.NONE
+        outer = self._owner, self._config, self._checks
+        self._owner, self._config, self._checks = model, {**model.model_config, "defer_build": False}, Checks.NONE
         try:
             yield self
         finally:
-            self._config, self._checks = outer
+            self._owner, self._config, self._checks = outer
 
     def codec(self, hint: Any) -> Codec:
         """Returns the codec of an annotation, or raises `TypeError`."""
         if self._config is None:
             return self._codec(hint)
-        is_value = isinstance(hint, enum.EnumMeta) and self._config.get("use_enum_values")
-        if hint in (bytes, bytearray, timedelta) or is_value:
+        hint = _resolved(hint, self._owner)
+        as_values = bool(self._config.get("use_enum_values"))
+        if as_values and self._is_exact and typing.get_origin(hint) is Literal:
+            return Choice(typing.get_args(hint), as_values=True)
+        if hint in (bytes, bytearray, timedelta) or (as_values and isinstance(hint, enum.EnumMeta)):
             return self._model(hint, self._config, is_custom=True)
+        known = dict(self._known)
         try:
             return self._codec(hint)
         except TypeError as error:
+            # The codecs that were begun meanwhile lack fields.
+            self._known = known
             try:
                 return self._model(hint, self._config)
             except TypeError:
@@ -250,6 +257,10 @@ class Builder:
         raise TypeError(getattr(kind, "_not_a_value", f"unsupported type {hint!r}: expected {_SUPPORTED}"))
 
     def _annotated(self, hint: Any, plain: Any, metadata: tuple[Any, ...]) -> Codec:
+        # Such as `Base64Bytes`, which need not be text without its encoder. An encoder may also encrypt.
+        encoders = [item for item in metadata if type(item).__name__ in ("EncodedBytes", "EncodedStr")]
+        if encoders and self._is_exact and self._config is not None:
+            return self._model(Annotated[(plain, *encoders)], is_custom=True)
         builder, checks = self._select(metadata)
         known = dict(self._known)
         try:
@@ -413,6 +424,20 @@ def _bare_field(is_shown: bool, model: Any, name: str) -> Codec:
         raise Mismatch(f"expected a value that is read as it is written: {error}") from None
 
 
+def _resolved(hint: Any, model: Any) -> Any:
+    """Returns the type that pydantic takes for a placeholder among the annotations of a model."""
+    if getattr(hint, "_name", None) == "Self":
+        return model
+    if type(hint).__name__ == "PydanticRecursiveRef":
+        nodes = nodes_of(adapter_for(model).core_schema)
+        return next(filter(None, (model_of(node) for node in nodes if node.get("ref") == hint.type_ref)), hint)
+    if not isinstance(hint, TypeVar):
+        return hint
+    if getattr(hint, "has_default", bool)():
+        return getattr(hint, "__default__", hint)
+    return typing.Union[hint.__constraints__] if hint.__constraints__ else hint.__bound__ or hint
+
+
 def _atom(hint: Any, config: Any, *, is_custom: bool) -> Codec:
     """With `is_custom`, the hint itself tells pydantic how to make its values, which nothing else can."""
     adapter = adapter_for(hint, config)
@@ -422,7 +447,8 @@ def _atom(hint: Any, config: Any, *, is_custom: bool) -> Codec:
         return Builder().codec(moment)
     nodes = list(nodes_of(schema))
     has_class = schema["type"] == "is-instance" or any(node["type"] in ("model", "dataclass") for node in nodes)
-    if has_class or (not is_custom and any(map(own_function, nodes))):
+    # Pydantic makes some types, such as an IP address, by calling them.
+    if has_class or (not is_custom and any(own_function(node) not in (None, hint) for node in nodes)):
         raise TypeError(f'unsupported type {hint!r} under validate="input": expected {_SUPPORTED}')
     return Atom(hints.title_of(hint), adapter)
 

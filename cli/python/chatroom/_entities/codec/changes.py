@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import importlib
 import reprlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
@@ -15,6 +15,8 @@ from .parts import COLLECTIONS, Difference, differences, layout_of
 
 T = TypeVar("T")
 
+# A field may be derived from one that validation replaces afterwards, and then follows one round later.
+_MAX_ROUNDS = 4
 _REPLACED: ContextVar[list[str] | None] = ContextVar("chatroom.replaced", default=None)
 
 
@@ -48,18 +50,22 @@ def collect(function: Callable[..., T], *arguments: Any) -> tuple[T, list[str]]:
         _REPLACED.reset(token)
 
 
-def settled(encode: Convert, decode: Convert, value: Any, unknown: Unknown) -> Any:
-    """Returns the data of the value that the next reader will see, so that exports and indexes agree with it."""
+def settled(encode: Convert, decode: Convert, value: Any, unknown: Unknown, pairs: Collection[str] = ()) -> Any:
+    """Returns the data of the value that the next reader will see, so that exports and indexes agree with it.
+
+    `pairs` are the fields that have a serializer and a parser, so that no mark can stop their conversion.
+    """
     data, places = collect(encode, value, unknown)
-    if not places:
-        return data
-    for place in places:
-        replaced(place)
-    unknown = None if unknown is None else {}
-    data, places = collect(encode, decode(data, unknown), unknown)
-    if places:
-        problem = f"expected that only an `after` validator converts {places[0]}, since it has a serializer and a parser"
-        raise Mismatch(problem, f".{places[0].rpartition('.')[2]}")
+    for _ in range(_MAX_ROUNDS):
+        if not places:
+            break
+        for place in places:
+            replaced(place)
+        unknown = None if unknown is None else {}
+        data, places = collect(encode, decode(data, unknown), unknown)
+        if place := next((place for place in places if place in pairs), ""):
+            problem = f"expected that only an `after` validator converts {place}"
+            raise Mismatch(f"{problem}, since it has a serializer and a parser", f".{place.rpartition('.')[2]}")
     return data
 
 

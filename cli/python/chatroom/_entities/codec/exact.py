@@ -40,6 +40,9 @@ class Atom(Codec):
     def schema(self, schemas: Schemas) -> Schema:
         return schema_of(self._adapter)
 
+    def as_key(self) -> Codec | None:
+        return self if schema_of(self._adapter).get("type") == "string" else None
+
 
 class ExactModel(Row):
     """The data has the same keys as in the default mode, so indexes, exports and an `upgrade` need no change."""
@@ -48,8 +51,10 @@ class ExactModel(Row):
         super().__init__(kind, title, identity)
         layout = layout_of(kind)
         self._is_root = layout.is_root
-        self._keys = layout.keys
-        self._names = {**layout.names, **{key: name for name, key in layout.keys.items()}}
+        # Several fields may take their input from one key.
+        is_unique = len(set(layout.keys.values())) == len(layout.keys)
+        self._keys = layout.keys if is_unique else {name: name for name in layout.keys}
+        self._names = {**layout.names, **{key: name for name, key in self._keys.items()}}
         self._is_renamed = any(key != name for key, name in self._names.items())
         self._private = kind.__private_attributes__
         # The codec of further fields, if the model allows them.
@@ -70,7 +75,7 @@ class ExactModel(Row):
         else:
             self._fill(value, data, unknown)
         if self._private or not self._is_root:
-            _set(value, "__pydantic_private__", self._private_defaults() if self._private else None)
+            _set(value, "__pydantic_private__", self._private_defaults(value) if self._private else None)
         if self.keeps_history:
             history.begin(value)
         return value
@@ -118,15 +123,16 @@ class ExactModel(Row):
     def encode_all(self, values: list[Any], unknown: Unknown) -> list[Any] | None:
         rows = super().encode_all(values, unknown)
         return rows and [
-            data if (given := value.__pydantic_fields_set__).issuperset(data) else _with_unset(data, given)
+            marks.with_mark(marks.UNSET, data, keys) if (keys := data.keys() - value.__pydantic_fields_set__) else data
             for value, data in zip(values, rows)
         ]
 
-    def _private_defaults(self) -> dict[str, Any]:
-        defaults = {
-            name: attribute.default_factory() if attribute.default_factory else attribute.get_default()
-            for name, attribute in self._private.items()
-        }
+    def _private_defaults(self, value: Any) -> dict[str, Any]:
+        defaults: dict[str, Any] = {}
+        for name, attribute in self._private.items():
+            takes_data = getattr(attribute, "default_factory_takes_validated_data", False)
+            make = attribute.default_factory or attribute.get_default
+            defaults[name] = make({**vars(value), **defaults}) if takes_data else make()
         return {name: item for name, item in defaults.items() if type(item).__name__ != "PydanticUndefinedType"}
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
@@ -159,12 +165,8 @@ class ExactModel(Row):
             if not (name.startswith("__") or isinstance(getattr(self.kind, name, None), functools.cached_property)):
                 raise Mismatch(f"expected exactly the fields that {self._title} declares", f".{name}")
         if self._private:
-            defaults, private = self._private_defaults(), value.__pydantic_private__ or {}
+            defaults, private = self._private_defaults(value), value.__pydantic_private__ or {}
             for name in self._private:
                 if (name in defaults, defaults.get(name)) != (name in private, private.get(name)):
                     problem = "expected a field or a cached property, since a private attribute is not stored"
                     raise Mismatch(problem, f".{name}")
-
-
-def _with_unset(data: dict[str, Any], given: set[str]) -> dict[str, Any]:
-    return marks.with_mark(marks.UNSET, data, data.keys() - given)

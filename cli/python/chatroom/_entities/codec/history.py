@@ -8,7 +8,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import copy
-import functools
 import weakref
 from collections.abc import Collection
 from typing import Any
@@ -32,9 +31,18 @@ class History(set[str]):
     def __repr__(self) -> str:
         return repr(set(self))
 
+    def __copy__(self) -> History:
+        twin = History(self)
+        twin.model, twin.verbatim = self.model, self.verbatim
+        return twin
+
+    def __reduce__(self) -> Any:
+        # A pickle must neither hold the model's earlier values nor need this package.
+        return set, (list(self),)
+
 
 def of(model: Any) -> History | None:
-    given = model.__pydantic_fields_set__
+    given = getattr(model, "__pydantic_fields_set__", None)
     return given if type(given) is History else None
 
 
@@ -88,31 +96,37 @@ def _copy_fields(record: Any) -> Any:
     return twin
 
 
+class _Watcher:
+    """Takes the place of a model's validator, as pydantic's plugins do. Unlike a method, it is never inherited."""
+
+    def __init__(self, validator: Any) -> None:
+        self._validator = validator
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._validator, name)
+
+    def __reduce__(self) -> Any:
+        return self._validator.__reduce__()
+
+    def validate_python(self, *args: Any, **kwargs: Any) -> Any:
+        return _validated(self._validator.validate_python(*args, **kwargs))
+
+    def validate_json(self, *args: Any, **kwargs: Any) -> Any:
+        return _validated(self._validator.validate_json(*args, **kwargs))
+
+
+def _validated(model: Any) -> Any:
+    # The application's constructor call must succeed, even if the model contains a cycle or can't be copied.
+    with contextlib.suppress(Exception):
+        if of(model) is None:
+            begin(model)
+    return model
+
+
 def watch(kind: Any) -> None:
-    """Wraps the constructors of a model's class, so that each new instance begins a history."""
-    if kind in _WATCHED:
-        return
-    _WATCHED.add(kind)
-    initialize = kind.__init__
-
-    @functools.wraps(initialize)
-    def __init__(self: Any, /, *args: Any, **kwargs: Any) -> None:
-        initialize(self, *args, **kwargs)
-        # A model may contain a cycle.
-        with contextlib.suppress(RecursionError):
-            begin(self)
-
-    def wrapped(validate: Any) -> Any:
-        @functools.wraps(validate)
-        def construct(*args: Any, **kwargs: Any) -> Any:
-            model = validate(*args, **kwargs)
-            with contextlib.suppress(RecursionError):
-                snapshot(model)
-            return model
-
-        return classmethod(construct)
-
-    kind.__init__ = __init__
-    for name in ("model_validate", "model_validate_json"):
-        if validate := getattr(getattr(kind, name), "__func__", None):
-            setattr(kind, name, wrapped(validate))
+    """Makes each new instance of a model's class begin a history."""
+    if kind not in _WATCHED:
+        _WATCHED.add(kind)
+        # Completing the class replaces its validator.
+        if kind.model_rebuild(raise_errors=False) is not False:
+            kind.__pydantic_validator__ = _Watcher(kind.__pydantic_validator__)

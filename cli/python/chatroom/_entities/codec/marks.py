@@ -70,15 +70,15 @@ def unset_keys(data: dict[str, Any]) -> list[str]:
     return [key for key, item in data.items() if type(key) is Key and key.marks & UNSET and key.item == item]
 
 
-def _first_object(data: Any) -> dict[str, Any] | None:
+def first_object(data: Any) -> dict[str, Any] | None:
     if type(data) is list:
-        return next(filter(None, map(_first_object, data)), None)
+        return next(filter(None, map(first_object, data)), None)
     return data if type(data) is dict else None
 
 
 def make_exact(data: Any) -> Any:
     """Marks the first key of new data, in place."""
-    if first := _first_object(data):
+    if first := first_object(data):
         (key, item), *rest = first.items()
         first.clear()
         first[marked(key, EXACT, item)] = item
@@ -88,7 +88,7 @@ def make_exact(data: Any) -> Any:
 
 def take_exact(data: Any) -> bool | None:
     """Returns whether data is exact, or None if it has no key to say so. The mark is removed, since keys may move."""
-    if not (first := _first_object(data)):
+    if not (first := first_object(data)):
         return None
     if type(key := next(iter(first))) is not Key or not key.marks & EXACT:
         return False

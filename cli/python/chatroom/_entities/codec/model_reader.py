@@ -126,7 +126,7 @@ class ModelReader:
         if type(data) is not dict or marks.Key not in map(type, data) or (layout := layout_of(kind)).is_root:
             return validate(given)
         verbatim = self._verbatim(kind, data) if verbatim is None else verbatim
-        unset = marks.unset_keys(data)
+        unset = [key for key in marks.unset_keys(data) if not _validates_default(kind, layout.names.get(key))]
 
         def skipped(key: str) -> str:
             name = layout.names.get(key)
@@ -254,14 +254,19 @@ def _constant_default(kind: Any, name: str) -> Any:
     return field.default_factory() if field.default_factory in (list, dict, set) else field.default
 
 
-def _validate(validate: Callable[..., Any], data: Any, is_open: bool, **options: Any) -> Any:
+def _validates_default(kind: Any, name: str | None) -> bool:
+    own = getattr(kind.model_fields.get(name), "validate_default", None)
+    return bool(kind.model_config.get("validate_default") if own is None else own)
+
+
+def _validate(validate: Callable[..., Any], data: Any, is_open: bool) -> Any:
     try:
-        return validate(data, **options)
+        return validate(data)
     except pydantic().ValidationError as error:
         if not is_open or all(each["type"] != "extra_forbidden" for each in error.errors()):
             raise
     # Newer code has added a field to a model that forbids further ones. This needs pydantic 2.12.
-    return validate(data, extra="ignore", **options)
+    return validate(data, extra="ignore")
 
 
 def _copy(data: Any) -> Any:
@@ -276,10 +281,25 @@ def _keep_digits(part: Any, data: Any) -> Any:
     return data.text if type(data) is Number and type(part).__name__ == "Decimal" else data
 
 
+def _defaults(part: Any, data: Any) -> dict[str, str]:
+    """Returns the keys and names of the fields that are marked as unset, if leaving them out would say the same."""
+    if not (type(data) is dict and (layout := layout_of(type(part))) and layout.is_model):
+        return {}
+    unset = {key: layout.names[key] for key in data if marks.has(key, marks.UNSET) and key in layout.names}
+    return {key: name for key, name in unset.items() if getattr(part, name) == _constant_default(type(part), name)}
+
+
 def _unset_defaults(part: Any, data: Any) -> Any:
-    """Believes the marks of input only where leaving the field out would have said the same."""
-    if type(data) is dict and (layout := layout_of(type(part))) and layout.is_model:
-        for name in [layout.names[key] for key in data if marks.has(key, marks.UNSET) and key in layout.names]:
-            if getattr(part, name) == _constant_default(type(part), name):
-                part.model_fields_set.discard(name)
+    for name in _defaults(part, data).values():
+        part.model_fields_set.discard(name)
     return data
+
+
+def without_defaults(value: Any, data: Any) -> Any:
+    """Returns the data of a value without the fields that its models fill in again."""
+
+    def drop(part: Any, data: Any) -> Any:
+        keys = _defaults(part, data)
+        return {key: item for key, item in data.items() if key not in keys} if keys else data
+
+    return rewrite(value, data, drop)

@@ -332,7 +332,8 @@ class ModelWriter:
 
     def _outdated(self, value: Any, meant: Any, read: Any, fields: dict[str, Any], changed: list[str]) -> list[str]:
         """Returns the changed fields in which validation only catches up with an assignment, once and for all."""
-        assigned = history.assigned(value)
+        # A root has no key whose mark could keep such a value.
+        assigned = ["root"] if self._layout.is_root else history.assigned(value)
         if not (changed and assigned and self._reader.validators.has_validators):
             return []
         names = [name for name in changed if name in assigned]
@@ -357,7 +358,14 @@ class ModelWriter:
             unstable = changed_fields(read, self._read_fields({**fields, **again}), changed)
         except Mismatch:
             return []
-        names = [name for name in names if name not in unstable]
+
+        def only_follows(name: str) -> bool:
+            """A derived field changes again if its source has been normalized meanwhile, but not by its own value."""
+            key = self._layout.keys[name]
+            alone = _attempt(self._read_fields, {**fields, key: again[key]})
+            return alone is not _REJECTED and not changed_fields(read, alone, [name])
+
+        names = [name for name in names if name not in unstable or (name not in assigned and only_follows(name))]
         for name in [] if history.of(value) is not None else self._hooks.validated.intersection(names):
             if not guesses.is_tidied(getattr(meant, name), getattr(read, name)):
                 changes.warn(f"{self._place(name)} is stored as it is, although its validators would change it")

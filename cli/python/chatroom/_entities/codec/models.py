@@ -29,6 +29,7 @@ class Model(Codec):
         self.name = f"a valid {title_of(hint)}"
         self._reader = ModelReader(self.name, self._adapter, bare, exact)
         self._is_plain = self._reader.validators.is_plain
+        self._pairs = self._reader.validators.code.pairs()
         writer = ModelWriter(self.name, hint, self._adapter, self._reader, bare)
         self._write = {Role.SHOWN: writer.show, Role.UNCHECKED: writer.output}.get(role, writer.write)
         if self._reader.validators.has_validators and role not in (Role.INPUT, Role.UNCHECKED):
@@ -78,7 +79,7 @@ class Model(Codec):
         if data is not None:
             return self._with_unknown(value, data, unknown) if unknown else data
         if self._role is Role.STORED:
-            return trust.run(trust.WRITTEN, changes.settled, self._encode, self._decode, value, unknown)
+            return trust.run(trust.WRITTEN, changes.settled, self._encode, self._decode, value, unknown, self._pairs)
         return trust.run(trust.WRITTEN, self._encode, value, unknown)
 
     def _encode(self, value: Any, unknown: Unknown) -> Any:

@@ -6,6 +6,7 @@ writes, and nobody validates that. So an application can switch in either direct
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -97,7 +98,14 @@ class Either(Codec):
         self.name = modes.own.name
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        return self.modes.reader(self.modes.is_exact(data)).decode(data, unknown)
+        return self.read(data, unknown, self.modes.is_exact(data))
+
+    def read(self, data: Any, unknown: Unknown, is_exact: bool) -> Any:
+        if is_exact and self.modes.builder.pairs and not marks.first_object(data):
+            # No key says who wrote it, and a serializer's output needs its parser.
+            with contextlib.suppress(Mismatch):
+                return self.modes.reader(False).decode(data, unknown)
+        return self.modes.reader(is_exact).decode(data, unknown)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
         return self.modes.mark(self.modes.own.encode(value, unknown))

@@ -192,7 +192,7 @@ class ExactDataclass(Row):
             raise expected(f"an instance of {self.kind.__name__}", value)
         data = self.fields.encode(value, unknown)
         if not self._declared.issuperset(getattr(value, "__dict__", ())):
-            self._check_attributes(value, ExactDataclass.decode(self, data, {}))
+            self._check_attributes(value, self.decode(data, {}))
         return data
 
     def _is_ordinary(self) -> bool:
@@ -285,13 +285,8 @@ class Dataclass(ExactDataclass):
                 changes.replaced(f"{self.kind.__name__}.{name}")
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        if type(value) is not self.kind:
-            raise expected(f"an instance of {self.kind.__name__}", value)
-        if not self.validates:
-            data = self.fields.encode(value, unknown)
-            if not self._declared.issuperset(getattr(value, "__dict__", ())):
-                self._check_attributes(value, self.decode(data, {}))
-            return data
+        if not self.validates or type(value) is not self.kind:
+            return super().encode(value, unknown)
         if self.role is Role.UNCHECKED:
             data = self.fields.encode(value, unknown)
             return marks.with_mark(marks.VERBATIM, data, data)

@@ -140,12 +140,17 @@ class _String(_Scalar):
 
 
 class Choice(Codec):
-    """A `Literal` or an `Enum`. A member of an enum is written as its value."""
+    """A `Literal` or an `Enum`. A member of an enum is written as its value, and with `as_values` is read as that."""
 
     collation = "plain"
 
-    def __init__(self, values: Iterable[Any]) -> None:
+    def __init__(self, values: Iterable[Any], *, as_values: bool = False) -> None:
         self._pairs = [(value, value.value if isinstance(value, enum.Enum) else value) for value in values]
+        self._written = self._pairs
+        if as_values:
+            self._pairs = [(data, data) for _, data in self._pairs]
+            # Pydantic leaves the member in a default or an assignment. That of a `StrEnum` equals its value.
+            self._written = [*self._pairs, *((value, data) for value, data in self._written if value == data)]
         for value, data in self._pairs:
             if type(data) not in SCALARS:
                 raise TypeError(f"{value!r}: expected a value that is None, a bool, a number or a string")
@@ -153,14 +158,15 @@ class Choice(Codec):
         self._kinds = {type(data) for _, data in self._pairs}
 
     def decode(self, data: Any, unknown: Unknown) -> Any:
-        kinds = (float, type(_integer(data))) if type(data) is Number else (type(data),)
+        kind = str if type(data) is marks.Key else type(data)
+        kinds = (float, type(_integer(data))) if kind is Number else (kind,)
         for value, written in self._pairs:
             if type(written) in kinds and written == data:
                 return value
         raise expected(self.name, data)
 
     def encode(self, value: Any, unknown: Unknown) -> Any:
-        for choice, data in self._pairs:
+        for choice, data in self._written:
             if type(choice) is type(value) and choice == value:
                 return data
         raise expected(" or ".join(repr(choice) for choice, _ in self._pairs), value)
