@@ -488,6 +488,19 @@ class InputMode(unittest.TestCase):
         self.assertEqual(harness.state(Till, "a").seen, ["a", "B"])
         self.assertRaisesRegex(chatroom.InvalidError, "Till.take.text", till.forward, "long")
 
+    def test_input_leaves_a_field_that_is_not_in_init_to_the_validation(self) -> None:
+        @dataclasses.dataclass
+        class Gift:
+            value: int
+            left: int = dataclasses.field(init=False, default=0)
+
+            def __post_init__(self) -> None:
+                self.left = self.value
+
+        for validate, given, left in [("always", {}, 9), ("always", {"left": 1}, 1), ("input", {"left": 1}, 9)]:
+            self.start(Gift, validate=validate)
+            self.assertEqual(self.harness.get("Keeper", "a").enter(value={"value": 9, **given})["left"], left)
+
     def test_a_wrong_option_is_named(self) -> None:
         self.assertRaisesRegex(TypeError, "validate='never': expected 'input'", application, int, {}, "never")
         self.assertRaisesRegex(TypeError, "in_clear='a.b': expected a list", application, int, {}, in_clear="a.b")

@@ -19,7 +19,7 @@ from typing import Annotated, Any, NamedTuple, Optional, Union
 from urllib.parse import unquote
 
 import chatroom
-from chatroom._entities.codec import Mode, Modes, changes
+from chatroom._entities.codec import Mode, Modes, changes, history
 from chatroom._entities.definition import type_of
 from chatroom._entities.maps import Versioned
 
@@ -566,7 +566,7 @@ class RoundTrip(unittest.TestCase):
             with self.assertLogs("chatroom") as logs:
                 state = kind.dump(kind.load(state) if state else instance, {})
             self.assertEqual(json.loads(state)["kept"], [{"net": 20, "gross": expected}])
-            self.assertRegex(logs.output[0], 'Invoice.gross: validate="input"')
+            self.assertRegex(logs.output[0], 'Invoice.gross: .* validate="input"')
             tax = 2
 
     def test_no_exception_of_a_validator_makes_stored_data_unreadable(self) -> None:
@@ -631,6 +631,18 @@ class RoundTrip(unittest.TestCase):
         self.start(kind)
         self.keeper.put(kind(part=DATE))
         self.assert_comes_back(kind(part="2001 +0000"))
+
+    def test_a_constructor_does_not_copy_the_models_that_it_is_given(self) -> None:
+        class Node(BaseModel):
+            text: Escaped
+            children: "list[Node]" = []
+
+        self.start(Node)
+        node = Node(text="&")
+        # This has 2**40 paths.
+        for _ in range(40):
+            node = Node(text="&", children=[node, node])
+        self.assertIs(history.of(node).model.children[0], history.of(node.children[0]).model)
 
     def test_a_deep_tree_does_not_take_exponential_time(self) -> None:
         class Reply(BaseModel):

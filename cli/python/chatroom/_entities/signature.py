@@ -85,7 +85,7 @@ class Signature:
         # Python can't pass a further argument with one of these names.
         self._taken = {parameter.name for parameter in leading if parameter.kind is not parameter.POSITIONAL_ONLY}
         self._build = functools.partial(_Parameters, place, parameters, hints)
-        builder = Builder(checks=Checks.ALL)
+        builder = Builder(checks=Checks.ALL, may_set_derived=not mode.is_exact)
         self.parameters = self._build(builder)
         # Without checks, input and passed values are read alike.
         self.has_checks = builder.has_checks or (mode.is_exact and builder.has_classes)

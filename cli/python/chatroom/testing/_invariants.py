@@ -128,7 +128,7 @@ def _unvalidated(kind: EntityType, instance: object) -> list[str]:
         _, places = contextvars.Context().run(changes.collect, kind.validate, instance)
     except wire.Mismatch as error:
         return [f"{change} refuses a wrong {re.sub(_POSITION, '', error.path).lstrip('.') or 'value'}"]
-    return [f"{change} updates {place}: assign it in the handler, or make it a property" for place in places]
+    return [f"{change} updates {place}: if the code relies on that, assign it in the handler" for place in places]
 
 
 def _evaluate(invariant: Function, *arguments: object) -> str | None:

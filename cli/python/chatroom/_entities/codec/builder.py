@@ -159,6 +159,7 @@ class Builder:
         is_exact: bool = False,
         keeps_history: bool = False,
         role: Role | None = None,
+        may_set_derived: bool = True,
     ) -> None:
         if is_shown:
             role = Role.UNCHECKED if is_exact else Role.SHOWN
@@ -166,6 +167,8 @@ class Builder:
         self._is_shown = is_shown
         self._is_exact = is_exact and not is_shown
         self._keeps_history = keeps_history
+        # Whether input may set a field with `init=False`, as in the releases before `validate="input"`.
+        self._may_set_derived = may_set_derived
         self._models: list[Model] = []
         self._checks = checks
         # Whether some codec so far has a check or a model, and so reads input in another way than a passed value.
@@ -391,6 +394,8 @@ class Builder:
         record = self._known[key] = form(kind, hints.title_of(hint), key)
         if isinstance(record, Dataclass):
             record.role = self._role
+            if self._role is Role.INPUT:
+                record.take_input(may_set_derived=self._may_set_derived)
             self.has_checks |= record.validates
         if isinstance(record, ExactDataclass):
             defaults = {field.name: field.default for field in dataclasses.fields(kind)}

@@ -17,6 +17,7 @@ T = TypeVar("T")
 
 # A field may be derived from one that validation replaces afterwards, and then follows one round later.
 _MAX_ROUNDS = 4
+_GUIDE = "docs/entities/types.md"
 _REPLACED: ContextVar[list[str] | None] = ContextVar("chatroom.replaced", default=None)
 
 
@@ -37,7 +38,7 @@ def replaced(place: str) -> None:
     if (places := _REPLACED.get()) is not None:
         places.append(place)
     else:
-        warn(f'validation replaced the value of {place}: validate="input" keeps such values (docs/entities/types.md)')
+        warn(f'validation replaced the value of {place}: it leaves alone what validate="input" has stored ({_GUIDE})')
 
 
 def collect(function: Callable[..., T], *arguments: Any) -> tuple[T, list[str]]:

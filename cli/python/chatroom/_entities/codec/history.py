@@ -9,7 +9,7 @@ import collections
 import contextlib
 import copy
 import weakref
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any
 
 from .parts import changed_fields, layout_of
@@ -56,43 +56,52 @@ def begin(model: Any, verbatim: Collection[str] = ()) -> None:
     """Notes that a model has just been validated."""
     history = History(model.__pydantic_fields_set__)
     _set(model, "__pydantic_fields_set__", set(history))
-    history.model, history.verbatim = _copy_fields(model), verbatim
+    history.model, history.verbatim = _copy_fields(model, _as_validated), verbatim
     _set(model, "__pydantic_fields_set__", history)
 
 
 def snapshot(part: Any) -> Any:
     """Returns a copy that later changes do not reach. The models in it that lack a history begin one."""
+    return _copy(part, lambda record: _copy_fields(record, snapshot))
+
+
+def _as_validated(part: Any) -> Any:
+    """As `snapshot`, but shares the copies that the models in it have, so that a constructor's cost stays small."""
+    return _copy(part, lambda record: past.model if (past := of(record)) is not None else snapshot(record))
+
+
+def _copy(part: Any, copy_record: Callable[[Any], Any]) -> Any:
     kind = type(part)
     if kind in SCALARS:
         return part
     if kind in _COPIED:
-        return kind(map(snapshot, part))
+        return kind([_copy(item, copy_record) for item in part])
     if isinstance(part, dict):
-        return {key: snapshot(item) for key, item in part.items()}
+        return {key: _copy(item, copy_record) for key, item in part.items()}
     if isinstance(part, tuple) and hasattr(part, "_make"):
-        return part._make(map(snapshot, part))
+        return part._make(_copy(item, copy_record) for item in part)
     if not layout_of(kind):
         return part
     if kind in _WATCHED and of(part) is None:
         begin(part)
-    return _copy_fields(part)
+    return copy_record(part)
 
 
-def _copy_fields(record: Any) -> Any:
+def _copy_fields(record: Any, copy_part: Callable[[Any], Any]) -> Any:
     layout = layout_of(type(record))
     if layout.is_model:
         # This is several times faster than `model_copy`, which the application may also have overridden.
         twin = object.__new__(type(record))
-        _set(twin, "__dict__", {name: snapshot(part) for name, part in vars(record).items()})
+        _set(twin, "__dict__", {name: copy_part(part) for name, part in vars(record).items()})
         _set(twin, "__pydantic_fields_set__", copy.copy(record.__pydantic_fields_set__))
         if not layout.is_root:
-            _set(twin, "__pydantic_extra__", snapshot(record.__pydantic_extra__))
+            _set(twin, "__pydantic_extra__", copy_part(record.__pydantic_extra__))
             _set(twin, "__pydantic_private__", record.__pydantic_private__ and dict(record.__pydantic_private__))
         return twin
     twin = copy.copy(record)
     for name in layout.keys:
         with contextlib.suppress(AttributeError):
-            _set(twin, name, snapshot(getattr(record, name)))
+            _set(twin, name, copy_part(getattr(record, name)))
     return twin
 
 

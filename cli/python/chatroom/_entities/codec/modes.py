@@ -42,8 +42,9 @@ class Mode(NamedTuple):
         """Returns why the codecs of a builder must not write anything, or else an empty string."""
         if names := sorted(builder.pairs.difference(self.in_clear)):
             return (
-                f'{names[0]} has a serializer and a validator, which may encrypt it, but validate="input" stores a '
-                f"field as it is: expected in_clear={[*self.in_clear, *names]!r}, or a field that holds the ciphertext"
+                f"{names[0]} has a serializer, and it or its model has a validator. The two may encrypt it, but "
+                f'validate="input" stores a field as it is: expected in_clear={[*self.in_clear, *names]!r}, '
+                "or a field that holds the ciphertext"
             )
         return ""
 

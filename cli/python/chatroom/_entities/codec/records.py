@@ -224,16 +224,30 @@ class Dataclass(ExactDataclass):
         # Pydantic runs no validator on a default, and few expect None.
         self._omitted = [field.name for field in fields if is_pydantic and field.init and _is_none(field.default)]
         self.role = Role.STORED
+        self._derived: list[str] = []
         try:
             inspect.signature(kind).bind(**{field.name: None for field in fields if field.init})
         except TypeError as error:
             raise TypeError(f"{kind.__name__}: expected a constructor that takes its fields: {error}") from None
 
+    def take_input(self, *, may_set_derived: bool) -> None:
+        """Leaves the fields with `init=False` to the validators, unless input has them and may set them."""
+        for name in self._not_in_init if self.validates else ():
+            self.fields.defaults.pop(name, None)
+            self.fields.optional.add(name)
+            if not may_set_derived:
+                self._derived.append(name)
+
     def decode(self, data: Any, unknown: Unknown) -> Any:
         value = object.__new__(self.kind)
         fields = self.fields.decode(data, unknown, value)
         if not self.validates or self.role is Role.INPUT:
+            for name in self._derived:
+                fields.pop(name, None)
             self._construct(value, fields, data if self._omitted else ())
+            for name in self.fields.optional:
+                if not hasattr(value, name):
+                    raise Mismatch("missing, expected that the class's validation sets it", f".{name}")
             return value
         # The constructor may change its arguments.
         stored = {name: copy.copy(item) if type(item) in _MUTABLE else item for name, item in fields.items()}
@@ -255,7 +269,7 @@ class Dataclass(ExactDataclass):
         return self._has_dict and is_generated and not (self.validates or is_hooked)
 
     def _construct(self, value: Any, fields: dict[str, Any], given: Collection[str] = ()) -> None:
-        later = {name: fields.pop(name) for name in self._not_in_init} if self._not_in_init else {}
+        later = {name: fields.pop(name) for name in self._not_in_init if name in fields}
         omitted = self._omitted and [name for name in self._omitted if fields[name] is None and name not in given]
         try:
             value.__init__(**({name: fields[name] for name in fields if name not in omitted} if omitted else fields))
