@@ -178,6 +178,8 @@ class Ways(Installation):
         self.install("dpkg-deb", "--extract", package, self.prefix)
         for file in "go-live/configure", "go-live/nginx.conf", "webshop/main.py", "webshop/static/index.html":
             self.assertTrue((self.prefix / "usr/share/chatroom" / file).is_file(), file)
+        for script in "back-up", "install-release":
+            self.assertTrue(os.access(self.prefix / "usr/lib/chatroom" / script, os.X_OK), script)
         self.programs = self.prefix / "usr/bin"
         self.check_lab()
 
