@@ -1,5 +1,6 @@
 # Prometheus alerts. Scrape the --metrics of servers as the job `chatroom`, and those of `chatroom run`
-# as `chatroom-app`. alerts.test.yml and alerts-slow.test.yml test them.
+# as `chatroom-app`. Probe the site as `chatroom-site`, as go-live/prometheus.yml does. The files
+# *.test.yml test the alerts.
 groups:
   - name: chatroom
     rules:
@@ -171,6 +172,27 @@ groups:
         annotations:
           summary: "The supervisor {{ $labels.instance }} does not answer"
           description: Restart it. Its log says why it exited.
+      - alert: ChatroomSiteDown
+        expr: probe_success{job="chatroom-site"} == 0 or up{job="chatroom-site"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A visit to the site at {{ $labels.instance }} fails"
+          description: Try it with curl, and read nginx's error log. If curl succeeds, check prometheus-blackbox-exporter.
+      - alert: ChatroomSiteCertificateEnds
+        expr: probe_ssl_earliest_cert_expiry{job="chatroom-site"} - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The site's certificate at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: Replace site.pem and site.key, and configure the hosts again.
+      # Event streams are refused from seven eighths on.
+      - alert: ChatroomGatewayNearLimit
+        expr: chatroom_http_connections > 0.75 * chatroom_http_max_connections
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} has few connections left for open pages"
+          description: Spread the visitors over more hosts, or raise --http-max-connections and the proxy's limit.
       - alert: ChatroomRequestsFail
         expr: >-
           sum by (instance) (rate(chatroom_http_requests_total{route!="health", status=~"5.."}[5m]))
