@@ -102,8 +102,8 @@ STEPS = [
     Step("containers", RELEASE, MAIN, f"{PROGRAM} .ci/with-container-tools python3 tests/deploy/containers.py",
          needs="build python-tools", packages="iproute2 openssl python3"),
     Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
-    Step("go-live", RELEASE, MAIN, "tests/deploy/go_live.py",
-         needs="build", packages="systemd nginx prometheus iproute2 openssl curl"),
+    Step("go-live", RELEASE, MAIN, "tests/deploy/go_live.py; tests/deploy/one_host.py", needs="build",
+         packages="systemd nginx prometheus prometheus-blackbox-exporter python3-venv iproute2 openssl curl"),
     Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
     Step("pythons", RELEASE, MAIN, f"{PROGRAM} .ci/pythons", needs="build python"),
     # An environment of its own, since schemathesis would also be a plugin of pytest.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs every command of docs/operating/go-live.md on three hosts, under a load of which no request may fail.
 
-Needs root, systemd, nginx and Prometheus.
+Needs root, systemd, nginx, and Prometheus with its blackbox exporter.
 """
 
 import base64
@@ -137,6 +137,11 @@ def prometheus(path):
         return json.load(response)["data"]
 
 
+def values(query):
+    """Returns a metric's value for each instance."""
+    return {it["metric"]["instance"]: float(it["value"][1]) for it in prometheus(f"query?query={query}")["result"]}
+
+
 class Recipe:
     def __init__(self, network):
         self.network = network
@@ -161,9 +166,10 @@ class Recipe:
         code.mkdir(parents=True)
         (code / "main.py").write_text("import absent_module")
         before = self.network.ssh(ALPHA, "readlink /opt/chatroom/current")
-        failed = subprocess.run([self.home / "shop/deploy", ALPHA, code], capture_output=True, text=True,
+        failed = subprocess.run([self.home / "shop/deploy", *HOSTS, code], capture_output=True, text=True,
                                 timeout=TIMEOUT, check=False)
         assert failed.returncode == 1 and "absent_module" in failed.stderr, failed
+        assert f"stopped at {ALPHA}" in failed.stderr and not failed.stdout, failed
         assert self.network.ssh(ALPHA, "readlink /opt/chatroom/current") == before
 
     def entity(self, certificate, *words):
@@ -177,7 +183,8 @@ class Recipe:
 
     def change_code(self):
         code = shutil.copytree("/usr/share/chatroom/webshop", self.home / "webshop")
-        self.deploy_broken_code()
+        with self.shop.load("a deploy of broken code"):
+            self.deploy_broken_code()
         with self.shop.load("a deploy"):
             self.deploy(0)
         with (code / "main.py").open("a") as main:
@@ -187,7 +194,6 @@ class Recipe:
             eventually(lambda: self.coupon_statuses() == {200}, "the new type is served")
         with self.shop.load("a rollback"):
             self.deploy(1)
-            self.await_ready()
 
     def restart(self):
         with self.shop.load("a rolling restart"):
@@ -219,11 +225,31 @@ class Recipe:
         self.shop.visit(GAMMA)
 
     def check_monitoring_and_backups(self):
-        eventually(lambda: [it["health"] for it in prometheus("targets")["activeTargets"]] == ["up"] * 6, "scrapes")
-        assert len(prometheus("rules")["groups"]) > 1
-        expiries = "query?query=chatroom_gateway_certificate_not_after_seconds%3Etime()"
-        eventually(lambda: len(prometheus(expiries)["result"]) == 4, "the gateways' and the site's dates are known")
+        eventually(lambda: [it["health"] for it in prometheus("targets")["activeTargets"]] == ["up"] * 10, "scrapes")
+        assert prometheus("rules")["groups"]
+        everywhere = dict.fromkeys([SITE, *HOSTS], 1)
+        eventually(lambda: values("probe_success") == everywhere, "the site is visited")
+        assert values("probe_ssl_earliest_cert_expiry").keys() == everywhere.keys()
         self.network.ssh(ALPHA, "ls /var/lib/chatroom-backup/*.backup && systemctl is-active chatroom-backup.timer")
+
+    def stop_an_nginx(self):
+        def alerts():
+            return {(it["labels"]["alertname"], it["labels"].get("instance")) for it in prometheus("alerts")["alerts"]}
+
+        self.network.ssh(BETA, "systemctl stop nginx")
+        eventually(lambda: ("ChatroomSiteDown", BETA) in alerts(), "an alert is pending")
+        self.network.ssh(BETA, "systemctl start nginx")
+
+    def lose_a_name(self):
+        """Alpha no longer finds gamma's address. It can still restart and be configured, and fails over to beta."""
+        self.network.ssh(ALPHA, "sed -i.whole /gamma/d /etc/hosts && systemctl restart nginx")
+        with self.shop.load("a lost name"):
+            done = subprocess.run([self.home / "shop/configure", ALPHA], capture_output=True, text=True,
+                                  timeout=TIMEOUT, check=False)
+            assert done.returncode == 0 and f"no address for {GAMMA}" in done.stderr, done
+            self.network.ssh(ALPHA, "systemctl restart chatroom-grid chatroom-app")
+            self.await_ready()
+        self.network.ssh(ALPHA, "mv /etc/hosts.whole /etc/hosts")
 
     def run(self):
         self.change_code()
@@ -231,6 +257,8 @@ class Recipe:
         self.restart()
         self.kill_a_server()
         self.check_monitoring_and_backups()
+        self.stop_an_nginx()
+        self.lose_a_name()
         self.change_types()
         self.keep_admin_certificate("renewed")
         self.replace_a_host()

@@ -35,6 +35,7 @@ STAND_INS = {
             *.deb) test -f "$word" ;;
             nginx) mkdir -p /var/log/nginx /var/lib/nginx; systemctl start nginx ;;
             prometheus) install -d -o prometheus /var/lib/prometheus; systemctl start prometheus ;;
+            prometheus-blackbox-exporter) systemctl start "$word" ;;
             esac
         done
     """,
