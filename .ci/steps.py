@@ -126,6 +126,8 @@ STEPS = [
     Step("long", RELEASE, MAIN, ".ci/long", needs="build earlier-releases", packages="iproute2"),
     Step("export", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_export.py 1000000",
          needs="build", packages="time"),
+    Step("import", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_import.py 100000",
+         needs="build", packages="time"),
     Step("browser", RELEASE, MAIN, "CHATROOM_BROWSER=must tests/browser/run.sh",
          needs="suites-build", packages=f"{BROWSER} npm"),
 

@@ -4,6 +4,7 @@ mod dead_letters;
 mod erase;
 mod export;
 mod find;
+mod import;
 mod pending;
 
 use super::client_options::ClientOptions;
@@ -16,11 +17,12 @@ use dead_letters::{Listing, Selection};
 use erase::Erase;
 use export::Export;
 use find::Search;
+use import::Import;
 use serde_json::{Map, Value};
 use std::io::{self, ErrorKind, IsTerminal, Write, stdout};
 use std::process::ExitCode;
 
-/// The exit status if a handler has refused a call on purpose.
+/// The exit status if a handler has refused a call on purpose, or an import has skipped keys.
 const REFUSED: u8 = 3;
 /// The exit status if a request may have taken effect.
 const UNCERTAIN: u8 = 4;
@@ -41,6 +43,7 @@ EXAMPLE
     chatroom entity show Account ann
     chatroom entity dead-letters
     chatroom entity export > all.jsonl
+    chatroom entity import all.jsonl
 
 DEAD LETTERS
     All are kept while their shard is less than half full. Beyond that, each 64th of the type's
@@ -57,7 +60,7 @@ EXIT STATUS
     1  the command failed; it had no effect, unless only printing its result failed, or the
        handler had deferred its reply
     2  the command line or the grid's file is wrong
-    3  the handler refused the call
+    3  the handler refused the call, or an import skipped keys that have other data
     4  the command may have taken effect, or may still do so")]
 pub(crate) struct Entity {
     #[command(subcommand)]
@@ -69,6 +72,7 @@ enum Command {
     #[command(flatten)]
     Action(Action),
     Export(Export),
+    Import(Import),
 }
 
 /// One entity, and the servers that have it.
@@ -201,6 +205,7 @@ impl Entity {
         let action = match &self.command {
             Command::Action(action) => action,
             Command::Export(export) => return export.run(),
+            Command::Import(import) => return import.run(),
         };
         let client = Entities::new(action.client().config()?);
         match action.run(&client) {
@@ -240,7 +245,7 @@ impl Action {
             | Self::Retry(target)
             | Self::Skip(target)
             | Self::Purge(target) => &target.client,
-            Self::Erase(erase) => &erase.target.client,
+            Self::Erase(erase) => &erase.client,
             Self::Find(search) => &search.client,
             Self::DeadLetters(listing) => &listing.client,
             Self::Redrive(selection) | Self::Drop(selection) => &selection.client,
@@ -490,6 +495,11 @@ fn print_events(client: &Entities, target: &Target, after: u64, follow: bool) ->
         }
     }
     Ok(())
+}
+
+/// Returns a number with its noun, as in `1 line` and `2 lines`.
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Prints one line of fields. They are escaped for a terminal, and exact for a pipe or file.

@@ -1,5 +1,6 @@
 """`chatroom entity erase` on real servers, whose files are searched afterwards."""
 
+import re
 import socket
 import unittest
 
@@ -111,6 +112,26 @@ class BesideAGroupAgent(Erase):
     """The agents' journal is then nested in that of all services."""
 
     other_agents = '[agent.room]\ntype = "fifo"\n'
+
+
+class ManyKeys(unittest.TestCase):
+    def test_each_is_reported_as_erased_or_as_not_found(self):
+        app = App(self, CODE)
+        for key in "ann", "bob":
+            app.chatroom("entity", "call", "Customer", key, "sign_up", '{"name": "SECRET"}').check_returncode()
+        # This key has only a call in its mailbox.
+        app.chatroom("entity", "call", "--no-wait", "Customer", "-1", "stick", '{"name": "SECRET"}').check_returncode()
+        self.assertEqual(app.chatroom("entity", "erase", "Customer", "ann", "a\tb").returncode, 1)
+
+        keys = ["Ann", "ann", "bob", "-1", *map(str, range(100))]
+        for erased in ["ann", "bob", "-1"], []:
+            done = app.chatroom("entity", "erase", "Customer", *keys, "ann")
+            self.assertEqual(done.returncode, 0, done.stderr)
+            self.assertEqual(re.findall(r"Erased Customer (.*)\.", done.stdout), erased)
+            self.assertEqual(re.findall("Found no Customer (.*):", done.stdout), [k for k in keys if k not in erased])
+        app.stop()
+        stored = b"".join(file.read_bytes() for file in (app.folder / "state").rglob("*") if file.is_file())
+        self.assertNotIn(b"SECRET", stored)
 
 
 class RunningHandler(unittest.TestCase):

@@ -132,6 +132,11 @@ class Backups(Case):
         self.assertEqual(self.lines("--from", HARBOUR, "Quay", "far"), [line for line in quays if line["key"] == "far"])
         self.assert_fails(export("--from", HARBOUR, "Key"), 'has no entity type "Key"')
 
+    def test_a_key_that_is_not_found_is_named(self):
+        done = export("--from", HARBOUR, "Quay", "Far")
+        self.assertEqual(done.returncode, 0)
+        self.assertIn(b"found no Quay Far", done.stderr)
+
     def test_other_backups_are_refused(self):
         self.assert_fails(export("--from", ROOT / "tests/released/502d186/backup/kv.backup"), "key-value store")
         self.assert_fails(export("--from", ROOT / "tests/released/2b7bf95/agents-backup/farm.backup"), "no entities")

@@ -1,4 +1,4 @@
-"""An application that needs more than servers of version 0.1.0 have waits for their upgrade, and loses nothing."""
+"""What needs more than the servers of an earlier release have waits for their upgrade, and loses nothing."""
 
 import http.client
 import subprocess
@@ -80,3 +80,22 @@ class TestNewFeatures(unittest.TestCase):
         until(lambda: "ready: " in log.read_text(), "the supervisor is ready", TIMEOUT)
         until(lambda: len(client.get("Payee", "a").get()) >= 4, "the calls have run", TIMEOUT)
         self.assertEqual(self.get(), (200, b'["ann","delayed","read","sent"]'))
+
+
+class TestImport(unittest.TestCase):
+    def test_it_has_no_effect_until_the_last_server_is_upgraded(self):
+        old, grid = released_program("da9498a"), Grid(self, 2)
+
+        def load(server, seconds):
+            return subprocess.run(
+                [program(), "entity", "import", "--server", grid.addresses[server], "--timeout", f"{seconds}s"],
+                input='{"kind":"state","type":"Payer","key":"a","value":{}}', env=grid.environment,
+                capture_output=True, text=True, timeout=2 * TIMEOUT, check=False)
+
+        grid.serve(0, old)
+        grid.serve(1, program())
+        for server, seconds in (0, TIMEOUT), (1, 2):
+            self.assertNotEqual(load(server, seconds).returncode, 0)
+        grid.serve(0, program())
+        done = load(1, TIMEOUT)
+        self.assertIn("1 added", done.stdout, done.stderr)

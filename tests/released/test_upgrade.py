@@ -129,8 +129,3 @@ class TestFromB91f4b6(TestFrom2b7bf95):
 
 class TestFromDa9498a(TestFrom2b7bf95):
     commit = "da9498a"
-
-    def go_back(self):
-        """This release has the current format, so it must read what the new program has stored."""
-        for number in range(3):
-            self.grid.serve(number, self.old)

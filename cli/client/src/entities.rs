@@ -13,6 +13,7 @@ mod activity;
 mod erase;
 mod error;
 mod find;
+mod import;
 mod numbering;
 mod position;
 mod reply;
@@ -23,6 +24,8 @@ mod threads;
 pub use activity::{Pending, Run};
 pub use error::{Code, Error};
 pub use find::{Comparison, Find, Page};
+#[doc(hidden)]
+pub use import::Importing;
 pub use position::Position;
 pub use reply::{DeadLetter, Event, Summary};
 pub use request::Filter;
@@ -42,9 +45,13 @@ use crate::Config;
 use chatroom_entity_protocol::descriptions::Description;
 use chatroom_entity_protocol::{Fields, Numbers, Operation};
 use request::{EVENTS_WAIT, NO_NUMBERS, Request};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use threads::Threads;
+
+/// How many requests one method has open at a time. Further ones wait.
+const MAX_CONCURRENT: usize = 64;
 
 /// A blocking client of entities. Threads and clones share one connection, on which a slow call
 /// delays no other.
@@ -394,6 +401,22 @@ impl Entities {
 
     fn ask_for_caller(&self, request: Request) -> Result<String, Error> {
         self.ask(request.with_lineage(&self.caller, &self.traceparent)?)
+    }
+
+    /// Makes many requests concurrently, and returns their replies in order, or the first error.
+    fn ask_all(&self, requests: Vec<Request>) -> Result<Vec<String>, Error> {
+        let mut requests = requests.into_iter();
+        let mut open = VecDeque::new();
+        let mut replies = Vec::new();
+        loop {
+            for request in requests.by_ref().take(MAX_CONCURRENT - open.len()) {
+                open.push_back(self.threads.start(request)?);
+            }
+            let Some(oldest) = open.pop_front() else {
+                return Ok(replies);
+            };
+            replies.push(self.threads.wait(oldest, self.config.timeout)?);
+        }
     }
 
     fn ask(&self, request: Request) -> Result<String, Error> {

@@ -112,7 +112,7 @@ impl Manifest {
             let name = from.text()?.into();
             let id = from.number()?;
             let kind = from.text()?;
-            let (kind, needs) = [Format::V3, Format::V4]
+            let (kind, needs) = [Format::V3, Format::V4, Format::V5]
                 .into_iter()
                 .find_map(|format| Some((kind.strip_suffix(&suffix(format))?, Some(format))))
                 .unwrap_or((kind, None));

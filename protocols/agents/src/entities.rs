@@ -29,6 +29,7 @@ mod fingerprint;
 #[cfg(any(feature = "_simulation", not(feature = "_server-only")))]
 mod flawed;
 mod idempotency;
+mod import;
 mod indexes;
 mod injected_bugs;
 mod inspect;
@@ -100,7 +101,7 @@ impl From<Format> for Syntax {
     fn from(format: Format) -> Self {
         match format {
             Format::V0 | Format::V1 | Format::V2 => Self::V2,
-            Format::V3 | Format::V4 => Self::V3,
+            Format::V3 | Format::V4 | Format::V5 => Self::V3,
         }
     }
 }
@@ -147,6 +148,10 @@ impl Entities {
                             self.cancel_for_operator(turn, key, name)?
                         }
                         AdminCommand::Erase { key } => self.erase(turn, key),
+                        AdminCommand::Import { key, part } => {
+                            let imported = self.import(turn, key, part)?;
+                            turn.reply(Outcome::Ok(imported.name()).encode());
+                        }
                         _ => unreachable!("the protocol's crate has the same version"),
                     }
                     return Ok(());

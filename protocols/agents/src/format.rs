@@ -23,10 +23,12 @@ pub(crate) enum Format {
     V2,
     V3,
     V4,
+    /// Adds only the import of entities.
+    V5,
 }
 
 impl Format {
-    pub(crate) const LATEST: Self = Self::V4;
+    pub(crate) const LATEST: Self = Self::V5;
 
     /// Returns the first version of Chatroom that reads this format.
     pub(crate) const fn release(self) -> &'static str {
@@ -34,6 +36,7 @@ impl Format {
             Self::V0 | Self::V1 | Self::V2 => "0.1.0",
             Self::V3 => "0.1.1",
             Self::V4 => "0.1.2",
+            Self::V5 => "0.1.3",
         }
     }
 
@@ -48,7 +51,7 @@ impl Format {
 
     /// Returns the format that a version of messages stands for, unless it is a later release's.
     pub(crate) fn numbered(version: u32) -> Option<Self> {
-        [Self::V0, Self::V1, Self::V2, Self::V3, Self::V4]
+        [Self::V0, Self::V1, Self::V2, Self::V3, Self::V4, Self::V5]
             .get(version as usize)
             .copied()
     }

@@ -1,7 +1,8 @@
-//! The requests with which an operator cancels work and erases entities. They need the role `admin`,
-//! and a server that does not know them answers `invalid`.
+//! The requests with which an operator cancels work, and erases and imports entities. They need the
+//! role `admin`, and a server that does not know them answers `invalid`.
 
 use crate::fields::Fields;
+use crate::import::Part;
 use crate::outcome::Failure;
 use crate::reply::OK;
 use alloc::format;
@@ -11,6 +12,7 @@ use core::fmt;
 
 const ABORT: &str = "abort";
 const ERASE: &str = "erase";
+const IMPORT: &str = "import";
 const SCRUB: &str = "scrub";
 
 /// What the log of a shard does for an operator.
@@ -30,13 +32,21 @@ pub enum AdminCommand<'a> {
         /// The entity.
         key: &'a str,
     },
+    /// Sets the state and the maps of an entity. The result is an
+    /// [`Imported`](crate::import::Imported).
+    Import {
+        /// The entity.
+        key: &'a str,
+        /// Its data.
+        part: Part<'a>,
+    },
 }
 
 impl<'a> AdminCommand<'a> {
     /// Returns the key of its entity.
     #[must_use]
     pub const fn key(&self) -> &'a str {
-        let (Self::Abort { key, .. } | Self::Erase { key }) = *self;
+        let (Self::Abort { key, .. } | Self::Erase { key } | Self::Import { key, .. }) = *self;
         key
     }
 
@@ -44,7 +54,7 @@ impl<'a> AdminCommand<'a> {
     #[must_use]
     pub fn parse(message: &'a [u8]) -> Option<Self> {
         // Every call passes here, so the first word decides before the rest is read.
-        let word = [ABORT, ERASE]
+        let word = [ABORT, ERASE, IMPORT]
             .into_iter()
             .find(|word| message.starts_with(word.as_bytes()))?;
         let fields = Fields::parse(message[word.len()..].strip_prefix(b"\t")?).ok()?;
@@ -53,11 +63,11 @@ impl<'a> AdminCommand<'a> {
 
     fn parse_fields(word: &str, mut fields: Fields<'a>) -> Result<Self, Failure> {
         let key = fields.name("key")?;
-        if word == ERASE {
-            return Ok(Self::Erase { key });
+        match word {
+            ERASE => Ok(Self::Erase { key }),
+            IMPORT => Part::parse(fields).map(|part| Self::Import { key, part }),
+            _ => fields.name("name").map(|name| Self::Abort { key, name }),
         }
-        let name = fields.name("name")?;
-        Ok(Self::Abort { key, name })
     }
 }
 
@@ -66,6 +76,7 @@ impl fmt::Display for AdminCommand<'_> {
         match self {
             Self::Abort { key, name } => write!(f, "{ABORT}\t{key}\t{name}"),
             Self::Erase { key } => write!(f, "{ERASE}\t{key}"),
+            Self::Import { key, part } => write!(f, "{IMPORT}\t{key}\t{part}"),
         }
     }
 }
@@ -89,7 +100,7 @@ impl<'a> AdminRequest<'a> {
         let word = fields.text();
         let _tag = fields.text();
         match word {
-            ABORT | ERASE => {
+            ABORT | ERASE | IMPORT => {
                 let entity_type = fields.text();
                 let command = AdminCommand::parse_fields(word, fields);
                 Some(command.map(|command| Self::Entity(entity_type, command)))
@@ -105,6 +116,7 @@ impl<'a> AdminRequest<'a> {
         match self {
             Self::Entity(_, AdminCommand::Abort { .. }) => ABORT,
             Self::Entity(_, AdminCommand::Erase { .. }) => ERASE,
+            Self::Entity(_, AdminCommand::Import { .. }) => IMPORT,
             Self::Scrub(_) => SCRUB,
         }
     }

@@ -38,6 +38,7 @@ pub mod descriptions;
 mod effect;
 mod fields;
 pub mod find;
+pub mod import;
 mod inbound;
 pub mod instant;
 pub mod job;

@@ -47,7 +47,7 @@ impl Drop for Draft {
 }
 
 /// Creates a file without a name in `folder`, which is gone when the process ends in any way.
-pub(super) fn unnamed(folder: &Path) -> io::Result<File> {
+pub(in crate::commands) fn unnamed(folder: &Path) -> io::Result<File> {
     let (file, path) = create(&folder.join("chatroom"))?;
     fs::remove_file(path)?;
     Ok(file)

@@ -1,39 +1,67 @@
 //! `chatroom entity erase`.
 
-use super::{Stop, Target, print};
+use super::{Stop, print};
+use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::Entities;
 use chatroom_serve::input::duration;
 use clap::Args;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Remove all of one key, also from the servers' files. With TLS, this needs the role `admin`.
+/// Remove all of some keys, also from the servers' files. With TLS, this needs the role `admin`.
 ///
-/// This removes its state, items, index entries, events, pending work, dead letters and the results
-/// kept for retries. No handler runs, and waiting callers get an error. It can't be undone.
+/// This removes a key's state, items, index entries, events, pending work, dead letters and the
+/// results kept for retries. No handler runs, and waiting callers get an error. It can't be undone.
 ///
-/// The command returns once no running server's files hold the data, and names the servers that are
-/// down. Each server rewrites all its files for that, so erase many keys in parallel.
+/// The command says which keys it did not find. That is no error, so an erasure can be repeated. It
+/// returns once no running server's files hold the data, and names the servers that are down. Each
+/// server rewrites all its files for that, so pass many keys to one command.
 #[derive(Debug, Args)]
 pub(super) struct Erase {
-    /// How long to wait for the entity's running tasks to end, and for the files to be rewritten.
+    /// How long to wait for the entities' running tasks to end, and for the files to be rewritten.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     wait: Duration,
+    /// The entities' type.
+    #[arg(value_name = "TYPE")]
+    entity_type: String,
+    /// The entities' keys.
+    #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
+    keys: Vec<String>,
     #[command(flatten)]
-    pub(super) target: Target,
+    pub(super) client: ClientOptions,
 }
 
 impl Erase {
     pub(super) fn run(&self, client: &Entities) -> Result<(), Stop> {
-        let Target {
-            entity_type, key, ..
-        } = &self.target;
-        let unreachable = client.erase(entity_type, key, self.wait)?;
-        print(&[&format!("Erased {entity_type} {key}.")])?;
+        let entity_type = &self.entity_type;
+        let mut seen = BTreeSet::new();
+        let keys = self.keys.iter().map(String::as_str);
+        let keys: Vec<_> = keys.filter(|key| seen.insert(*key)).collect();
+        let found = client.exist(entity_type, &keys)?;
+        let keys_with = |wanted: bool| {
+            let pairs = keys.iter().zip(&found);
+            pairs.filter_map(move |(key, found)| (*found == wanted).then_some(key))
+        };
+        // After an interruption, nothing would tell these from the keys that were erased.
+        let printed = keys_with(false).try_for_each(|key| {
+            print(&[&format!(
+                "Found no {entity_type} {key}: it never existed, or was already deleted."
+            )])
+        });
+        // The files may still hold a key that was not found. A closed pipe must not prevent this.
+        let unreachable = client.erase_all(entity_type, &keys, self.wait)?;
+        printed?;
+        for key in keys_with(true) {
+            print(&[&format!("Erased {entity_type} {key}.")])?;
+        }
         for server in unreachable {
             print(&[&format!(
-                "Server {server} is down or cut off, and erases it when it returns."
+                "Server {server} is down or cut off, and completes the erasure when it returns."
             )])?;
         }
-        print(&["Copies in other entities, earlier backups, exports and logs remain."])
+        if found.contains(&true) {
+            print(&["Copies in other entities, earlier backups, exports and logs remain."])?;
+        }
+        Ok(())
     }
 }

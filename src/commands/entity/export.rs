@@ -7,6 +7,9 @@
 mod lines;
 mod object;
 
+pub(super) use lines::ITEM_MARK;
+
+use super::counted;
 use crate::commands::backup::EntityBackup;
 use crate::commands::client_options::ClientOptions;
 use crate::people::escape::{escape_json, escape_untrusted};
@@ -58,7 +61,7 @@ OUTPUT
     A `schedule` is a cron expression, or an interval in milliseconds.
 
 EXIT STATUS
-    0  the export is complete
+    0  the export is complete, even if it has found nothing
     1  it is incomplete, or nothing was printed
     2  the command line or the grid's file is wrong")]
 pub(super) struct Export {
@@ -111,8 +114,21 @@ impl Export {
                 "an older backup may have them",
             ));
         }
-        print_error(b"the export is complete\n");
+        print_error(format!("{}\n", escape_untrusted(&self.summary(lines))).as_bytes());
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// A misspelt key must not look like a successful export.
+    fn summary(&self, lines: u64) -> String {
+        if lines > 0 {
+            return format!("the export is complete: {}", counted(lines, "line"));
+        }
+        let missing = match (&self.entity_type, &self.key) {
+            (Some(entity_type), Some(key)) => format!("{entity_type} {key}"),
+            (Some(entity_type), None) => format!("entity of the type {entity_type}"),
+            (None, _) => "entity".into(),
+        };
+        format!("warning: the export is empty: found no {missing}")
     }
 
     /// A misspelt name, or that of a store, must not look like a type without data.

@@ -1,6 +1,8 @@
-//! Erases an entity: first from its shard, and then from the files of all servers.
+//! Erases entities: first from their shards, and then from the files of all servers.
 
+use super::reply::parse_summary;
 use super::{Code, Entities, Error, Request};
+use chatroom_entity_protocol::Operation;
 use chatroom_entity_protocol::admin::ScrubProgress;
 use std::hash::{BuildHasher, RandomState};
 use std::thread;
@@ -23,6 +25,43 @@ impl Entities {
         key: &str,
         timeout: Duration,
     ) -> Result<Vec<u32>, Error> {
+        self.erase_all(entity_type, &[key], timeout)
+    }
+
+    /// Returns whether each key has a state, items, events, pending work or dead letters. It serves
+    /// Chatroom's own commands, and is no stable interface.
+    #[doc(hidden)]
+    pub fn exist(&self, entity_type: &str, keys: &[&str]) -> Result<Vec<bool>, Error> {
+        let show = |key: &str| Request::operation(entity_type, key, Operation::Show);
+        let pending = |key: &str| Request::pending(entity_type, key, "");
+        let summaries = self.ask_all(requests(keys, show)?)?;
+        let pages = self.ask_all(requests(keys, pending)?)?;
+        let exists = |(summary, page): (&String, &String)| {
+            let summary = parse_summary(summary)?;
+            let counts = [
+                summary.calls,
+                summary.timers,
+                summary.deferred,
+                summary.last_event,
+                summary.dead_letters,
+            ];
+            Ok(summary.state.is_some()
+                || !summary.maps.is_empty()
+                || counts != [0; 5]
+                || !page.is_empty())
+        };
+        summaries.iter().zip(&pages).map(exists).collect()
+    }
+
+    /// Like [`Self::erase`], with one rewrite of the files for all keys. It serves Chatroom's own
+    /// commands, and is no stable interface.
+    #[doc(hidden)]
+    pub fn erase_all(
+        &self,
+        entity_type: &str,
+        keys: &[&str],
+        timeout: Duration,
+    ) -> Result<Vec<u32>, Error> {
         let began = Instant::now();
         let incomplete = |reason: String| {
             Error::new(
@@ -42,10 +81,23 @@ impl Entities {
             Ok(())
         };
 
-        let mut left = self.ask(Request::erase(entity_type, key)?)?;
-        while !left.is_empty() {
-            wait(left)?;
-            left = ask(Request::erase(entity_type, key)?)?;
+        let erasures = |keys: &[&str]| requests(keys, |key| Request::erase(entity_type, key));
+        let ask_all = |requests| {
+            self.ask_all(requests)
+                .map_err(|error| incomplete(error.to_string()))
+        };
+
+        // The first key goes alone, so that its refusal means that nothing was erased.
+        let mut first = erasures(keys)?;
+        let others = first.split_off(keys.len().min(1));
+        let mut left = self.ask_all(first)?;
+        left.extend(ask_all(others)?);
+        let mut keys = keys.to_vec();
+        while let Some(reason) = left.iter().find(|left| !left.is_empty()) {
+            wait(reason.clone())?;
+            let unfinished = keys.iter().zip(&left).filter(|(_, left)| !left.is_empty());
+            keys = unfinished.map(|(key, _)| *key).collect();
+            left = ask_all(erasures(&keys)?)?;
         }
 
         let id = RandomState::new().hash_one(began);
@@ -62,4 +114,11 @@ impl Entities {
             ))?;
         }
     }
+}
+
+fn requests(
+    keys: &[&str],
+    request: impl Fn(&str) -> Result<Request, Error>,
+) -> Result<Vec<Request>, Error> {
+    keys.iter().copied().map(request).collect()
 }

@@ -5,6 +5,7 @@ use super::numbering::{Numbering, Slot};
 use super::{Code, Error, Position};
 use chatroom_entity_protocol::admin::{AdminCommand, AdminRequest};
 use chatroom_entity_protocol::descriptions::IndexRequest;
+use chatroom_entity_protocol::import::Part;
 use chatroom_entity_protocol::limits::{self, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{
     self as protocol, After, CallId, ClientCall, Invocation, Lineage, Numbers, Operation,
@@ -101,6 +102,14 @@ enum Body {
     Erase {
         entity_type: String,
         key: String,
+    },
+    Import {
+        entity_type: String,
+        key: String,
+        /// Its state and items are the next two fields.
+        part: Part<'static>,
+        state: String,
+        items: String,
     },
     Scrub(u64),
     Keys {
@@ -234,6 +243,24 @@ impl Request {
         Ok(Self::new(Kind::Idempotent, body))
     }
 
+    pub(super) fn import(entity_type: &str, key: &str, part: Part<'_>) -> Result<Self, Error> {
+        let body = Body::Import {
+            entity_type: name("type", entity_type)?,
+            key: name("key", key)?,
+            part: Part {
+                id: part.id,
+                earlier: part.earlier,
+                is_last: part.is_last,
+                overwrites: part.overwrites,
+                state: "",
+                items: "",
+            },
+            state: part.state.into(),
+            items: part.items.into(),
+        };
+        Ok(Self::new(Kind::Idempotent, body))
+    }
+
     pub(super) const fn scrub(id: u64) -> Self {
         Self::new(Kind::Idempotent, Body::Scrub(id))
     }
@@ -350,6 +377,21 @@ impl Request {
             }
             Body::Erase { entity_type, key } => {
                 let command = AdminCommand::Erase { key };
+                return (AdminRequest::Entity(entity_type, command).encode(tag), None);
+            }
+            Body::Import {
+                entity_type,
+                key,
+                part,
+                state,
+                items,
+            } => {
+                let part = Part {
+                    state,
+                    items,
+                    ..*part
+                };
+                let command = AdminCommand::Import { key, part };
                 return (AdminRequest::Entity(entity_type, command).encode(tag), None);
             }
             Body::Scrub(id) => return (AdminRequest::Scrub(*id).encode(tag), None),

@@ -9,7 +9,7 @@ use crate::socket::Socket;
 use crate::stream::lock;
 use crate::{Config, Stream};
 use std::io::{self, ErrorKind, Read, Write};
-use std::sync::mpsc::{self, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -48,6 +48,13 @@ struct Peer {
     is_started: bool,
 }
 
+/// A request whose outcome nobody has waited for yet.
+#[derive(Debug)]
+pub(super) struct Started {
+    tag: u64,
+    outcome: Receiver<Outcome>,
+}
+
 impl Threads {
     pub(super) fn new(config: Config) -> Self {
         let deliver = |waiter: SyncSender<_>, outcome| drop(waiter.send(outcome));
@@ -61,12 +68,19 @@ impl Threads {
     }
 
     pub(super) fn ask(&self, request: Request, limit: Duration) -> Outcome {
+        self.wait(self.start(request)?, limit)
+    }
+
+    pub(super) fn start(&self, request: Request) -> Result<Started, Error> {
         let (waiter, outcome) = mpsc::sync_channel(1);
         let mut state = lock(&self.0.state);
         self.0.start(&mut state, 0)?;
         let tag = state.session.submit(request, waiter)?;
         self.0.wake(&mut state);
-        drop(state);
+        Ok(Started { tag, outcome })
+    }
+
+    pub(super) fn wait(&self, Started { tag, outcome }: Started, limit: Duration) -> Outcome {
         let received = outcome.recv_timeout(limit - MARGIN.min(limit / 20) - notice(limit));
         let received = received.or_else(|_| {
             let mut state = lock(&self.0.state);

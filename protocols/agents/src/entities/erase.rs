@@ -31,6 +31,7 @@ impl Entities {
         // A deletion would make dead letters of these.
         self.records.remove_all(&Kind::Unheard.key(key));
         self.delete(turn, key, REASON);
+        self.discard_staged(turn, key);
         self.remove_stream(key);
         self.records.remove_all(&Kind::Erasure.key(key));
         self.erase_requests(turn, key);

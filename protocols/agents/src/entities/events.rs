@@ -95,7 +95,7 @@ impl Entities {
             .map_or(0, |stream| event_base(epoch) + stream.last)
     }
 
-    /// Returns whether the bucket has had a call. Otherwise it has only polls.
+    /// Returns whether the bucket has had a call or an import. Otherwise it has only polls.
     pub(crate) const fn has_had_calls(&self) -> bool {
         self.last_number > 0
     }

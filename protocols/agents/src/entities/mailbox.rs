@@ -393,6 +393,14 @@ impl Entities {
         head
     }
 
+    /// Lets the oldest call of a key run again, and voids a run that has begun.
+    pub(super) fn restart_oldest(&mut self, key: &str) {
+        if self.ticket_of(key).is_some() {
+            let head = self.void_ticket(key);
+            self.issue_ticket(key, head);
+        }
+    }
+
     pub(crate) fn is_valid(&self, ticket: u64) -> bool {
         self.holder_of(ticket).is_some()
     }

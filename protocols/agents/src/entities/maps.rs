@@ -19,22 +19,27 @@ use core::ops::Range;
 
 /// A map that has items.
 #[derive(Clone, Copy)]
-struct Map {
+pub(super) struct Map {
     generation: u64,
     /// The total [size](size_of_item) of its items.
     bytes: usize,
 }
 
 impl Map {
-    fn read(from: &mut &[u8]) -> Option<Self> {
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
         Some(Self {
             generation: from.number()?,
             bytes: from.small()?,
         })
     }
 
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        out.number(self.generation);
+        out.number(self.bytes as u64);
+    }
+
     /// Returns the key of an item's record. With an empty `item`, that is the prefix of all.
-    fn record(self, item: &str) -> Vec<u8> {
+    pub(super) fn record(self, item: &str) -> Vec<u8> {
         let mut record = Kind::Item.key("");
         record.number(self.generation);
         record.extend(item.bytes());
@@ -44,6 +49,14 @@ impl Map {
 
 const fn size_of_item(item: &str, value: &str) -> usize {
     OVERHEAD + item.len() + value.len()
+}
+
+pub(super) fn check_map_count(count: usize) -> Result<(), Failure> {
+    if count > MAX_MAPS {
+        let reason = format!("the entity would have {count} maps: expected at most {MAX_MAPS}");
+        return Err(Failure::new(Code::Full, reason));
+    }
+    Ok(())
 }
 
 impl Entities {
@@ -77,6 +90,11 @@ impl Entities {
         })
     }
 
+    pub(super) fn item(&self, key: &str, name: &str, item: &str) -> Option<&str> {
+        let record = self.map(key, name)?.record(item);
+        self.records.get(&record).map(text)
+    }
+
     /// Returns the size of a stored item, or 0.
     fn size_in(&self, map: Map, item: &str) -> usize {
         let value = self.records.get(&map.record(item));
@@ -85,24 +103,36 @@ impl Entities {
 
     /// Stores an item, or removes it if there is no `value`.
     pub(super) fn set_item(&mut self, key: &str, name: &str, item: &str, value: Option<&str>) {
-        let mut map = self.map(key, name).unwrap_or_else(|| Map {
+        let mut map = self.map(key, name).unwrap_or_else(|| self.new_map());
+        self.change_item(&mut map, item, value);
+        self.store_map(key, name, map);
+    }
+
+    pub(super) const fn new_map(&mut self) -> Map {
+        Map {
             generation: self.next_number(),
             bytes: 0,
-        });
-        map.bytes -= self.size_in(map, item);
+        }
+    }
+
+    /// Changes the record of an item, and the size of its map, which has yet to be stored.
+    pub(super) fn change_item(&mut self, map: &mut Map, item: &str, value: Option<&str>) {
+        map.bytes -= self.size_in(*map, item);
         if let Some(value) = value {
             map.bytes += size_of_item(item, value);
             self.records.put(&map.record(item), value.as_bytes());
         } else {
             self.records.remove(&map.record(item));
         }
+    }
+
+    pub(super) fn store_map(&mut self, key: &str, name: &str, map: Map) {
         let record = Kind::Map.with(key, name);
         if map.bytes == 0 {
             return self.records.remove(&record);
         }
         let mut encoded = Vec::new();
-        encoded.number(map.generation);
-        encoded.number(map.bytes as u64);
+        map.write(&mut encoded);
         // Each commit needs a new number for its call or its ticket, so this tells its changes apart.
         encoded.number(self.last_number);
         self.records.put(&record, &encoded);
@@ -187,12 +217,7 @@ impl Entities {
         if names.is_empty() {
             return Ok(());
         }
-        let count = names.len() + self.records.count(Kind::Map.key(key));
-        if count > MAX_MAPS {
-            let reason = format!("the entity would have {count} maps: expected at most {MAX_MAPS}");
-            return Err(Failure::new(Code::Full, reason));
-        }
-        Ok(())
+        check_map_count(names.len() + self.records.count(Kind::Map.key(key)))
     }
 
     /// Returns how many bytes of items these effects would add to the maps of `key`, and how many

@@ -96,6 +96,8 @@ pub(super) enum Kind {
     Map = b'M',
     /// An item of a map, by the map's generation and the item's key. It has no owner.
     Item = b'I',
+    /// The maps that an import has sent so far; see `import.rs`. It expires at its deadline.
+    Staged = b'T',
     /// The definition of an index, by its field. It has no owner.
     Index = b'N',
     /// An entry of an index. It has no owner; see `indexes.rs`.

@@ -7,6 +7,7 @@ mod dates;
 mod dead_letters;
 mod effects;
 mod find;
+mod import;
 mod maps;
 mod quota;
 mod upgrades;

@@ -237,6 +237,8 @@ impl Entities {
                 self.expire_generation(&record);
             } else if Kind::Client.is_kind_of(&record) {
                 self.expire_client(turn, owner);
+            } else if Kind::Staged.is_kind_of(&record) {
+                self.discard_staged(turn, owner);
             } else {
                 self.records.remove(&record);
             }

@@ -5,7 +5,7 @@ use super::{EntityHost, Server, UnknownType, Waiter, unknown_type};
 use crate::event::Cx;
 use crate::format::Format;
 use alloc::string::ToString;
-use chatroom_entity_protocol::admin::{AdminRequest, ScrubProgress};
+use chatroom_entity_protocol::admin::{AdminCommand, AdminRequest, ScrubProgress};
 use chatroom_entity_protocol::job::JOB_TYPE_PREFIX;
 use chatroom_entity_protocol::{Code, Failure, Operation};
 use chatroom_machine::Role;
@@ -21,7 +21,15 @@ impl EntityHost {
         if let Some(reason) = cx.refusal(waiter.client, Role::Admin, request.word().as_bytes()) {
             return Err(Failure::new(Code::Forbidden, reason));
         }
-        if server.format() < Format::V4 || !server.runs_agents() {
+        let needed = if matches!(
+            request,
+            AdminRequest::Entity(_, AdminCommand::Import { .. })
+        ) {
+            Format::V5
+        } else {
+            Format::V4
+        };
+        if server.format() < needed || !server.runs_agents() {
             let reason = "the grid is starting, or not all of its servers support this request";
             return Err(Failure::new(Code::Unavailable, reason));
         }

@@ -11,7 +11,7 @@ use std::io;
 use time::OffsetDateTime;
 
 /// Workers store an item above version 1 as `[ITEM_MARK, version, value]`.
-const ITEM_MARK: &str = "$item_version";
+pub(in crate::commands::entity) const ITEM_MARK: &str = "$item_version";
 
 /// Passes the lines for an entry of an entity to `print`.
 pub(super) fn describe(
