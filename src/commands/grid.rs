@@ -101,7 +101,7 @@ pub(crate) struct Target {
     #[arg(long, value_name = "AGENT", value_delimiter = ',')]
     reset: Vec<String>,
     /// Add this entity type, if the file has `auto-create-types`. `chatroom run` does that for the
-    /// types of its code.
+    /// types of its code. A grid may have up to 400 types.
     #[arg(long, value_name = "TYPE", value_delimiter = ',')]
     add_type: Vec<String>,
     /// Do not keep this entity type, which `auto-create-types` has added. Applying that requires
@@ -161,6 +161,11 @@ impl Change {
         let (Self::Plan(target) | Self::Apply { target, .. }) = self;
         let mut grid = Operator::new(target)?;
         let (version, steps) = grid.plan()?;
+        for name in &target.delete_type {
+            if !steps.iter().any(|step| step.deletes(name)) {
+                print_line(grid.why_not_deleted(name))?;
+            }
+        }
         if steps.is_empty() {
             print_line("nothing to do: the grid has the agents of the file")?;
             return Ok(ExitCode::SUCCESS);
@@ -331,6 +336,20 @@ impl Operator {
                 }
                 reply => return reply,
             }
+        }
+    }
+
+    /// Explains why a plan does not delete a type of `--delete-type`. That is no error, so that the
+    /// command can be repeated.
+    fn why_not_deleted(&self, name: &str) -> String {
+        if self
+            .file
+            .orders()
+            .contains(&format!("@grid want agent {name} "))
+        {
+            format!("{name} is not deleted, because the file has [agent.{name}]")
+        } else {
+            format!("found no entity type {name:?} to delete")
         }
     }
 

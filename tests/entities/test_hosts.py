@@ -1,9 +1,10 @@
 """Supervisors beside servers that run separately: who adds types, who is ready, and failing over."""
 
 import re
+import subprocess
 import unittest
 
-from tests.support import Servers
+from tests.support import ENVIRONMENT, Servers, program
 from tests.support.entities import HTTP_PORT, TIMEOUT, App, until
 
 AUTO_CREATE = "auto-create-types = true"
@@ -54,6 +55,35 @@ class Hosts(unittest.TestCase):
         self.assertEqual(self.apply(app, "--delete", "--delete-type", "Lamp"), 0)
         self.assertEqual(app.post("/Lamp/a/add")[0], 404)
         self.assertEqual(app.post("/Door/a/add"), (200, 2))
+
+    def plan(self, *options):
+        command = [program(), "grid", "plan", self.grid.file, *options]
+        return subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+    def test_a_plan_says_which_types_it_does_not_delete(self):
+        self.serve(1, AUTO_CREATE, table("Fan"))
+        done = self.plan("--delete-type", "Fan,Fa")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertIn("Fan is not deleted, because the file has [agent.Fan]", done.stdout)
+        self.assertIn('found no entity type "Fa"', done.stdout)
+
+    def test_a_plan_has_a_limit_on_entity_types(self):
+        self.serve(1, AUTO_CREATE)
+        for names, reason in [
+            ([f"T{number}" for number in range(1_000)], "1000 entity types: expected at most 400"),
+            ([f"T{number:0>200}" for number in range(400)], "the routes among 400 entity types"),
+        ]:
+            done = self.plan("--add-type", ",".join(names))
+            self.assertEqual(done.returncode, 2)
+            self.assertIn(reason, done.stderr)
+
+    def test_a_plan_mentions_that_an_agent_without_shards_can_never_be_split(self):
+        self.serve(1, AUTO_CREATE)
+        self.grid.await_ready(TIMEOUT)
+        self.grid.write(AUTO_CREATE, table("Fan") + '[agent.stock]\ntype = "kv"\nvoters = 1\n')
+        steps = self.plan("--add-type", "Lamp").stdout.splitlines()[1:]
+        notes = {step.split()[1]: "can never be split" in step for step in steps}
+        self.assertEqual(notes, {"Fan,": False, "stock,": True, "Lamp,": False})
 
     def test_a_restore_into_a_new_grid_names_the_types_to_add(self):
         self.serve(1, AUTO_CREATE)

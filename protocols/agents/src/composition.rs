@@ -332,14 +332,16 @@ impl Composition {
         }
         let routes: BTreeSet<_> = kind.routes.iter().copied().collect();
         for (route, targets) in &agent.routes {
-            let setting = format!("routes.{route}");
-            let value = shown(targets);
+            let setting = || format!("routes.{route}");
             if !routes.contains("*") {
-                check.name(&*setting, value, route, "route", &routes);
+                check.name(setting(), shown(targets), route, "route", &routes);
             }
             for target in targets {
                 let name = target.split('.').next().unwrap_or_default();
-                check.name(&*setting, format!("{target:?}"), name, "agent", names);
+                // Entity types may have a hundred thousand routes, so only a wrong one is described.
+                if !names.contains(name) {
+                    check.name(setting(), format!("{target:?}"), name, "agent", names);
+                }
             }
         }
         for route in kind.routes.iter().filter(|route| **route != "*") {

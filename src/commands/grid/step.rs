@@ -27,6 +27,11 @@ impl Step {
     pub(super) fn action(&self) -> &str {
         &self.action
     }
+
+    /// Returns whether this step deletes the agent `name`.
+    pub(super) fn deletes(&self, name: &str) -> bool {
+        self.kind == Kind::Delete && self.action.split(' ').nth(1) == Some(name)
+    }
 }
 
 impl fmt::Display for Step {

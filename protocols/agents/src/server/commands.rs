@@ -180,7 +180,10 @@ impl Agents {
                 self.prepare(client).map(|next| {
                     let table = &self.groups.directory.table;
                     let steps = next.steps(table, &self.groups);
-                    let steps: String = steps.iter().map(|step| step.encode(is_typed)).collect();
+                    let steps: String = steps
+                        .iter()
+                        .map(|step| step.encode(is_typed, self.groups.format))
+                        .collect();
                     format!("plan {}{steps}", table.version)
                 })
             }

@@ -16,7 +16,7 @@ use crate::format::Format;
 use crate::spec_text::{escape, unescape};
 use crate::table::Table;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -30,6 +30,9 @@ const RESET: &str = "reset ";
 pub(super) const TYPED_STEPS: &str = "typed-steps";
 /// The agent type of entities.
 const ENTITY: &str = "entity";
+/// The most entity types after a change. Each has a route to each, so the work of a plan grows with
+/// the square of their number. Even with the shortest names, few more would fit into [`MAX_TABLE`].
+const MAX_ENTITY_TYPES: usize = 400;
 /// The most voters of an entity type with default settings. More would only slow its commits down.
 const MAX_DEFAULT_VOTERS: usize = 5;
 
@@ -126,6 +129,25 @@ impl Composition {
         }));
     }
 
+    /// Checks the routes among the entity types before any time is spent on creating them.
+    fn check_entity_routes(&self) -> Result<(), String> {
+        let types = self.agents.iter().filter(|agent| agent.kind == ENTITY);
+        let count = types.clone().count();
+        if count > MAX_ENTITY_TYPES {
+            return Err(format!(
+                "the grid would have {count} entity types: expected at most {MAX_ENTITY_TYPES}"
+            ));
+        }
+        // A route has its receiver's name twice.
+        let size = count * types.map(|agent| 2 * agent.name.len()).sum::<usize>();
+        if size > MAX_TABLE {
+            return Err(format!(
+                "the routes among {count} entity types would have over {size} bytes: expected at most {MAX_TABLE}, so use fewer types or shorter names"
+            ));
+        }
+        Ok(())
+    }
+
     /// Applies a `@grid want` item that is about servers. Returns `None` if it is invalid.
     fn set_servers(&mut self, item: &str) -> Option<()> {
         let mut words = item.splitn(3, ' ');
@@ -165,19 +187,21 @@ impl Planner<'_> {
             ));
         }
         let is_setting = |line: &&str| !line.starts_with(RESET) && *line != TYPED_STEPS;
-        // Their order stays, since the first agent is the clients' default.
-        let mut entity_types = Vec::new();
-        for line in lines.lines().filter(is_setting) {
+        // Each has its place, since the first agent is the clients' default.
+        let mut entity_types = BTreeMap::new();
+        for (number, line) in lines.lines().filter(is_setting).enumerate() {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
             } else if line == "keep-types" {
                 let agents = self.groups.directory.table.wanted();
                 let present = agents.filter(|agent| agent.kind == ENTITY);
-                entity_types.extend(present.map(|agent| agent.name.as_str()));
+                for (index, agent) in present.enumerate() {
+                    entity_types.entry(&*agent.name).or_insert((number, index));
+                }
             } else if let Some(name) = line.strip_prefix("add-type ") {
-                entity_types.push(name);
+                entity_types.entry(name).or_insert((number, 0));
             } else if let Some(name) = line.strip_prefix("delete-type ") {
-                entity_types.retain(|kept| *kept != name);
+                entity_types.remove(name);
             } else if goal.set_servers(line).is_none() {
                 let line = crate::agent::echo(line.as_bytes());
                 let last = goal.zones.len() - 1;
@@ -187,7 +211,10 @@ impl Planner<'_> {
                 ));
             }
         }
-        goal.add_entity_types(entity_types);
+        let mut names: Vec<_> = entity_types.keys().copied().collect();
+        names.sort_by_key(|name| entity_types[name]);
+        goal.add_entity_types(names);
+        goal.check_entity_routes()?;
         // Group agents are configured by each server's file, not by the table.
         let mut goal = goal.without_groups().with_entity_routes();
         if goal.agents.is_empty() {

@@ -4,6 +4,7 @@ use super::change::distribute;
 use super::placement::same;
 use super::{Group, GroupId, TABLE, Table, TableEntry};
 use crate::composition::AgentSpec;
+use crate::format::Format;
 use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -39,6 +40,8 @@ pub(crate) struct Step {
     action: String,
     /// The rest of the description, with the sizes that change under load.
     estimate: String,
+    /// Whether it adds an agent without `shards`.
+    adds_unsharded: bool,
 }
 
 impl Step {
@@ -51,18 +54,25 @@ impl Step {
             kind,
             action,
             estimate: String::new(),
+            adds_unsharded: false,
         }
     }
 
     /// Returns the step's part of a reply: its description or, if `is_typed`, three fields.
-    pub(crate) fn encode(&self, is_typed: bool) -> String {
+    pub(crate) fn encode(&self, is_typed: bool, format: Format) -> String {
         let Self {
             kind,
             action,
             estimate,
+            adds_unsharded,
         } = self;
+        let note = if *adds_unsharded && format >= Format::V5 {
+            "; note: it has no `shards`, so it can never be split. With shards = 1 it could be"
+        } else {
+            ""
+        };
         if !is_typed {
-            return format!("\t{action}{estimate}");
+            return format!("\t{action}{estimate}{note}");
         }
         let kind = match kind {
             Kind::AddEntityType => "add-entity-type",
@@ -70,7 +80,7 @@ impl Step {
             Kind::Delete => "delete",
             Kind::Other => "other",
         };
-        format!("\t{kind}\t{action}\t{estimate}")
+        format!("\t{kind}\t{action}\t{estimate}{note}")
     }
 }
 
@@ -142,7 +152,7 @@ impl TableEntry {
         })
     }
 
-    /// Describes the steps that change this agent to `spec`, while the agents `added` join the grid.
+    /// Describes the steps that change this agent to `spec`, while the entity types `added` join the grid.
     fn steps(
         &self,
         spec: &AgentSpec,
@@ -154,10 +164,7 @@ impl TableEntry {
         let mut steps = Vec::new();
         let mut was = self.spec.clone();
         // An entity type's route to a new one comes with that type, and is no step of its own.
-        for new in added
-            .iter()
-            .filter(|new| [&new.kind, &spec.kind] == ["entity"; 2])
-        {
+        for new in added.iter().filter(|_| spec.kind == "entity") {
             let route = was.routes.entry(new.name.clone());
             route.or_insert_with(|| [new.name.clone()].into());
         }
@@ -173,7 +180,9 @@ impl TableEntry {
                 "add {name}, of type {}; waits for {initial_voters}",
                 spec.kind
             );
-            return [Step::of(kind, action)].into();
+            let mut step = Step::of(kind, action);
+            step.adds_unsharded = spec.shards.is_none();
+            return [step].into();
         }
         if self.is_leaving {
             steps.push(Step::new(format!("keep {name}")));
@@ -272,7 +281,8 @@ impl Table {
                 .get(&*spec.name)
                 .is_some_and(|agent| agent.is_spare())
         };
-        let new: Vec<_> = self.goal.iter().filter(is_new).collect();
+        let entity_types = self.goal.iter().filter(|spec| spec.kind == "entity");
+        let new: Vec<_> = entity_types.filter(is_new).collect();
         for spec in &self.goal {
             if let Some(agent) = by_name.remove(&*spec.name) {
                 steps.extend(agent.steps(spec, &new, &self.zones, sizes));
