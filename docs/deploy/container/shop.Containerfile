@@ -2,7 +2,20 @@
 #     docker build -f docs/deploy/container/shop.Containerfile -t chatroom-shop:0.1.3 .
 FROM docker.io/library/rust:1.95-slim-bookworm AS build
 WORKDIR /chatroom
-COPY . .
+# Only the program's sources, so that editing the application or a manifest does not compile it again.
+COPY Cargo.toml Cargo.lock build grading.py killall.sh master.py ovid process stopall ./
+COPY cli cli
+COPY core core
+COPY driver driver
+COPY lab lab
+COPY machine machine
+COPY protocols protocols
+COPY runtime-smol runtime-smol
+COPY runtime-std runtime-std
+COPY sim sim
+COPY src src
+COPY tests tests
+COPY tools tools
 RUN RUSTFLAGS='-C strip=symbols' ./build
 
 FROM docker.io/library/python:3.13-slim
