@@ -84,6 +84,7 @@ STEPS = [
 
     Step("suites-build", RELEASE, BUILDS, "cargo test --workspace --locked --quiet --no-run"),
     Step("earlier-releases", RELEASE, BUILDS, ".ci/last-release"),
+    Step("images", RELEASE, BUILDS, ".ci/images", needs="python-tools", packages="buildah debootstrap"),
     Step("sweeps", RELEASE, SWEEPS, ".ci/sweeps", needs="build"),
     # A change to a protocol or the generator redraws all runs, so the limits leave room for chance.
     Step("detection", RELEASE, SWEEPS,
@@ -98,10 +99,8 @@ STEPS = [
     Step("deploy", RELEASE, MAIN,
          ".ci/units; promtool check rules docs/deploy/alerts.yml; promtool test rules docs/deploy/*.test.yml",
          packages="prometheus systemd"),
-    Step("manifests", RELEASE, MAIN, ".ci/with-container-tools python3 .ci/manifests", needs="python-tools"),
-    Step("containers", RELEASE, MAIN, f"{PROGRAM} .ci/with-container-tools python3 tests/deploy/containers.py",
-         needs="build python-tools", packages="iproute2 openssl python3"),
-    Step("container", RELEASE, MAIN, ".ci/container", needs="build", packages="iproute2"),
+    Step("manifests", RELEASE, MAIN, ".ci/with-container-tools python3 tests/deploy/manifests.py",
+         packages="iproute2 openssl"),
     Step("go-live", RELEASE, MAIN, "tests/deploy/go_live.py; tests/deploy/one_host.py", needs="build",
          packages="systemd nginx prometheus prometheus-blackbox-exporter python3-venv iproute2 openssl curl"),
     Step("python2", RELEASE, MAIN, ".ci/python2", needs="build", packages="iproute2"),
@@ -128,6 +127,8 @@ STEPS = [
          needs="build", packages="time"),
     Step("import", RELEASE, MAIN, f"{PROGRAM} python3 tests/entities/large_import.py 100000",
          needs="build", packages="time"),
+    Step("containers", RELEASE, MAIN, ".ci/with-container-tools python3 tests/deploy/containers.py",
+         needs="images", packages="buildah iproute2 openssl"),
     Step("browser", RELEASE, MAIN, "CHATROOM_BROWSER=must tests/browser/run.sh",
          needs="suites-build", packages=f"{BROWSER} npm"),
 

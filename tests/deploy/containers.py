@@ -1,16 +1,15 @@
-"""Runs the shop as its manifests for Compose and Kubernetes describe it, without a container engine. As root:
+"""Runs the images of .ci/images as the manifests for Compose and Kubernetes describe, and follows the manual. As root:
 
     .ci/with-container-tools python3 tests/deploy/containers.py
 """
 
-import base64
-import graphlib
-import http.client
 import ipaddress
 import json
 import os
 import re
-import ssl
+import select
+import shlex
+import socket
 import subprocess
 import sys
 import tempfile
@@ -18,51 +17,52 @@ import time
 import unittest
 from pathlib import Path
 
-import yaml
-
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from engine import Container, Engine
-from tests.support import ROOT, program
+from cluster import Cluster
+from compose import PASSWORD, Project
+from engine import PROBE_PERIOD, Engine, isolated_main, poll
+from kubelet import Kubelet, request
+from tests.support import ROOT
 from tests.support.entities import TIMEOUT, basic, until
 
-PROBE_PERIOD = 0.25
-PASSWORD = "choose-one"
+# `ask` sends its arguments to the test, and runs the command with which that replies.
+ASK = """
+    ask() { local reply; echo "${*@Q}" >&"$TEST"; read -r reply <&"$TEST"; eval "$reply"; }
+"""
 
 
-def request(url, path, arguments=None, headers=None):
-    """Returns the status and the body of a GET, or with `arguments` of a POST."""
-    scheme, address = url.split("://")
-    if scheme == "https":
-        connection = http.client.HTTPSConnection(address, timeout=TIMEOUT, context=ssl._create_unverified_context())
-    else:
-        connection = http.client.HTTPConnection(address, timeout=TIMEOUT)
-    try:
-        method, body = ("GET", None) if arguments is None else ("POST", json.dumps(arguments))
-        connection.request(method, path, body, {"Content-Type": "application/json", **(headers or {})})
-        response = connection.getresponse()
-        return response.status, response.read().decode()
-    except ConnectionRefusedError as error:
-        return None, str(error)
-    finally:
-        connection.close()
-
-
-def poll(holds, *arguments):
-    """Waits for a condition that is costly to check."""
-    until(lambda: holds(*arguments) or time.sleep(PROBE_PERIOD), f"{holds.__name__}{arguments}")
+def manual(heading):
+    """Returns the blocks of commands in a section of the manual."""
+    page = (ROOT / "docs/operating/containers.md").read_text()
+    section = re.search(rf"^#+ {heading}\n(.*?)^#+ ", page, re.MULTILINE | re.DOTALL)[1]
+    return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
 
 def metric(url, name):
     return int(re.search(rf"^chatroom_{name} (\d+)$", request(url, "/metrics")[1], re.MULTILINE)[1])
 
 
-class Shop(unittest.TestCase):
+class Case(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.folder = Path(folder.name)
-        self.token = ""
+        (self.folder / "docs").symlink_to(ROOT / "docs")
+
+
+class Chat(Case):
+    def test_three_servers_find_each_other_with_nothing_but_their_image(self):
+        project = Project(self, self.folder, ROOT / "docs/deploy/container/compose.yaml")
+        project.up()
+        self.assertEqual(dict(project.stop()), {"alpha": 0, "beta": 0, "gamma": 0})
+
+
+class Shop(Case):
+    """A subclass provides `PRELUDE`, `environment`, `answer` for `ask`, and `gateways`: the URLs that visitors reach."""
+
+    token = ""
+    visitors = 0
 
     def call(self, url, path, headers=None, **arguments):
         status, body = request(url, path, arguments, headers or {"Cookie": f"login={self.token}"})
@@ -80,177 +80,140 @@ class Shop(unittest.TestCase):
         self.call(url, f"/Order/manager%2F{order}/place", item="lamp")
         poll(self.is_paid, url, order)
 
+    def visit(self):
+        """Signs up a new user, if the shop is open, and returns whether it was."""
+        self.visitors += 1
+        name = f"visitor{self.visitors}"
+        for url in self.gateways()[:1]:
+            status, challenge = request(url, f"/User/{name}/challenge", {})
+            if status == 200:
+                return request(url, f"/User/{name}/login", json.loads(challenge), basic(name, PASSWORD))[0] == 200
+        return False
+
+    def tick(self):
+        """Is called while a script runs."""
+
+    def shell(self, *blocks):
+        script = ASK + self.PRELUDE + "\n".join(blocks)
+        ours, theirs = socket.socketpair()
+        with theirs:
+            bash = subprocess.Popen(["bash", "-euo", "pipefail", "-c", script], cwd=self.folder, stdin=subprocess.DEVNULL,
+                                    env={**self.environment, "TEST": str(theirs.fileno())}, pass_fds=[theirs.fileno()])
+        self.addCleanup(bash.kill)
+
+        def has_ended():
+            self.tick()
+            if select.select([ours], [], [], PROBE_PERIOD)[0] and (line := lines.readline()):
+                words = shlex.split(line)
+                command = None
+                if words == ["visit"]:
+                    self.visit()
+                else:
+                    command = self.answer(words)
+                print(shlex.join(command or ["true"]), file=lines, flush=True)
+            return bash.poll() is not None
+
+        with ours, ours.makefile("rw") as lines:
+            deadline = time.monotonic() + 4 * TIMEOUT
+            while not has_ended():
+                self.assertLess(time.monotonic(), deadline, "the script hangs")
+        self.assertEqual(bash.returncode, 0, script)
+
+    def restore(self, admin, steps, backup):
+        """Restores a backup of the order `first` from another site, while a visitor tries to call before every command."""
+        self.buy(self.gateways()[0], "late")
+        _, _, listing, copy_out, copy_in = manual("Backups")
+        lose = "admin rm /backups/$backup"
+        steps = [f"ask visit\n{line}" for line in "".join(steps).splitlines()]
+        self.shell(admin, listing, f"backup={backup}", copy_out, lose, copy_in, *steps)
+        self.assertTrue(self.visit())
+        self.assertTrue(self.is_paid(self.gateways()[0], "first"))
+        self.assertFalse(self.is_paid(self.gateways()[0], "late"))
+        self.buy(self.gateways()[0], "next")
+
 
 class Compose(Shop):
-    def setUp(self):
-        super().setUp()
-        project = json.loads(subprocess.check_output(
-            ["docker-compose", "--file", ROOT / "docs/deploy/compose-shop/compose.yaml", "config", "--format=json"],
-            env={"PATH": os.environ["PATH"], "SHOP_SECRET": "secret", "SHOP_MANAGER_PASSWORD": PASSWORD}))
-        self.services = project["services"]
-        [network] = project["networks"]["default"]["ipam"]["config"]
-        self.engine = Engine(self, self.folder, ipaddress.ip_network(network["subnet"]))
-        free = ipaddress.ip_network(network["ip_range"]).hosts()
-        self.containers = {}
-        self.published = {}
-        dependencies = {name: service.get("depends_on", ()) for name, service in self.services.items()}
-        for name in graphlib.TopologicalSorter(dependencies).static_order():
-            service = self.services[name]
-            address = (service["networks"]["default"] or {}).get("ipv4_address") or next(free)
-            self.engine.add_host(name, address, name)
-            for port in service.get("ports", ()):
-                self.published[int(port["published"])] = f"http://{address}:{port['target']}"
-            self.containers[name] = self.create(name, service)
-
-    def create(self, name, service):
-        mounts = [(self.engine.volume(name + path), path, False) for path in service.get("tmpfs", ())]
-        for volume in service["volumes"]:
-            source = volume["source"] if volume["type"] == "bind" else self.engine.volume(volume["source"])
-            mounts.append((source, volume["target"], volume.get("read_only")))
-        command = (service["entrypoint"] or self.engine.entrypoint) + (service["command"] or [])
-        environment = {name: value for name, value in service.get("environment", {}).items() if value is not None}
-        return Container(self.engine, name, command, environment, mounts, init=service.get("init"))
-
-    def up(self):
-        for name, container in self.containers.items():
-            container.start()
-            if check := self.services[name].get("healthcheck"):
-                poll(container.succeeds, check["test"][1:])
-
-    def test_an_order_outlasts_a_restart_and_backups_rotate(self):
-        backups = self.engine.volume("backups")
-        for name, days in [("old.backup", 15), ("recent.backup", 13)]:
-            (backups / name).touch()
-            os.utime(backups / name, (0, time.time() - days * 86400))
-        self.up()
-        self.buy(self.published[8080], "first")
-        self.assertIn("chatroom_http_requests_total", request(self.published[9111], "/metrics")[1])
-        poll(metric, self.published[9110], "backup_last_success_seconds")
-        until(lambda: not (backups / "old.backup").exists(), "the old backup is deleted")
-        self.assertEqual(len(list(backups.iterdir())), 2)
-
-        statuses = [(name, container.stop()) for name, container in reversed(self.containers.items())]
-        self.assertEqual(statuses, [("backup", 143), ("app", 0), ("server", 0)])
-        self.up()
-        self.assertTrue(self.is_paid(self.published[8080], "first"))
-
-
-class Pod:
-    """Does the kubelet's work for one pod, whose init containers are all sidecars."""
-
-    def __init__(self, engine, name, address, spec, claims=()):
-        self.address = address
-        engine.add_host(name, address, f"{name}.chatroom")
-        volumes = {claim["metadata"]["name"]: f"{name}/{claim['metadata']['name']}" for claim in claims}
-        for volume in spec["volumes"]:
-            if "secret" in volume:
-                volumes[volume["name"]] = f"Secret/{volume['secret']['secretName']}"
-            elif "configMap" in volume:
-                volumes[volume["name"]] = f"ConfigMap/{volume['configMap']['name']}"
-            else:
-                volumes[volume["name"]] = f"{name}/{volume['name']}"
-        sidecars = spec.get("initContainers", [])
-        assert all(sidecar["restartPolicy"] == "Always" for sidecar in sidecars)
-        self.containers = {}
-        for each in sidecars + spec["containers"]:
-            # A label that the pod lacks, such as its zone, gives an empty variable.
-            environment = {variable["name"]: variable.get("value", "") for variable in each["env"]}
-            for source in each.get("envFrom", ()):
-                secret = engine.volume(f"Secret/{source['secretRef']['name']}")
-                environment.update({path.name: path.read_text() for path in secret.iterdir()})
-            mounts = [(engine.volume(volumes[mount["name"]]), mount["mountPath"], mount.get("readOnly"))
-                      for mount in each["volumeMounts"]]
-            command = each.get("command", engine.entrypoint) + each.get("args", [])
-            self.containers[Container(engine, name, command, environment, mounts)] = each
-
-    def start(self):
-        for container in self.containers:
-            container.start()
-
-    def passes(self, container, action):
-        if "exec" in action:
-            return container.succeeds(action["exec"]["command"])
-        get = action["httpGet"]
-        return request(f"{get['scheme'].lower()}://{self.address}:{get['port']}", get["path"])[0] == 200
-
-    def wait_until_ready(self):
-        for container, spec in self.containers.items():
-            poll(self.passes, container, spec["livenessProbe"])
-            poll(self.passes, container, spec["readinessProbe"])
-
-    def stop(self):
-        for container, spec in reversed(self.containers.items()):
-            if "lifecycle" in spec:
-                assert self.passes(container, spec["lifecycle"]["preStop"])
-            assert container.stop() == 0
-
-
-class Kubernetes(Shop):
-    # `kubectl apply` collects what it would send to a cluster. The other commands need none.
     PRELUDE = """
-        chatroom() { "$PROGRAM" "$@"; }
-        kubectl() {
-            case "$1 $2" in
-            "apply -f") { echo ---; cat; } >>applied.yaml ;;
-            "apply -k") { echo ---; command kubectl kustomize "$ROOT/$3"; } >>applied.yaml ;;
-            *) command kubectl "$@" ;;
-            esac
-        }
-        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -out shop.pem -keyout shop.key
+        docker() { test -f "$COMPOSE_FILE"; ask "$@"; }
     """
 
     def setUp(self):
         super().setUp()
-        self.engine = Engine(self, self.folder, ipaddress.ip_network("192.0.2.0/24"))
-        manual = (ROOT / "docs/operating/containers.md").read_text()
-        commands = re.search(r"```sh\n(chatroom cert ca.*?)```", manual, re.DOTALL)[1]
-        subprocess.check_call(
-            ["bash", "-euo", "pipefail", "-c", self.PRELUDE + commands], cwd=self.folder,
-            env={"PATH": os.environ["PATH"], "HOME": self.folder, "PROGRAM": program(), "ROOT": ROOT})
-        self.specs = {}
-        for resource in yaml.safe_load_all((self.folder / "applied.yaml").read_text()):
-            name = f"{resource['kind']}/{resource['metadata']['name']}"
-            self.specs[name] = resource.get("spec")
-            for key, value in resource.get("data", {}).items():
-                content = base64.b64decode(value) if resource["kind"] == "Secret" else value.encode()
-                (self.engine.volume(name) / key).write_bytes(content)
+        self.project = Project(self, self.folder, ROOT / "docs/deploy/compose-shop/compose.yaml")
+        self.environment = {"PATH": os.environ["PATH"]}
+        self.answer = self.project.docker
 
-    def url(self, pod, service, name):
-        [port] = [port for port in self.specs[f"Service/{service}"]["ports"] if port["name"] == name]
-        return f"{port.get('appProtocol', 'http')}://{pod.address}:{port.get('targetPort', port['port'])}"
+    def gateways(self):
+        return [self.project.published[8080]]
 
-    def test_the_shop_serves_through_a_rolling_restart_and_is_backed_up(self):
-        spec = self.specs["StatefulSet/chatroom"]
-        pods = [Pod(self.engine, f"chatroom-{n}", f"192.0.2.{10 + n}", spec["template"]["spec"], spec["volumeClaimTemplates"])
-                for n in range(spec["replicas"])]
-        gateways = [self.url(pod, "shop", "https") for pod in pods]
-        for pod in pods:
-            pod.start()
-        for pod in pods:
-            pod.wait_until_ready()
+    def test_backups_rotate_and_an_order_outlasts_a_restart_and_a_restore(self):
+        project = self.project
+        backups = project.volume("backups", "/backups")
+        for name, days in [("old.backup", 15), ("recent.backup", 13)]:
+            (backups / name).touch()
+            os.utime(backups / name, (0, time.time() - days * 86400))
+        project.up()
+        self.buy(project.published[8080], "first")
+        self.assertIn("chatroom_http_requests_total", request(project.published[9111], "/metrics")[1])
+        poll(metric, project.published[9110], "backup_last_success_seconds")
+        until(lambda: not (backups / "old.backup").exists(), "the old backup is deleted")
+        self.assertEqual(len(list(backups.iterdir())), 2)
+        self.assertEqual(project.stop(), [("backup", 143), ("app", 0), ("server", 0)])
+
+        for path in backups.iterdir():
+            path.unlink()
+        project.up()
+        self.assertTrue(self.is_paid(project.published[8080], "first"))
+        until(lambda: list(backups.glob("*.backup")), "a start takes a backup")
+        [backup] = backups.glob("*.backup")
+        self.restore(manual("Backups")[0], manual("Restore with Compose"), backup.name)
+        self.assertEqual(list(project.containers), ["server", "app", "backup"])
+
+
+class Kubernetes(Shop):
+    PRELUDE = """
+        chatroom() { "$PROGRAM" "$@"; }
+        kubectl() { if [ "$1" = exec ]; then ask "$@"; else command kubectl --warnings-as-errors "$@"; fi; }
+    """
+    CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -out shop.pem -keyout shop.key"
+
+    def setUp(self):
+        super().setUp()
+        self.cluster = Cluster(self, self.folder)
+        self.cluster.start_controllers()
+        engine = Engine(self, self.folder, "chatroom-shop", ipaddress.ip_network("192.0.2.0/24"))
+        self.kubelet = Kubelet(engine, self.cluster)
+        self.environment = {**self.cluster.environment, "PROGRAM": engine.root / "usr/local/bin/chatroom"}
+        self.answer = self.kubelet.exec
+        self.tick = self.kubelet.sync
+
+    def gateways(self):
+        return self.kubelet.endpoints("shop", "https")
+
+    def test_the_shop_serves_through_a_rolling_restart_and_is_backed_up_and_restored(self):
+        _, start = manual("Kubernetes")
+        self.shell(self.CERTIFICATE, start, "kubectl rollout status statefulset chatroom")
+        gateways = self.gateways()
         self.buy(gateways[0], "first")
-        for number, pod in enumerate(pods):
+        for number, pod in enumerate(self.kubelet.selected({"app": "chatroom"})):
             pod.stop()
             self.buy(gateways[number - 1], number)
             pod.start()
-            pod.wait_until_ready()
+            poll(pod.is_ready)
             self.assertTrue(self.is_paid(gateways[number], "first"))
 
-        template = self.specs["CronJob/chatroom-backup"]["jobTemplate"]["spec"]["template"]
-        [job] = Pod(self.engine, "job", "192.0.2.20", template["spec"]).containers
-        job.start()
-        self.assertEqual(job.process.wait(TIMEOUT), 0)
-        self.assertEqual(len(list(self.engine.volume("job/backups").iterdir())), 1)
-        poll(metric, self.url(pods[0], "chatroom", "metrics"), "backup_last_success_seconds")
-        self.assertTrue(metric(self.url(pods[0], "chatroom", "app-metrics"), "supervisor_certificate_not_after_seconds"))
+        self.cluster.kubectl("create", "job", "first", "--from=cronjob/chatroom-backup")
+        job = self.kubelet.wait_for_pod({"job-name": "first"})
+        [container] = job.containers
+        self.assertEqual(container.process.wait(TIMEOUT), 0)
+        [backup] = job.volume({"name": "backups", "persistentVolumeClaim": {"claimName": "chatroom-backups"}}).iterdir()
+        poll(metric, self.kubelet.endpoints("chatroom", "metrics")[0], "backup_last_success_seconds")
+        self.assertTrue(metric(self.kubelet.endpoints("chatroom", "app-metrics")[0], "supervisor_certificate_not_after_seconds"))
+
+        self.restore(manual("Backups")[1], manual("Restore on Kubernetes"), backup.name)
+        self.assertEqual(self.cluster.kubectl("get", "cronjob/chatroom-backup", "--output=jsonpath={.spec.suspend}"), "false")
+        self.assertEqual(self.cluster.kubectl("get", "deployment/chatroom-admin", "--output=jsonpath={.spec.replicas}"), "0")
 
 
 if __name__ == "__main__":
-    if os.getuid() != 0:
-        print("SKIPPED the containers: they need root")
-    elif os.getpid() != 1:
-        # No process, address or mount outlasts these namespaces.
-        os.execvp("unshare", ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", sys.executable, *sys.argv])
-    else:
-        subprocess.check_call(["mount", "-t", "tmpfs", "tmpfs", "/run"])
-        unittest.main()
+    isolated_main("the containers")

@@ -1,98 +1,122 @@
-"""Stands in for a container engine: runs the shop's image with bubblewrap, on this system's Python and libraries.
-
-The caller must be root, in network and mount namespaces of its own."""
+"""Stands in for a container engine: runs the images that .ci/images has built, with bubblewrap."""
 
 import json
 import os
-import shutil
 import signal
 import subprocess
+import sys
+import time
+import unittest
 from pathlib import Path
 
-from tests.support import ROOT, program
+from tests.support import ROOT
 from tests.support.entities import TIMEOUT, children, until
 
-NOBODY = 65534
+IMAGES = ROOT / "target/images"
+PROBE_PERIOD = 0.25
 
 
 def ip(words):
     subprocess.check_call(["ip", *words.split()])
 
 
+def buildah(*arguments):
+    store = ["--root", IMAGES / "storage", "--runroot", IMAGES / "run", "--storage-driver", "overlay"]
+    return subprocess.check_output(["buildah", *store, *arguments], text=True).strip()
+
+
+def poll(holds, *arguments):
+    """Waits for a condition that is costly to check."""
+    until(lambda: holds(*arguments) or time.sleep(PROBE_PERIOD), f"{holds.__name__}{arguments}")
+
+
+def isolated_main(subject):
+    """Runs this program's tests in namespaces, which no process, address or mount outlasts."""
+    if os.getuid() != 0:
+        print(f"SKIPPED {subject}: they need root")
+    elif os.getpid() != 1:
+        os.execvp("unshare", ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", sys.executable, *sys.argv])
+    else:
+        subprocess.check_call(["mount", "-t", "tmpfs", "tmpfs", "/run"])
+        ip("link set lo up")
+        unittest.main()
+
+
 class Engine:
     """An image, volumes and a network, which end with `test`. This process has the network's first address."""
 
-    def __init__(self, test, folder, subnet):
+    def __init__(self, test, folder, image, subnet):
         self.test = test
         self.folder = folder
         self.subnet = subnet
-        self.image = folder / "image"
-        self.environment = {"PATH": "/usr/local/bin:/usr/bin:/bin"}
-        self.build(ROOT / "docs/deploy/container/shop.Containerfile")
+        self.hosts = {}
+        mounted = buildah("from", "--pull-never", f"localhost/{image}")
+        test.addCleanup(buildah, "rm", mounted)
+        self.root = Path(buildah("mount", mounted))
+        self.config = json.loads(buildah("inspect", mounted))["OCIv1"]["config"]
         ip("link add name engine type bridge")
         test.addCleanup(ip, "link delete engine")
         ip(f"address add {subnet[1]}/{subnet.prefixlen} dev engine")
         ip("link set engine up")
 
-    def build(self, containerfile):
-        """Follows the last stage, except for its RUN."""
-        for line in containerfile.read_text().rpartition("\nFROM ")[2].splitlines():
-            instruction, _, rest = line.partition(" ")
-            if instruction == "COPY":
-                *stage, source, target = rest.split()
-                source = program() if stage else ROOT / source
-                target = self.image / target.lstrip("/")
-                target.parent.mkdir(parents=True, exist_ok=True)
-                (shutil.copytree if source.is_dir() else shutil.copy)(source, target)
-            elif instruction == "ENV":
-                self.environment.update([rest.split("=")])
-            elif instruction == "ENTRYPOINT":
-                self.entrypoint = json.loads(rest)
+    def add_host(self, name, dns_name, address=None):
+        """Creates a network namespace, unless it exists, and returns its address."""
+        if name not in self.hosts:
+            link = f"host{len(self.hosts)}"
+            address = self.hosts[name] = address or self.subnet[128 + len(self.hosts)]
+            ip(f"netns add {name}")
+            self.test.addCleanup(ip, f"netns delete {name}")
+            ip(f"link add name {link} master engine up type veth peer name eth0 netns {name}")
+            self.test.addCleanup(ip, f"link delete {link}")
+            ip(f"-n {name} address add {address}/{self.subnet.prefixlen} dev eth0")
+            ip(f"-n {name} link set eth0 up")
+            ip(f"-n {name} link set lo up")
+            with open(self.folder / "hosts", "a") as hosts:
+                print(address, dns_name, file=hosts)
+        return self.hosts[name]
 
-    def add_host(self, name, address, dns_name):
-        ip(f"netns add {name}")
-        ip(f"link add name {name} master engine up type veth peer name eth0 netns {name}")
-        ip(f"-n {name} address add {address}/{self.subnet.prefixlen} dev eth0")
-        ip(f"-n {name} link set eth0 up")
-        ip(f"-n {name} link set lo up")
-        with open(self.folder / "hosts", "a") as hosts:
-            print(address, dns_name, file=hosts)
-
-    def volume(self, name):
+    def volume(self, name, owner=0):
         path = self.folder / "volumes" / name
-        path.mkdir(parents=True, exist_ok=True)
-        os.chown(path, NOBODY, NOBODY)
+        if not path.exists():
+            path.mkdir(parents=True)
+            os.chown(path, owner, owner)
         return path
 
 
 class Container:
-    """Runs as nobody, with a read-only root. Each mount is a source, a target, and whether it is read-only."""
+    """Runs as the image's user, with a read-only root. Each mount is a source, a target, and whether it is read-only."""
 
     def __init__(self, engine, host, command, environment, mounts, init=False):
         self.command = command
         self.init = init
         self.process = None
         engine.test.addCleanup(self.kill)
-        system = [(path, path, True) for path in ("/usr", "/bin", "/lib", "/lib64") if Path(path).exists()]
-        image = [(engine.image / path, f"/{path}", True) for path in ("usr/local", "app")]
         self.prefix = ["ip", "netns", "exec", host, "bwrap", "--unshare-uts", "--hostname", host, "--unshare-pid"]
-        for source, target, is_read_only in [*system, *image, (engine.folder / "hosts", "/etc/hosts", True), *mounts]:
-            self.prefix += ["--dir", Path(target).parent, "--ro-bind" if is_read_only else "--bind", source, target]
-        self.prefix += ["--proc", "/proc", "--dev", "/dev", "--remount-ro", "/", "--chdir", "/", "--clearenv"]
-        for name, value in {**engine.environment, **environment}.items():
+        # Only for chroot, which changes the user even if the image has no program for that.
+        for path in ("/usr", "/lib", "/lib64"):
+            self.prefix += ["--ro-bind-try", path, path]
+        self.prefix += ["--bind", str(engine.root), "/image"]
+        for source, target, is_read_only in [(engine.folder / "hosts", "/etc/hosts", True), *mounts]:
+            self.prefix += ["--dir", f"/image{Path(target).parent}"]
+            self.prefix += ["--ro-bind" if is_read_only else "--bind", str(source), f"/image{target}"]
+        self.prefix += ["--proc", "/image/proc", "--dev", "/image/dev", "--remount-ro", "/image", "--clearenv"]
+        for name, value in [*(each.split("=", 1) for each in engine.config["Env"]), *environment.items()]:
             self.prefix += ["--setenv", name, value]
         if not init:
             self.prefix.append("--as-pid-1")
-        self.prefix += ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+        self.prefix += ["/usr/sbin/chroot", f"--userspec={engine.config['User']}", "--groups=", "/image"]
+
+    def is_running(self):
+        return self.process is not None and self.process.poll() is None
 
     def start(self):
         self.process = subprocess.Popen([*self.prefix, *self.command])
         # Signals go to the child of bubblewrap.
-        until(lambda: self.process.poll() is not None or children(self.process.pid), f"{self.command} starts")
+        until(lambda: not self.is_running() or children(self.process.pid), f"{self.command} starts")
 
     def succeeds(self, command):
         """Runs a probe or a hook."""
-        assert self.process.poll() is None, f"{self.command} has exited with {self.process.returncode}"
+        assert self.is_running(), f"{self.command} has exited with {self.process.returncode}"
         return subprocess.run([*self.prefix, *command], capture_output=True, timeout=TIMEOUT, check=False).returncode == 0
 
     def stop(self):
@@ -103,7 +127,7 @@ class Container:
         return self.process.wait(TIMEOUT)
 
     def kill(self):
-        if self.process and self.process.poll() is None:
+        if self.is_running():
             for pid in children(self.process.pid):
                 os.kill(pid, signal.SIGKILL)
             self.process.wait(TIMEOUT)

@@ -52,8 +52,10 @@ services:
       server: {condition: service_healthy}
   backup:
     <<: *container
+    # Lets `docker compose run` start any program next to the backups.
+    entrypoint: [env]
     # The restart policy repeats this: after a day, or at once if the backup has failed.
-    entrypoint: [sh, -c, back-up && exec sleep 1d]
+    command: [sh, -c, back-up && exec sleep 1d]
     init: true
     volumes: [*grid, "backups:/backups"]
     depends_on:

@@ -5,6 +5,8 @@ metadata:
 spec:
   schedule: "0 3 * * *"
   concurrencyPolicy: Forbid
+  # Stated, so that `kubectl apply` resumes the backups after a restore.
+  suspend: false
   jobTemplate:
     spec:
       # A job that hangs would keep all later ones from starting.

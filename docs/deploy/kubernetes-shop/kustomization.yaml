@@ -2,7 +2,7 @@
 # backups. It needs Kubernetes 1.29, and the image and the Secrets of docs/operating/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [../kubernetes-agents, service.yaml, backup.yaml]
+resources: [../kubernetes-agents, service.yaml, backup.yaml, admin.yaml]
 generatorOptions: {disableNameSuffixHash: true}
 configMapGenerator:
   - name: chatroom
