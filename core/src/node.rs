@@ -362,7 +362,7 @@ impl<P: Protocol> Machine for Node<P> {
     forward!(self, self.erased_mut() => handle_recovered, handle_recovery_done, handle_start,
         handle_accepted, handle_accept_failed, handle_dialled, handle_rights, handle_bytes,
         handle_sent, handle_disconnected, handle_stored, handle_remotes, handle_timeout,
-        handle_shutdown);
+        handle_shutdown, handle_free_space, take_abandoned);
 
     fn volumes(&self) -> &'static [Volume] {
         if self.inner.volumes.is_ephemeral() {

@@ -1037,10 +1037,25 @@ impl<E> Context<'_, E> {
         self.volumes.is_stalled()
     }
 
+    /// Returns how many bytes will be free on the disk once all unsaved records are written, or
+    /// `None` if the driver can't tell. A server exits if a write fails, so optional writes such as
+    /// snapshots should wait until they fit.
+    #[must_use]
+    pub fn free_space(&self) -> Option<u64> {
+        self.volumes.free_space()
+    }
+
+    /// Lets the driver free the space of a record in the middle of a log. A restart recovers either
+    /// the record, or a [`LOG_BARRIER`](chatroom_machine::LOG_BARRIER) in its place.
+    pub fn abandon(&mut self, volume: VolumeId, number: u64) {
+        self.volumes.abandon(volume, number);
+    }
+
     /// Discards the records of a log up to and including `through`. Space is freed lazily, so a
     /// restart may still recover them.
     pub fn discard(&mut self, volume: VolumeId, through: u64) {
         if !self.volumes.is_ephemeral() {
+            self.volumes.note_discarded(volume, through);
             self.out.push(Action::Discard { volume, through });
         }
     }

@@ -7,7 +7,9 @@ use crate::timers::Timer;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_machine::{Action, ApiMisuse, Duration, Instant, RECORD_MAX, Volume, VolumeId};
+use chatroom_machine::{
+    Abandoned, Action, ApiMisuse, Duration, Instant, RECORD_MAX, Volume, VolumeId,
+};
 
 /// The cap on the disk's stall timeout, unless the suspicion timeout is longer.
 const MAX_STALL_TIMEOUT: Duration = Duration::from_millis(60_000);
@@ -85,6 +87,13 @@ pub(crate) struct Volumes {
     ephemeral: bool,
     /// The size in bytes of all unsaved records with their overhead, except background records.
     cost: usize,
+    /// The size in bytes of all unsaved records, including background records.
+    bytes: usize,
+    /// The free bytes on the disk, if the driver reports them.
+    free_space: Option<u64>,
+    /// The abandoned records that the driver has not taken. Bounded by the logs, since discarded
+    /// records are dropped from it.
+    abandoned: Abandoned,
     /// Since when writes have been outstanding without any completing.
     since: Option<Instant>,
     /// How long the disk may make no progress before it counts as stalled. Starts at the suspicion
@@ -109,6 +118,9 @@ impl Volumes {
             ephemeral,
             volumes: list.iter().map(|_| Unsaved::default()).collect(),
             cost: 0,
+            bytes: 0,
+            free_space: None,
+            abandoned: Vec::new(),
             latency: Duration::ZERO,
         }
     }
@@ -131,6 +143,30 @@ impl Volumes {
 
     pub(crate) const fn cost(&self) -> usize {
         self.cost
+    }
+
+    pub(crate) const fn set_free_space(&mut self, bytes: u64) {
+        self.free_space = Some(bytes);
+    }
+
+    /// Returns how many bytes will be free once all unsaved records are written.
+    pub(crate) fn free_space(&self) -> Option<u64> {
+        Some(self.free_space?.saturating_sub(self.bytes as u64))
+    }
+
+    pub(crate) fn abandon(&mut self, volume: VolumeId, number: u64) {
+        if self.free_space.is_some() {
+            self.abandoned.push((volume, number));
+        }
+    }
+
+    pub(crate) fn take_abandoned(&mut self) -> Abandoned {
+        core::mem::take(&mut self.abandoned)
+    }
+
+    pub(crate) fn note_discarded(&mut self, volume: VolumeId, through: u64) {
+        self.abandoned
+            .retain(|(of, number)| *of != volume || *number > through);
     }
 
     /// Returns the estimated write latency, or the age of the outstanding write if that is greater.
@@ -212,6 +248,7 @@ impl Volumes {
                 .set_at_latest(Timer::Disk, out.now + self.stall_timeout);
         }
         self.cost += record.cost();
+        self.bytes += length;
         unsaved.records.push_back(record);
         unsaved.next += 1;
         unsaved.next - 1
@@ -237,6 +274,7 @@ impl Volumes {
         }
         for record in unsaved.records.drain(..count) {
             self.cost -= record.cost();
+            self.bytes -= record.bytes().len();
         }
         let latency = self.since.map_or(Duration::ZERO, |since| now.since(since));
         // Volumes that were synced together are reported at the same instant. Only the first is a

@@ -34,6 +34,8 @@ pub enum Warning {
     },
     /// Records wait, and the disk has stored nothing for longer than the suspicion timeout.
     DiskStalled,
+    /// Maintenance waits, because the disk has no space for another copy of some state.
+    DiskTooFull,
     /// Replicated state is close to its quota, or has reached it.
     NearlyFull {
         /// The name of the service, agent or shard.
@@ -67,6 +69,9 @@ impl fmt::Display for Warning {
             } => write!(
                 f,
                 "{name} has used {percent} % or more of its quota of {quota} bytes, beyond which writes are refused"
+            ),
+            Self::DiskTooFull => f.write_str(
+                "a snapshot or a rewrite of files waits for disk space: free some, or enlarge the disk",
             ),
             Self::DiskStalled => {
                 f.write_str("the disk has stored nothing for longer than the suspicion timeout")

@@ -4,7 +4,7 @@
 use crate::error::{DiskError, Error};
 use crate::predecessor;
 use chatroom_storage::Disk;
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, fstatvfs, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -224,5 +224,11 @@ impl Disk for Directory {
     fn sync_names(&mut self) -> Result<(), DiskError> {
         let synced = self.handle.sync_all();
         synced.map_err(failed("sync the directory", self.path.clone()))
+    }
+
+    fn free_space(&mut self) -> Option<u64> {
+        let found = fstatvfs(&self.handle).ok()?;
+        // A file system without a limit reports no blocks at all.
+        (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
     }
 }

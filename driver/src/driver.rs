@@ -11,7 +11,7 @@ use crate::directory::Directory;
 use crate::lingering::LingeringClose;
 use crate::observer::Observer;
 use crate::remote::Remotes;
-use crate::storage::Files;
+use crate::storage::{Files, FreeSpace};
 use crate::{Addresses, Clock, Error, Os, System, predecessor};
 use batches::Batch;
 use chatroom_machine::{Conn, Dialled, ListenerId, Machine};
@@ -81,6 +81,7 @@ pub struct Driver<M, O, S: System = Os> {
     state: PathBuf,
     /// The recovered volumes, from `start` until the runtime takes them.
     files: Option<Files<S::Disk>>,
+    free_space: Option<FreeSpace>,
     batcher: Batcher,
     /// Whether a [`Change::Store`] was reported for which no batch was taken yet.
     store_reported: bool,
@@ -225,6 +226,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             disk: disk.filter(|_| !volumes.is_empty()),
             state: addresses.state.unwrap_or_default(),
             files: None,
+            free_space: None,
             batcher: Batcher::new(volumes),
             store_reported: false,
         })
@@ -240,6 +242,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.recover()?;
         self.check_refusal()?;
         self.read_clock();
+        self.report_free_space();
         self.machine.handle_start(self.now);
         self.drain();
         Ok(())

@@ -5,6 +5,18 @@ use crate::error::{DiskError, Error};
 use chatroom_machine::Volume;
 use chatroom_storage::{Batch, Disk, Recovered, Store};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The free bytes on the disk after the last commit, which the driver reads on its own thread.
+#[derive(Clone, Debug)]
+pub(crate) struct FreeSpace(Arc<AtomicU64>);
+
+impl FreeSpace {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// A machine's volumes on disk. Every call blocks.
 ///
@@ -14,6 +26,8 @@ use std::path::PathBuf;
 pub struct Files<D = Directory> {
     store: Store<D>,
     path: PathBuf,
+    /// `None` if the disk can't tell.
+    pub(crate) free_space: Option<FreeSpace>,
 }
 
 impl<D: Disk<Error = DiskError>> Files<D> {
@@ -25,7 +39,13 @@ impl<D: Disk<Error = DiskError>> Files<D> {
         report: &mut dyn FnMut(Recovered<'_>),
     ) -> Result<Self, Error> {
         match Store::open(disk, volumes, report) {
-            Ok(store) => Ok(Self { store, path }),
+            Ok(store) => Ok(Self {
+                free_space: store
+                    .free_space()
+                    .map(|bytes| FreeSpace(Arc::new(bytes.into()))),
+                store,
+                path,
+            }),
             Err(cause) => Err(Error::Storage { path, cause }),
         }
     }
@@ -40,6 +60,10 @@ impl<D: Disk<Error = DiskError>> Files<D> {
         self.store.commit(batch).map_err(|cause| Error::Storage {
             path: self.path.clone(),
             cause,
-        })
+        })?;
+        if let Some((shared, bytes)) = self.free_space.as_ref().zip(self.store.free_space()) {
+            shared.0.store(bytes, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }

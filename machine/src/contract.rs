@@ -1,7 +1,7 @@
 //! The trait between a protocol and its driver: a runtime on real sockets, or a simulator. This
 //! module knows nothing about chat.
 
-use crate::{Duration, Instant, Rights, Volume, VolumeId};
+use crate::{Abandoned, Duration, Instant, Rights, Volume, VolumeId};
 use alloc::borrow::Cow;
 use core::fmt;
 
@@ -249,6 +249,27 @@ pub trait Machine {
         } else {
             Err(ApiMisuse::TooMuch)
         }
+    }
+
+    /// Notes how many bytes are free on the disk, so that optional writes can wait for space. This
+    /// call causes no output, and may come before the start.
+    ///
+    /// A driver that can measure the free space reports it after recovery, and then each change
+    /// that it sees. It measures after each batch, before it calls
+    /// [`handle_stored`](Machine::handle_stored), and about once a second while it calls the machine
+    /// for other reasons.
+    fn handle_free_space(&mut self, now: Instant, bytes: u64) {
+        let _ = (now, bytes);
+    }
+
+    /// Returns the numbers of log records that have been abandoned since the last call, such as
+    /// the parts of a snapshot that will never be complete. Unlike discarded records, they may follow
+    /// records that are still needed.
+    ///
+    /// To free their space, a driver may replace any of them with a
+    /// [`LOG_BARRIER`](crate::LOG_BARRIER), which is then recovered in its place.
+    fn take_abandoned(&mut self) -> Abandoned {
+        Abandoned::new()
     }
 
     /// Handles a change of the driver's address table, which now has the entries from [`RemoteId`]

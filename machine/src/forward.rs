@@ -14,7 +14,7 @@
 ///     forward!(self, self.0 => volumes, handle_recovered, handle_recovery_done, refusal, handle_start,
 ///         handle_accepted, handle_accept_failed, handle_dialled, handle_rights, handle_bytes, handle_sent,
 ///         handle_disconnected, handle_stored, handle_remotes, handle_shutdown, poll, pending, unsaved,
-///         poll_timeout, suspects, input_room, check_invariants);
+///         poll_timeout, suspects, input_room, check_invariants, handle_free_space, take_abandoned);
 ///
 ///     fn handle_timeout(&mut self, now: Instant) {
 ///         self.1 += 1;
@@ -89,6 +89,12 @@ macro_rules! forward {
     };
     (@handle_remotes $self:ident, $to:expr) => {
         $crate::forward!(@call $self, $to, handle_remotes(count: u32) -> Result<(), $crate::Refused>);
+    };
+    (@handle_free_space $self:ident, $to:expr) => {
+        $crate::forward!(@call $self, $to, handle_free_space(bytes: u64) -> ());
+    };
+    (@take_abandoned $self:ident, $to:expr) => {
+        fn take_abandoned(&mut $self) -> $crate::Abandoned { $to.take_abandoned() }
     };
     (@handle_recovered $self:ident, $to:expr) => {
         $crate::forward!(@call $self, $to, handle_recovered(volume: $crate::VolumeId, number: u64,

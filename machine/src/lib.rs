@@ -52,5 +52,5 @@ pub use contract::*;
 pub use mapped::Mapped;
 pub use memory::{Memory, PAGES_SIZE, Pages};
 pub use rights::{Rights, Role};
-pub use storage::{LOG_BARRIER, RECORD_MAX, Volume, VolumeId, VolumeKind};
+pub use storage::{Abandoned, LOG_BARRIER, RECORD_MAX, Volume, VolumeId, VolumeKind};
 pub use time::{Duration, Instant};

@@ -1,5 +1,6 @@
 //! Volumes: the logs and snapshots that a machine keeps across restarts.
 
+use alloc::vec::Vec;
 use core::fmt;
 
 /// A named log or snapshot in which a machine persists records, declared by [`Machine::volumes`].
@@ -42,6 +43,10 @@ impl fmt::Display for VolumeId {
         self.0.fmt(f)
     }
 }
+
+/// Records of logs, each as its volume and number: see
+/// [`Machine::take_abandoned`](crate::Machine::take_abandoned).
+pub type Abandoned = Vec<(VolumeId, u64)>;
 
 /// The maximum size of a record in bytes. A driver may treat a longer one like a full disk.
 pub const RECORD_MAX: usize = 256 << 20;

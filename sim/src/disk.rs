@@ -70,6 +70,8 @@ struct Image {
     /// The changes to `names` that `durable` does not contain yet.
     changes: Vec<NameChange>,
     full: bool,
+    /// How many bytes the files may have together, if that is limited.
+    capacity: Option<u64>,
     /// How much longer each commit takes.
     slow: Duration,
     /// Whether the disk hangs, so that no commit completes.
@@ -207,6 +209,15 @@ impl Image {
         None
     }
 
+    fn used(&self) -> u64 {
+        let files = self.names.values().map(|file| &self.files[*file]);
+        files.map(|file| file.bytes.len() as u64).sum()
+    }
+
+    fn free_space(&self) -> Option<u64> {
+        Some(self.capacity?.saturating_sub(self.used()))
+    }
+
     fn change(&mut self, change: NameChange) {
         change.apply(&mut self.names);
         self.changes.push(change);
@@ -320,6 +331,13 @@ impl SimDisk {
         self.0.borrow_mut().full = full;
     }
 
+    /// Gives the disk a capacity that leaves `bytes` free now, as if other files took the rest.
+    /// Servers are then told of the free space, and a write beyond it fails in the middle.
+    pub fn set_free_space(&self, bytes: u64) {
+        let mut image = self.0.borrow_mut();
+        image.capacity = Some(image.used().saturating_add(bytes));
+    }
+
     /// Makes the next sync of a file fail, or cancels that.
     pub fn fail_sync(&self, fails: bool) {
         self.0.borrow_mut().sync_fails = fails;
@@ -397,7 +415,7 @@ impl Disk for SimDisk {
             image.files.push(Content::default());
             image.change(NameChange::Link(name.to_owned(), file));
         }
-        let failure = match image.call() {
+        let mut failure = match image.call() {
             Err(dead) => Some(dead),
             Ok(()) => image.full.then_some(DiskError::Full),
         };
@@ -408,7 +426,15 @@ impl Disk for SimDisk {
             bytes = &bytes[..usize::try_from(count).unwrap_or(0)];
         }
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        let free = image.free_space();
         let file = image.file(name)?;
+        if let Some(free) = free.and_then(|free| usize::try_from(free).ok()) {
+            let fitting = file.bytes.len().saturating_sub(offset).saturating_add(free);
+            if fitting < bytes.len() {
+                bytes = &bytes[..fitting];
+                failure = failure.or(Some(DiskError::Full));
+            }
+        }
         write(&mut file.bytes, offset, bytes);
         file.changes.push(ByteChange(offset, bytes.to_vec()));
         failure.map_or(Ok(()), Err)
@@ -455,6 +481,10 @@ impl Disk for SimDisk {
             change.apply(&mut image.durable);
         }
         Ok(())
+    }
+
+    fn free_space(&mut self) -> Option<u64> {
+        self.0.borrow().free_space()
     }
 }
 

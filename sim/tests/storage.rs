@@ -5,6 +5,7 @@
 mod checker;
 mod faulty_disk;
 mod interrupted;
+mod tight;
 
 use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::disk::{DiskError, SimDisk};

@@ -29,6 +29,7 @@ impl<P: Protocol> Machine for Tapped<P> {
     forward!(self, self.node => volumes, handle_recovered, handle_recovery_done, refusal,
         handle_start, handle_accepted, handle_accept_failed, handle_dialled, handle_rights,
         handle_bytes, handle_sent, handle_disconnected, handle_stored, handle_remotes,
+        handle_free_space, take_abandoned,
         handle_timeout, handle_shutdown, pending, unsaved, poll_timeout, suspects, input_room,
         check_invariants);
 

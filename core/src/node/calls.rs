@@ -11,8 +11,8 @@ use crate::slots::Owner;
 use crate::timers::Timer;
 use alloc::format;
 use chatroom_machine::{
-    Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, Instant, ListenerId, Refused,
-    Rights, Timeout, VolumeId,
+    Abandoned, Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, Instant, ListenerId,
+    Refused, Rights, Timeout, VolumeId,
 };
 
 /// Returns the layer that owns the connections accepted on a listener.
@@ -274,6 +274,14 @@ impl AnyNode<'_> {
         }
         self.finish_call();
         Ok(())
+    }
+
+    pub(super) const fn handle_free_space(&mut self, _: Instant, bytes: u64) {
+        self.volumes.set_free_space(bytes);
+    }
+
+    pub(super) fn take_abandoned(&mut self) -> Abandoned {
+        self.volumes.take_abandoned()
     }
 
     pub(super) fn unsaved(&self, volume: VolumeId, skip: usize) -> Option<&[u8]> {

@@ -168,6 +168,14 @@ impl Services {
         service.node.node().downcast_ref()
     }
 
+    fn report_free_space(&mut self, cx: &Cx<'_>) {
+        if let Some(bytes) = cx.free_space() {
+            for service in &mut self.services {
+                service.node.handle_free_space(cx.now(), bytes);
+            }
+        }
+    }
+
     /// Drains a service's outputs after a call: performs its actions, journals its new records and
     /// updates its timeout.
     fn drain_outputs(&mut self, cx: &mut Cx<'_>, index: usize) {
@@ -328,6 +336,7 @@ impl Services {
 
     /// Starts a service with what was recovered.
     fn start_service(&mut self, cx: &mut Cx<'_>, index: usize) {
+        self.report_free_space(cx);
         let now = cx.now();
         let service = &mut self.services[index];
         for (id, volume) in (0..).map(VolumeId).zip(service.node.volumes()) {
@@ -452,6 +461,7 @@ impl Protocol for Services {
     }
 
     fn stored(&mut self, cx: &mut Cx<'_>, _: VolumeId, next: u64) {
+        self.report_free_space(cx);
         let (counts, through) = self.journal.stored(next);
         if let Some(through) = through {
             cx.discard(LOG, through);
@@ -554,6 +564,7 @@ impl Protocol for Services {
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
+        self.report_free_space(cx);
         for index in 0..self.services.len() {
             let service = &mut self.services[index];
             if service.timeout.is_none_or(|timeout| timeout.at > cx.now()) {

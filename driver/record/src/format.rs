@@ -58,6 +58,13 @@ pub enum Call<'a> {
     Stored(VolumeId, u64, &'a [u8]),
 }
 
+/// A call for which the public enum [`Call`] has no variant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ExtraCall {
+    Role(Conn, Role),
+    FreeSpace(u64),
+}
+
 /// The result of a call, or of one `poll`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output<'a> {
@@ -129,6 +136,7 @@ mod tag {
     pub(super) const STORED: u8 = 13;
     pub(super) const REMOTES: u8 = 14;
     pub(super) const ROLE: u8 = 15;
+    pub(super) const FREE_SPACE: u8 = 16;
     pub(super) const ACCEPTED_CONN: u8 = 32;
     pub(super) const REFUSED: u8 = 33;
     pub(super) const MISUSE: u8 = 34;
@@ -304,32 +312,41 @@ impl Codec {
         }
     }
 
-    /// Appends the body of a record that sets a client's role to `out`. The public enum [`Call`]
-    /// has no variant for this call.
-    pub(crate) fn encode_role(&mut self, now: Instant, conn: Conn, role: Role, out: &mut Vec<u8>) {
-        out.push(tag::ROLE);
+    /// Appends the body of a record with `call` to `out`.
+    pub(crate) fn encode_extra(&mut self, now: Instant, call: ExtraCall, out: &mut Vec<u8>) {
+        out.push(match call {
+            ExtraCall::Role(..) => tag::ROLE,
+            ExtraCall::FreeSpace(_) => tag::FREE_SPACE,
+        });
         put_varint(out, now.as_micros().wrapping_sub(self.now.as_micros()));
         self.now = now;
-        put_conn(out, conn);
-        out.push(role as u8);
+        match call {
+            ExtraCall::Role(conn, role) => {
+                put_conn(out, conn);
+                out.push(role as u8);
+            }
+            ExtraCall::FreeSpace(bytes) => put_varint(out, bytes),
+        }
     }
 
-    /// Returns the role encoded in `body`, with the time of the call and the client's connection;
-    /// `None` if it is another record.
-    pub(crate) fn decode_role(
+    /// Returns the call encoded in `body`, with its time; `None` if it is another record.
+    pub(crate) fn decode_extra(
         &mut self,
         body: &[u8],
-    ) -> Result<Option<(Instant, Conn, Role)>, &'static str> {
-        let Some((&tag::ROLE, rest)) = body.split_first() else {
+    ) -> Result<Option<(Instant, ExtraCall)>, &'static str> {
+        let Some((&tag @ (tag::ROLE | tag::FREE_SPACE), rest)) = body.split_first() else {
             return Ok(None);
         };
         let mut fields = Fields(rest);
         let now = self.now.as_micros().wrapping_add(fields.varint()?);
         self.now = Instant::from_micros(now);
-        let conn = fields.conn()?;
-        let role = *fields.one_of(&Role::ALL)?;
+        let call = if tag == tag::ROLE {
+            ExtraCall::Role(fields.conn()?, *fields.one_of(&Role::ALL)?)
+        } else {
+            ExtraCall::FreeSpace(fields.varint()?)
+        };
         match fields.0 {
-            [] => Ok(Some((self.now, conn, role))),
+            [] => Ok(Some((self.now, call))),
             _ => Err(TRAILING),
         }
     }

@@ -46,6 +46,7 @@
 //! | 13 | stored | time, volume, count, rest: the records, each after its length (an output) |
 //! | 14 | the number of remotes changed | time, the new number |
 //! | 15 | role of a client | time, conn, 0 read, 1 write or 2 admin |
+//! | 16 | free space on the disk | time, bytes |
 //!
 //! | tag | output | fields |
 //! | --- | --- | --- |
@@ -69,7 +70,8 @@
 //!
 //! Files of versions 2 and 3 stay readable. Any change to the above is a new version, and the error
 //! for an unsupported version names it. Adding a tag is the exception, so that older releases can
-//! still read every file that does not use the new tag. Release 01babe3 does not know tag 15.
+//! still read every file that does not use the new tag. Release 01babe3 does not know tag 15,
+//! and versions up to 0.1.2 do not know tag 16.
 
 #![forbid(unsafe_code)]
 

@@ -4,8 +4,8 @@
 //! is *drained* once all its actions have been polled.
 
 use crate::format::{
-    Call, Checksum, Codec, HEADER_MAX, MAGIC, NextTimeout, Output, RECORD_MAX, Record, VERSION,
-    put_varint, unsaved,
+    Call, Checksum, Codec, ExtraCall, HEADER_MAX, MAGIC, NextTimeout, Output, RECORD_MAX, Record,
+    VERSION, put_varint, unsaved,
 };
 use chatroom_machine::Instant;
 use chatroom_machine::{
@@ -102,6 +102,10 @@ impl<M: Machine, W: Write> Recorder<M, W> {
         lock(&self.writer).add(&Record::Call(now, call));
     }
 
+    fn extra_call(&self, now: Instant, call: ExtraCall) {
+        lock(&self.writer).write(|codec, body| codec.encode_extra(now, call, body));
+    }
+
     fn output(&self, output: Output<'_>) {
         lock(&self.writer).add(&Record::Output(output));
     }
@@ -127,7 +131,7 @@ impl<M: Machine, W: Write> Machine for Recorder<M, W> {
     type Event = M::Event;
 
     forward!(self, self.machine => volumes, refusal, pending, unsaved, poll_timeout, suspects,
-        check_invariants);
+        check_invariants, take_abandoned);
 
     fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
         self.call(now, Call::Recovered(volume, number, record));
@@ -211,12 +215,17 @@ impl<M: Machine, W: Write> Machine for Recorder<M, W> {
     /// Records only the role. The filter function in `rights` cannot be recorded, so a replay does
     /// not reject the commands that only this filter rejected.
     fn handle_rights(&mut self, now: Instant, conn: Conn, rights: Rights) -> Result<(), Refused> {
-        lock(&self.writer).write(|codec, body| codec.encode_role(now, conn, rights.role, body));
+        self.extra_call(now, ExtraCall::Role(conn, rights.role));
         let result = self.machine.handle_rights(now, conn, rights);
         if result.is_err() {
             self.output(Output::Refused);
         }
         result
+    }
+
+    fn handle_free_space(&mut self, now: Instant, bytes: u64) {
+        self.extra_call(now, ExtraCall::FreeSpace(bytes));
+        self.machine.handle_free_space(now, bytes);
     }
 
     fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {

@@ -1,8 +1,8 @@
 //! Reads the records of a file without replaying them.
 
-use crate::format::{Codec, Record};
+use crate::format::{Codec, ExtraCall, Record};
 use crate::reader::{FormatError, Reader};
-use chatroom_machine::{Conn, Instant, Role};
+use chatroom_machine::Instant;
 use std::io::Read;
 
 /// A recording that is being read. Holds one record at a time.
@@ -35,14 +35,15 @@ impl<R: Read> Records<R> {
         &self.header
     }
 
-    /// Returns the next record, skipping those that set a client's role. Returns `None` at the end
-    /// of the file, even if its last record is incomplete: see [`Records::torn`].
+    /// Returns the next record, skipping those with a client's role or the disk's free space.
+    /// Returns `None` at the end of the file, even if its last record is incomplete: see
+    /// [`Records::torn`].
     ///
     /// # Errors
     /// If the file is damaged, or can't be read.
     pub fn next_record(&mut self) -> Result<Option<Record<'_>>, FormatError> {
         while self.advance()? {
-            if self.role()?.is_none() {
+            if self.extra_call()?.is_none() {
                 return self.record().map(Some);
             }
         }
@@ -54,14 +55,14 @@ impl<R: Read> Records<R> {
         self.reader.next(&mut self.body)
     }
 
-    /// Returns the client's role that the current record reports, if it does. Must be called once,
+    /// Returns the current record if it is an extra call. Must be called once,
     /// before [`record`](Self::record).
-    pub(crate) fn role(&mut self) -> Result<Option<(Instant, Conn, Role)>, FormatError> {
-        let role = self.codec.decode_role(&self.body);
-        role.map_err(|what| self.reader.damaged(what))
+    pub(crate) fn extra_call(&mut self) -> Result<Option<(Instant, ExtraCall)>, FormatError> {
+        let call = self.codec.decode_extra(&self.body);
+        call.map_err(|what| self.reader.damaged(what))
     }
 
-    /// Returns the current record, which reports no role.
+    /// Returns the current record, which is no extra call.
     pub(crate) fn record(&mut self) -> Result<Record<'_>, FormatError> {
         let record = self.codec.decode(&self.body);
         record.map_err(|what| self.reader.damaged(what))

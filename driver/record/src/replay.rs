@@ -2,7 +2,7 @@
 //! its outputs with the recorded ones.
 
 use crate::difference::Difference;
-use crate::format::{Call, Output, Record, unsaved};
+use crate::format::{Call, ExtraCall, Output, Record, unsaved};
 use crate::reader::FormatError;
 use crate::recorder::{output_of, timeout_of};
 use crate::records::Records;
@@ -90,8 +90,9 @@ pub fn replay<M: Machine>(
     let machine = build(records.header()).map_err(FormatError::Header)?;
     let mut replayer = Replayer::new(machine);
     while records.advance()? {
-        match records.role()? {
-            Some((now, conn, role)) => replayer.set_role(now, conn, role)?,
+        match records.extra_call()? {
+            Some((now, ExtraCall::Role(conn, role))) => replayer.set_role(now, conn, role)?,
+            Some((now, ExtraCall::FreeSpace(bytes))) => replayer.set_free_space(now, bytes)?,
             None => replayer.play(records.record()?)?,
         }
     }
@@ -147,6 +148,13 @@ impl<M: Machine> Replayer<M> {
         self.begin(now, &format_args!("role {} of {conn}", role.name()))?;
         let result = self.machine.handle_rights(now, conn, Rights::of(role));
         self.expected = result.is_err().then_some(Output::Refused);
+        Ok(())
+    }
+
+    fn set_free_space(&mut self, now: Instant, bytes: u64) -> Result<(), Failure> {
+        self.record += 1;
+        self.begin(now, &format_args!("{bytes} bytes are free"))?;
+        self.machine.handle_free_space(now, bytes);
         Ok(())
     }
 

@@ -38,8 +38,16 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                 }
             },
         )?;
+        self.free_space.clone_from(&files.free_space);
         self.files = Some(files);
         Ok(())
+    }
+
+    pub(super) fn report_free_space(&mut self) {
+        if let Some(free) = &self.free_space {
+            self.batcher
+                .report_free_space(&mut self.machine, self.now, free.bytes());
+        }
     }
 
     /// Returns the machine's files, once, after [`start`](Driver::start); `None` if it has no
@@ -66,6 +74,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         if self.outcome.is_some() {
             return;
         }
+        self.report_free_space();
         for (volume, count) in stored {
             ignore_stale(self.machine.handle_stored(self.now, volume, count));
             self.batcher.recheck(&self.machine, volume);
@@ -75,6 +84,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
     /// Reports [`Change::Store`] if there is a batch that the runtime was not told about.
     pub(super) fn report_store(&mut self) {
+        self.batcher.plan_upkeep(&mut self.machine, self.now);
         if !self.store_reported && self.batcher.is_ready() {
             self.store_reported = true;
             self.changes.push(Change::Store);

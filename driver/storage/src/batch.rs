@@ -5,12 +5,17 @@
 
 use crate::format::{BLOCK_PAYLOAD, Checksum, RECORD_OVERHEAD, encode_record};
 use alloc::vec::Vec;
-use chatroom_machine::{LOG_BARRIER, Machine, Volume, VolumeId, VolumeKind};
+use chatroom_machine::{
+    Abandoned, Duration, Instant, LOG_BARRIER, Machine, Volume, VolumeId, VolumeKind,
+};
 
 /// The size in bytes at which a batch stops taking further records of a log.
 const BATCH_SIZE: usize = 4 << 20;
 /// See [`Batch::is_small`].
 const SMALL: usize = 4 << 10;
+
+/// How often the free space is measured while nothing is stored.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// The size of a snapshot chunk in blocks: half a MiB, so that log records never wait long behind a
 /// snapshot.
@@ -22,6 +27,7 @@ const FIRST_BLOCK_PAYLOAD: usize = BLOCK_PAYLOAD - RECORD_OVERHEAD;
 #[derive(Debug, Default)]
 pub struct Batch {
     pub(crate) parts: Vec<Part>,
+    pub(crate) abandoned: Abandoned,
 }
 
 /// The part of a batch for one storage volume.
@@ -97,6 +103,11 @@ pub struct Batcher {
     busy: bool,
     /// The size of the chunks of a snapshot, in bytes.
     chunk: usize,
+    abandoned: Abandoned,
+    /// The free bytes on the disk, and when to measure them again.
+    free_space: Option<(u64, Instant)>,
+    /// Whether a batch is due even without records. Its commit frees and measures space.
+    needs_upkeep: bool,
 }
 
 #[derive(Debug)]
@@ -133,6 +144,9 @@ impl Batcher {
             parts: Vec::new(),
             busy: false,
             chunk: CHUNK_BLOCKS * BLOCK_PAYLOAD,
+            abandoned: Vec::new(),
+            free_space: None,
+            needs_upkeep: false,
         }
     }
 
@@ -170,6 +184,35 @@ impl Batcher {
         }
     }
 
+    /// Passes the store's [free space](crate::Store::free_space) on to the machine, if it has
+    /// changed. Call this after the recovery, and after each commit.
+    pub fn report_free_space<M: Machine + ?Sized>(
+        &mut self,
+        machine: &mut M,
+        now: Instant,
+        bytes: u64,
+    ) {
+        let before = self.free_space.replace((bytes, now + MEASURE_INTERVAL));
+        let before = before.map(|(before, _)| before);
+        // A commit frees only one file, so there may be more.
+        self.needs_upkeep |= before.is_some_and(|before| before < bytes);
+        if before != Some(bytes) {
+            machine.handle_free_space(now, bytes);
+        }
+    }
+
+    /// Makes a batch due, even an empty one, if the machine has
+    /// [abandoned](Machine::take_abandoned) records or the free space was last measured a second
+    /// ago. Call this after draining the machine. Does nothing unless free space was reported.
+    pub fn plan_upkeep<M: Machine + ?Sized>(&mut self, machine: &mut M, now: Instant) {
+        if let Some((_, measure_at)) = self.free_space
+            && !self.busy
+        {
+            self.abandoned.append(&mut machine.take_abandoned());
+            self.needs_upkeep |= measure_at <= now || !self.abandoned.is_empty();
+        }
+    }
+
     /// Returns whether a batch is in progress.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
@@ -179,7 +222,7 @@ impl Batcher {
     /// Returns whether [`take`](Batcher::take) may return a batch.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        !self.busy && self.volumes.iter().any(VolumeState::is_due)
+        !self.busy && (self.needs_upkeep || self.volumes.iter().any(VolumeState::is_due))
     }
 
     /// Returns the next batch: everything unsaved, up to some 4 MiB of each log and half a MiB of
@@ -189,7 +232,8 @@ impl Batcher {
             return None;
         }
         let parts = core::mem::take(&mut self.parts);
-        let mut batch = Batch { parts };
+        let abandoned = core::mem::take(&mut self.abandoned);
+        let mut batch = Batch { parts, abandoned };
         let volumes = (0..).map(VolumeId).zip(&mut self.volumes);
         for (id, state) in volumes.filter(|(_, state)| state.is_due()) {
             let mut part = Part {
@@ -218,7 +262,7 @@ impl Batcher {
                 state.buffer = part.bytes;
             }
         }
-        self.busy = !batch.parts.is_empty();
+        self.busy = core::mem::take(&mut self.needs_upkeep) || !batch.parts.is_empty();
         self.busy.then_some(batch)
     }
 
@@ -351,6 +395,7 @@ mod tests {
             });
             Batch {
                 parts: parts.into(),
+                ..Batch::default()
             }
             .is_small()
         });

@@ -55,6 +55,11 @@ pub trait Disk {
     /// # Errors
     /// If the sync failed.
     fn sync_names(&mut self) -> Result<(), Self::Error>;
+
+    /// Returns how many more bytes can be written, or `None`, the default, if that is unknown.
+    fn free_space(&mut self) -> Option<u64> {
+        None
+    }
 }
 
 impl<D: Disk + ?Sized> Disk for Box<D> {
@@ -86,5 +91,9 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
 
     fn sync_names(&mut self) -> Result<(), D::Error> {
         (**self).sync_names()
+    }
+
+    fn free_space(&mut self) -> Option<u64> {
+        (**self).free_space()
     }
 }

@@ -15,7 +15,11 @@
 //!
 //! A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written to `NAME.snapshot.new`,
 //! synced and renamed over it. A large one is written and synced in chunks, with records of logs in
-//! between, and its first block last. A segment with a torn end is replaced in the same way.
+//! between, and its first block last. A segment with a torn end is replaced in the same way, or
+//! zeroed in place if the copy might not fit.
+//!
+//! A segment with [abandoned](chatroom_machine::Machine::take_abandoned) records is replaced by a
+//! copy that has a barrier in place of each. A disk that is nearly full keeps no spare files.
 //!
 //! # The format, version 3
 //!
@@ -44,7 +48,7 @@
 //!
 //! Space after a log's end is preallocated by writing zeros, which later batches overwrite. A sync
 //! then has no metadata to write, so it is faster and seldom waits for the file system's journal.
-//! That is left out while batches are large.
+//! That is left out while batches are large, or the disk is nearly full.
 //!
 //! # Torn batches and corruption
 //!
@@ -78,6 +82,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod abandoned;
 mod batch;
 mod checksum;
 mod disk;

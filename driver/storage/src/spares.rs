@@ -72,6 +72,12 @@ impl Spares {
         Ok(())
     }
 
+    pub(crate) fn remove_all<D: Disk>(&mut self, disk: &mut D) -> Result<(), D::Error> {
+        self.files
+            .drain(..)
+            .try_for_each(|spare| disk.remove(&spare.name))
+    }
+
     /// Accounts for `appended` bytes written to a log. Returns whether it is time to zero another
     /// `chunk` bytes of a spare file.
     pub(crate) fn is_due(&mut self, appended: u64, chunk: u64) -> bool {

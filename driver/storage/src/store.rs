@@ -7,7 +7,9 @@
 //!   as clean, so reads can return data that is not on the disk. To keep this rewrite cheap, a
 //!   segment has at most about 12 MiB, unless a single record exceeds 4 MiB.
 //! - A torn end is removed by writing a copy, since a failed sync can lose a truncation while the
-//!   file goes on growing.
+//!   file goes on growing. If the copy might not fit, the end is overwritten with zeros instead,
+//!   so that a server which has filled its disk needs little space to start. A batch stays torn
+//!   whichever of its blocks are zeroed first.
 //! - The directory is synced after a file was created or renamed, and between two removals. The
 //!   last removed file may reappear, which is safe because machines must tolerate recovering
 //!   discarded records. A file system that loses a rename after a failed sync is not handled: it
@@ -15,6 +17,7 @@
 //! - Preallocating with zeros makes a sync a fifth faster. With several servers on one disk, the
 //!   99th percentile of sync latency falls from 11 ms to 1.4 ms.
 
+use crate::abandoned::AbandonedRecords;
 use crate::batch::{Batch, Chunk, Part};
 use crate::disk::Disk;
 use crate::error::Error;
@@ -33,6 +36,9 @@ use chatroom_machine::{Volume, VolumeId, VolumeKind};
 
 /// Once a segment has this many bytes, the next batch begins another.
 pub const SEGMENT_SIZE: u64 = 8 << 20;
+
+/// A disk with space for fewer segments than this keeps no spare files, and preallocates nothing.
+const MIN_FREE_SEGMENTS: u64 = 8;
 
 /// The suffix of a file that will replace another, until it is renamed.
 const TEMP_SUFFIX: &str = ".new";
@@ -73,6 +79,8 @@ pub struct Store<D> {
     preallocation: Preallocation,
     /// Whether a segment was removed, or became a spare, since the directory was last synced.
     removed: bool,
+    /// The free bytes on the disk after the last commit, if it reports them.
+    free_space: Option<u64>,
 }
 
 /// The on-disk state of a volume. For a snapshot, only `next`, the next record's number, is used.
@@ -93,6 +101,7 @@ struct Log {
     /// The number of the last segment's next batch.
     batches: u64,
     next: u64,
+    abandoned: AbandonedRecords,
 }
 
 impl Log {
@@ -161,6 +170,7 @@ impl<D: Disk> Store<D> {
             spares: Spares::default(),
             preallocation: Preallocation::default(),
             removed: false,
+            free_space: None,
         };
         let mut names = store.disk.list().map_err(Error::Disk)?;
         names.sort_unstable();
@@ -210,6 +220,7 @@ impl<D: Disk> Store<D> {
         if extents.is_some_and(|name| !names.contains(&name)) {
             store.disk.sync_names().map_err(Error::Disk)?;
         }
+        store.free_space = store.disk.free_space();
         Ok(store)
     }
 
@@ -223,6 +234,23 @@ impl<D: Disk> Store<D> {
     /// Returns the disk.
     pub fn disk(&mut self) -> &mut D {
         &mut self.disk
+    }
+
+    /// Returns how many bytes were free after the last commit, or after the recovery. `None` if
+    /// the disk can't tell.
+    #[must_use]
+    pub const fn free_space(&self) -> Option<u64> {
+        self.free_space
+    }
+
+    /// Returns how large a temporary copy may be. Half of the free space is left to other writers.
+    fn room_for_copy(&mut self) -> u64 {
+        self.disk.free_space().map_or(u64::MAX, |free| free / 2)
+    }
+
+    fn is_nearly_full(&self) -> bool {
+        let wanted = self.segment.saturating_mul(MIN_FREE_SEGMENTS);
+        self.free_space.is_some_and(|free| free < wanted)
     }
 
     fn open_log(
@@ -306,7 +334,7 @@ impl<D: Disk> Store<D> {
                 let is_torn = scan.is_torn();
                 let mut bytes = bytes;
                 bytes[length..].fill(0);
-                if is_torn {
+                if is_torn && bytes.len() as u64 <= self.room_for_copy() {
                     self.replace(name, &bytes)?;
                 } else {
                     self.disk.write(name, 0, &bytes).map_err(Error::Disk)?;
@@ -401,6 +429,48 @@ impl<D: Disk> Store<D> {
     /// If the disk failed. The store must then not be used any more; only opening it again shows
     /// what is durable.
     pub fn commit(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
+        for &(volume, number) in &batch.abandoned {
+            if let Some(log) = self.logs.get_mut(volume.index()) {
+                log.abandoned.insert(number);
+            }
+        }
+        // This comes first, because the batch may need the space.
+        if let Some(index) = self.logs.iter().position(|log| !log.abandoned.is_empty()) {
+            self.free_abandoned(index)?;
+        }
+        self.write_batch(batch)?;
+        self.free_space = self.disk.free_space();
+        Ok(())
+    }
+
+    /// Replaces at most one segment of a log by a copy without its abandoned records.
+    #[cold]
+    fn free_abandoned(&mut self, index: usize) -> Result<(), Error<D::Error>> {
+        let room = self.room_for_copy();
+        let volume = &self.volumes[index];
+        let log = &mut self.logs[index];
+        let first = log.extent().first;
+        log.abandoned.forget(0..first);
+        while let Some((at, records)) = log.abandoned.next_segment(&log.segments, room) {
+            let name = segment_name(volume, records.start);
+            let file = self.disk.read(&name).map_err(Error::Disk)?;
+            match log.abandoned.copy(volume, &records, &file) {
+                Some(copy) if copy.len() as u64 > room => {
+                    log.abandoned.postpone(records.start, copy.len() as u64);
+                }
+                Some(copy) => {
+                    log.abandoned.forget(records);
+                    log.lengths[at] = copy.len() as u64;
+                    self.replace(&name, &copy)?;
+                    return self.disk.sync_names().map_err(Error::Disk);
+                }
+                None => log.abandoned.forget(records),
+            }
+        }
+        Ok(())
+    }
+
+    fn write_batch(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
         // Whether files were created or replaced, and whether they became longer.
         let mut names = false;
         let mut longer = false;
@@ -453,6 +523,7 @@ impl<D: Disk> Store<D> {
         // and delays the next batch.
         match self.unneeded.pop_front() {
             Some((name, length)) => self.retire(&name, length),
+            None if self.is_nearly_full() => self.spares.remove_all(&mut self.disk),
             None => self.erase_spare(batch),
         }
         .map_err(Error::Disk)
@@ -478,7 +549,7 @@ impl<D: Disk> Store<D> {
         if core::mem::replace(&mut self.removed, true) {
             self.disk.sync_names()?;
         }
-        if !self.spares.has_room() {
+        if !self.spares.has_room() || self.is_nearly_full() {
             return self.disk.remove(name);
         }
         let spare = format!("{name}{TEMP_SUFFIX}");
@@ -551,11 +622,14 @@ impl<D: Disk> Store<D> {
 
     /// Writes the records of a log to its last segment. Returns whether a new segment was created.
     fn append(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
+        let preallocates = !self.is_nearly_full();
         let volume = &self.volumes[part.volume.index()];
         let log = &mut self.logs[part.volume.index()];
         debug_assert_eq!(log.next, part.first, "records are in order");
         log.next = part.last() + 1;
-        let continues = log.length < self.segment && !part.has_barrier;
+        // Abandoned records can be freed only once their segment is no longer the last.
+        let has_abandoned = log.abandoned.has_any_from(log.extent().segment);
+        let continues = log.length < self.segment && !part.has_barrier && !has_abandoned;
         let segment = match log.segments.back() {
             // Keep using an empty segment, because a new one would get the same name.
             Some(first) if log.open && (continues || *first == part.first) => *first,
@@ -583,7 +657,7 @@ impl<D: Disk> Store<D> {
         self.preallocation.note_batch(bytes.len() as u64);
         if log.length > log.reserved {
             log.reserved = log.length;
-            if let Some(reserve) = self.preallocation.size_for(bytes.len() as u64) {
+            if preallocates && let Some(reserve) = self.preallocation.size_for(bytes.len() as u64) {
                 log.reserved += reserve.min(self.segment.saturating_sub(log.length));
                 bytes.resize((log.reserved - offset) as usize, 0);
             }

@@ -427,7 +427,7 @@ impl<M: Machine> Machine for Secured<M> {
 
     forward!(self, self.machine => volumes, handle_recovered, handle_recovery_done, refusal,
         handle_start, handle_accept_failed, handle_stored, handle_remotes, handle_shutdown,
-        unsaved, suspects, check_invariants);
+        unsaved, suspects, check_invariants, handle_free_space, take_abandoned);
 
     fn handle_accepted(
         &mut self,

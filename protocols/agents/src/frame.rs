@@ -74,7 +74,8 @@ pub(crate) enum Item<'a> {
     Tunnel(Packet<'a>),
     /// Asks for the scrub with this id, or whether it is done. Needs format 4.
     Scrub(u64),
-    /// The sender has done that scrub.
+    /// The sender has done that scrub. With an id that is derived from it, a report of the disk space
+    /// that the scrub waits for, which earlier releases ignore.
     Scrubbed(u64),
 }
 

@@ -105,6 +105,12 @@ pub(crate) struct Journal {
     deleted: VecDeque<(u64, Owner)>,
     /// Checkpoints replace the records below this position, however short the log is.
     expired: u64,
+    /// Whether checkpoints are due however short the log is, because soon they would not fit.
+    pub(crate) is_pressed: bool,
+    /// The positions of the chunks of each unfinished checkpoint.
+    chunks: BTreeMap<Owner, Vec<u64>>,
+    /// The positions of the chunks whose checkpoint will never end, until the driver is told.
+    pub(crate) abandoned: Vec<u64>,
 }
 
 /// A group's last checkpoint and its later records, as read from the journal at startup.
@@ -294,7 +300,38 @@ impl Journal {
     ) -> Option<(Owner, Progress)> {
         self.push(position, record.len());
         self.durable = position + 1;
-        to.read(position, record)
+        let (owner, progress) = to.read(position, record)?;
+        self.track_chunks(owner, record[0], position);
+        Some((owner, progress))
+    }
+
+    /// Abandons the checkpoints that the last run of the server left unfinished.
+    pub(crate) fn end_recovery(&mut self) {
+        let chunks = core::mem::take(&mut self.chunks);
+        self.abandoned.extend(chunks.into_values().flatten());
+    }
+
+    /// Notes what the record at `position` does to its owner's unfinished checkpoint.
+    fn track_chunks(&mut self, owner: Owner, tag: u8, position: u64) {
+        match tag {
+            BEGIN | BEGIN_WITH_FORMAT => {
+                self.abandon_chunks(owner);
+                self.chunks.insert(owner, Vec::new());
+            }
+            CHUNK => {
+                if let Some(chunks) = self.chunks.get_mut(&owner) {
+                    chunks.push(position);
+                }
+            }
+            END => drop(self.chunks.remove(&owner)),
+            ABANDON => self.abandon_chunks(owner),
+            _ => {}
+        }
+    }
+
+    fn abandon_chunks(&mut self, owner: Owner) {
+        self.abandoned
+            .extend(self.chunks.remove(&owner).unwrap_or_default());
     }
 
     /// Marks a recovered group's records as live, so that truncation keeps them.
@@ -321,6 +358,7 @@ impl Journal {
             let length = record.len();
             let position = store(record);
             self.push(position, length);
+            self.track_chunks(group, tag, position);
             position
         };
         match what {
@@ -398,6 +436,21 @@ impl Journal {
         self.needed.values().any(|needed| needed.from < position)
     }
 
+    /// Returns the groups that need records below `position`, and have not begun a checkpoint.
+    pub(crate) fn owners_below(&self, position: u64) -> impl Iterator<Item = Owner> {
+        let owners = self.needed.iter().filter(move |(owner, needed)| {
+            needed.from < position
+                && !self.open.contains_key(owner)
+                && !self.checkpoints.iter().any(|(.., saved)| saved == *owner)
+        });
+        owners.map(|(owner, _)| *owner)
+    }
+
+    /// Returns the total size in bytes of all groups' latest checkpoints.
+    pub(crate) const fn checkpoints_size(&self) -> usize {
+        self.needed_size
+    }
+
     pub(crate) fn has_open_checkpoint(&self) -> bool {
         !self.open.is_empty()
     }
@@ -415,6 +468,7 @@ impl Journal {
     /// Notes that the last record deletes a replica.
     pub(crate) fn delete(&mut self, owner: Owner) {
         self.open.remove(&owner);
+        self.abandon_chunks(owner);
         self.postponed.remove(&owner);
         self.deleted
             .push_back((self.end().saturating_sub(1), owner));
@@ -471,6 +525,7 @@ impl Journal {
         };
         let log = self.size.saturating_sub(self.needed_size);
         if !compaction.is_due(self.needed_size, log)
+            && !self.is_pressed
             && !is_slow_to_replay(self.needed_size, self.messages)
             && (self.first >= self.expired || !self.needs_below(self.expired))
         {
@@ -541,6 +596,41 @@ mod tests {
         checkpoint(&mut journal, 0, 1 << 30);
         journal.stored(journal.end());
         assert_eq!(journal.oldest(), []);
+    }
+
+    #[test]
+    fn only_chunks_of_unfinished_checkpoints_are_abandoned() {
+        let mut journal = Journal::new(1 << 20);
+        journal.format = Format::LATEST;
+        let mut records = Vec::new();
+        let chunk = || ToStore::Chunk(alloc::vec![7]);
+        for (group, what) in [
+            (2, ToStore::Begin),
+            (3, ToStore::Begin),
+            (2, chunk()),
+            (3, chunk()),
+            (2, ToStore::Note(Vec::new())),
+            (2, ToStore::Abandon),
+            (3, ToStore::End(1)),
+            (3, ToStore::Begin),
+            (3, chunk()),
+            (3, ToStore::Begin),
+            (3, chunk()),
+        ] {
+            journal.store(group, what, |record| {
+                records.push(record);
+                records.len() as u64 - 1
+            });
+        }
+        assert_eq!(journal.abandoned, [2, 8]);
+
+        let mut restarted = Journal::new(1 << 20);
+        let mut recovery = Recovery::default();
+        for (position, record) in (0..).zip(&records) {
+            restarted.recover(&mut recovery, position, record).unwrap();
+        }
+        restarted.end_recovery();
+        assert_eq!(restarted.abandoned, [2, 8, 10]);
     }
 
     #[test]

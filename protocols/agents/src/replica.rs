@@ -538,6 +538,7 @@ impl Replica {
     /// Returns whether [`tick`](Self::tick) is needed.
     pub(crate) fn needs_ticks(&self) -> bool {
         if self.state.rehash.is_migrating()
+            || self.checkpoint_waits_for_room()
             || self.queries.are_queued()
             || self.read_index.rounds.in_progress().is_some()
         {
@@ -696,6 +697,7 @@ impl Replica {
             self.record(env, outputs);
         }
         self.schedule_uploads(env);
+        self.review_room(env);
         if self.checkpoint_due > self.snapshots.last_begun.max(self.checkpointed) {
             self.checkpoint(env, outputs);
         }

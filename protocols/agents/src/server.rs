@@ -144,6 +144,18 @@ impl Agents {
         self.scrubber.is_manual = true;
     }
 
+    /// Injects a bug: the server copies its state whether or not that fits on the disk.
+    #[doc(hidden)]
+    pub const fn ignore_free_space(&mut self) {
+        self.groups.ignores_free_space = true;
+    }
+
+    /// Returns how many more bytes must be free for the maintenance that waits, or 0 if none does.
+    fn missing_space(&self) -> u64 {
+        let for_replicas = self.groups.missing_space(self.storage.room);
+        for_replicas.max(self.scrubber.missing_space)
+    }
+
     const fn clients(&mut self) -> Clients<'_> {
         self.split().0
     }
@@ -444,11 +456,19 @@ impl Protocol for Agents {
     fn gauges(&self) -> Vec<ProtocolGauge> {
         let mut gauges = self.report().gauges();
         gauges.extend(self.backups.gauges());
+        gauges.push(self.scrubber.gauge());
+        gauges.push(ProtocolGauge::new(
+            "disk_missing_bytes",
+            "Further free bytes that a waiting checkpoint, snapshot transfer or rewrite needs",
+            self.missing_space(),
+        ));
         gauges
     }
 
     fn warnings(&self) -> Vec<chatroom_core::Warning> {
-        usage_warnings(&self.groups)
+        let mut warnings = usage_warnings(&self.groups);
+        warnings.extend((self.missing_space() > 0).then_some(chatroom_core::Warning::DiskTooFull));
+        warnings
     }
 
     fn named_gauges(&self) -> Vec<NamedGauge> {

@@ -142,6 +142,8 @@ pub struct ScrubProgress {
     pub working: Vec<u32>,
     /// Those that are down or cut off.
     pub unreachable: Vec<u32>,
+    /// Those of `working` that wait for disk space, each with the MiB that it lacks.
+    pub short_of_space: Vec<(u32, u64)>,
 }
 
 impl ScrubProgress {
@@ -156,16 +158,41 @@ impl ScrubProgress {
                 .map(|id| id.parse().ok())
                 .collect()
         };
+        let working = list()?;
+        let unreachable = list()?;
+        let shortages = fields.text().split_terminator(',').map(|shortage| {
+            let (id, missing) = shortage.split_once(':')?;
+            Some((id.parse().ok()?, missing.parse().ok()?))
+        });
         Some(Self {
-            working: list()?,
-            unreachable: list()?,
+            working,
+            unreachable,
+            short_of_space: shortages.collect::<Option<_>>()?,
         })
+    }
+
+    /// Says what the scrub waits for.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let mut text = format!(
+            "the servers {:?} have yet to rewrite their files",
+            self.working
+        );
+        for (id, missing) in &self.short_of_space {
+            text += &format!("; server {id} waits for {missing} MiB more free disk space");
+        }
+        text
     }
 
     /// Returns the result.
     #[must_use]
     pub fn encode(&self) -> String {
         let list = |ids: &[u32]| ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-        format!("{OK}\t{}\t{}", list(&self.working), list(&self.unreachable))
+        let mut result = format!("{OK}\t{}\t{}", list(&self.working), list(&self.unreachable));
+        for (index, (id, missing)) in self.short_of_space.iter().enumerate() {
+            let separator = if index == 0 { '\t' } else { ',' };
+            result += &format!("{separator}{id}:{missing}");
+        }
+        result
     }
 }

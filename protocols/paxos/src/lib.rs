@@ -558,6 +558,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             .usage()
             .and_then(|usage| usage.warning(S::WORD))
             .into_iter()
+            .chain(self.snapshots.lacks_room.then_some(Warning::DiskTooFull))
             .collect()
     }
 

@@ -26,6 +26,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
 use chatroom_replica::compaction::Compaction;
 use chatroom_replica::escape::to_text;
+use chatroom_replica::room::Room;
 use chatroom_replica::state_machine::StateMachine;
 use chatroom_replica::transfer::Cursor;
 use core::ops::Range;
@@ -48,6 +49,8 @@ pub(crate) struct Snapshots<S> {
     previous: u64,
     /// The number of bytes of the log applied since the newest snapshot.
     pub(crate) since: usize,
+    /// Whether a snapshot is due, but does not fit on the disk.
+    pub(crate) lacks_room: bool,
     writing: Option<Writing<S>>,
     saving: Option<Saving>,
     incoming: Option<Incoming>,
@@ -119,6 +122,7 @@ impl<S> Default for Snapshots<S> {
             checksums: ChecksumRecord::default(),
             previous: 0,
             since: 0,
+            lacks_room: false,
             writing: None,
             saving: None,
             incoming: None,
@@ -197,7 +201,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             ratio: 1,
         };
         let due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
+        self.snapshots.lacks_room = false;
         if !due || self.snapshots.saving.is_some() {
+            return;
+        }
+        let room = Room {
+            free: cx.free_space(),
+            unit: (self.interval / 4) as u64,
+        };
+        if !room.fits(self.state.machine.size().1) {
+            self.snapshots.lacks_room = true;
             return;
         }
         self.snapshots.since = 0;

@@ -33,6 +33,8 @@ pub mod numbers;
 #[doc(hidden)]
 pub mod read_index;
 #[doc(hidden)]
+pub mod room;
+#[doc(hidden)]
 pub mod sessions;
 #[doc(hidden)]
 pub mod state_machine;

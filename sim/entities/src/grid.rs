@@ -43,6 +43,9 @@ pub(crate) const HORIZON: Note = Note::new("horizon", 0..=10 * 366 * 86_400, 0);
 pub(crate) const HAS_FEED: Note = Note::new("feed", 0..=1, 0);
 /// Whether the servers of that check rewrite their files unasked, as real ones do.
 pub(crate) const SCRUBS: Note = Note::new("scrubs", 0..=1, 0);
+/// The free bytes of each disk during that check's [last rewrite](crate::tight_disks), or 0 for
+/// no such rewrite.
+pub(crate) const FREE_SPACE: Note = Note::new("free-space", 0..=u32::MAX, 0);
 
 impl Note {
     pub(crate) const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
@@ -90,6 +93,8 @@ pub(crate) struct Grid {
     /// An injected bug of the servers, below the entities.
     pub(crate) defect: Option<Defect>,
     pub(crate) scrubs: bool,
+    /// An injected bug: the servers copy their state whether or not it fits on the disk.
+    pub(crate) ignores_free_space: bool,
     high_water: usize,
 }
 
@@ -155,6 +160,7 @@ impl Grid {
             feed: None,
             defect: None,
             scrubs: false,
+            ignores_free_space: false,
             high_water: HIGH_WATER.get(plan)? as usize,
         })
     }
@@ -207,8 +213,11 @@ impl World for Grid {
     type Machine = Node<Agents>;
 
     fn spawn(&self, args: &Spawn) -> Node<Agents> {
-        let node = Node::new(self.config(args, self.composition.clone()))
+        let mut node = Node::new(self.config(args, self.composition.clone()))
             .expect("the configuration has been checked");
+        if self.ignores_free_space {
+            node = node.with_injected_bug(Agents::ignore_free_space);
+        }
         if self.scrubs {
             node
         } else {

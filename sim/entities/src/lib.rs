@@ -39,6 +39,7 @@ mod servers;
 mod simulation;
 mod starvation;
 mod supervisors;
+mod tight_disks;
 #[cfg(unix)]
 mod user;
 mod waits;

@@ -1,7 +1,7 @@
 //! The check of the servers that host entities, for `chatroom sim --protocol entities`.
 //!
 //! # Properties
-//! All but `healthy` are checked only by the messages of clients and workers.
+//! All but `disk-space` and `healthy` are checked only by the messages of clients and workers.
 //!
 //! - `exactly-once`, `in-order`: Each call, send and callback takes effect once. Sends from one
 //!   entity to another keep their order, and the time of an entity's calls does not go back.
@@ -41,6 +41,7 @@
 //!   pending through 15 s in which no call starts. After 5 s an operator lifts the quota, but only
 //!   if stored data may fill a shard: a backlog must drain by itself. Clocks are not advanced
 //!   beyond a date that has come, so a late one violates this too.
+//! - `disk-space`: No rewrite of files fills a disk.
 //! - `protocol`, `healthy`: Replies are well-formed. No replica stops, panics or fails to read a
 //!   snapshot.
 //!
@@ -71,7 +72,8 @@ use chatroom_sim::trace::{Record, Recorder};
 use exerciser::{Exerciser, KINDS, STORE};
 
 /// The situations that a large sweep must reach, with any profile.
-const EXPECTED: [&str; 30] = [
+const EXPECTED: [&str; 31] = [
+    "a rewrite waited for disk space",
     "answered a query beside one that retries",
     "answered a query without the log",
     "applied a further call of a batch",
@@ -109,6 +111,7 @@ const DEFECTS: [(&str, Defect); 2] = [
     ("cut-link-stops-calls", Defect::NoTunnels),
     ("denies-new-type", Defect::StaleDenial),
 ];
+const IGNORES_FREE_SPACE: &str = "ignores-free-space";
 
 /// Servers with entities, as a system under test. They run a built-in application whose handlers
 /// have other effects in each run, and are checked only by what their clients and workers see.
@@ -121,7 +124,8 @@ impl EntityServers {
     /// Returns the names of the bugs that can be injected.
     pub fn injected_bugs() -> impl Iterator<Item = &'static str> {
         let of_entities = ENTITY_BUGS.iter().map(|(name, _)| *name);
-        of_entities.chain(DEFECTS.map(|(name, _)| name))
+        let defects = DEFECTS.map(|(name, _)| name);
+        of_entities.chain(defects).chain([IGNORES_FREE_SPACE])
     }
 
     /// Returns servers with the injected bug of this name, if there is one.
@@ -151,6 +155,7 @@ impl EntityServers {
         };
         let mut grid = Grid::new(plan, &base, entity_type, &exerciser::kinds(plan)?)?;
         grid.defect = self.bug_among(&DEFECTS);
+        grid.ignores_free_space = self.bug == Some(IGNORES_FREE_SPACE);
         grid.scrubs = SCRUBS.get(plan)? == 1 && self.bug.is_none();
         if HAS_FEED.get(plan)? == 1 {
             let mut steps = Directive::all(plan);

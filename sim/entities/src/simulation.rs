@@ -21,6 +21,7 @@ use crate::rollout::{Code, Rollout};
 use crate::script::Script;
 use crate::starvation::StarvationCheck;
 use crate::supervisors::Supervisors;
+use crate::tight_disks::TightDisks;
 use crate::waits;
 use crate::{Checked, MS, SECOND};
 use chatroom_machine::Instant;
@@ -86,6 +87,7 @@ pub(crate) fn simulate(
         .map_or(Ok(()), |loader| loader.check(grid));
     // A user's test is about the application, and should not pay for checks of the servers.
     let tests_servers = application.is_traceable();
+    let tight_disks = TightDisks::of(plan)?.filter(|_| tests_servers);
     let known = script.before_pauses(plan);
     let mut simulation = Simulation {
         plan,
@@ -117,7 +119,12 @@ pub(crate) fn simulate(
     if !tests_servers {
         engine = engine.without_invariants();
     }
-    let result = staged.and_then(|()| simulation.run(&mut engine));
+    if let Some(disks) = tight_disks {
+        disks.make_room(&mut engine);
+    }
+    let result = staged
+        .and_then(|()| simulation.run(&mut engine))
+        .and_then(|()| tight_disks.map_or(Ok(()), |disks| disks.check(&mut engine)));
     let outcome = engine.finish();
     let mut violation = outcome.violation.or(result.err());
     if let Some(violation) = &mut violation

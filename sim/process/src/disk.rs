@@ -46,4 +46,8 @@ impl Disk for DriverDisk {
             .sync_names()
             .map_err(failed("sync the directory", ""))
     }
+
+    fn free_space(&mut self) -> Option<u64> {
+        self.0.free_space()
+    }
 }

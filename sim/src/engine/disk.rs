@@ -154,7 +154,18 @@ impl Run<'_> {
             batch: None,
             ended: false,
         });
+        self.report_free_space(host);
         Ok(())
+    }
+
+    fn report_free_space(&mut self, host: usize) {
+        let now = self.hosts[host].clock.local(self.now);
+        if let Some(machine) = &mut self.machines[host]
+            && let Some(using) = self.hosts[host].using()
+            && let Some(bytes) = using.store.free_space()
+        {
+            using.batcher.report_free_space(machine, now, bytes);
+        }
     }
 
     pub(super) fn store(&mut self, host: usize, volume: VolumeId) -> Flow {
@@ -180,16 +191,18 @@ impl Run<'_> {
 
     /// Begins a commit if there is something to store and no commit is in progress.
     pub(super) fn commit(&mut self, host: usize) -> Flow {
-        let Some(machine) = self.machines[host].as_ref() else {
+        let Some(machine) = self.machines[host].as_mut() else {
             return Ok(());
         };
         let state = &mut self.hosts[host];
+        let now = state.clock.local(self.now);
         let Some(disk) = state.disk.as_mut() else {
             return Ok(());
         };
         let Some(using) = disk.in_use.as_mut() else {
             return Ok(());
         };
+        using.batcher.plan_upkeep(machine, now);
         let Some(batch) = using.batcher.take(machine) else {
             return Ok(());
         };
@@ -238,6 +251,7 @@ impl Run<'_> {
         }
         let numbers: Vec<_> = batch.records().map(|(_, first, _)| first).collect();
         let stored = using.batcher.finish(batch);
+        self.report_free_space(host);
         for ((volume, count), first) in stored.into_iter().zip(numbers) {
             let event = DiskEvent::Stored {
                 volume,

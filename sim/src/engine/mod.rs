@@ -233,6 +233,14 @@ impl<'a, O: 'a> Engine<'a, O> {
         self.run.apply(change);
     }
 
+    /// Returns a host's disk. The caller must keep the run deterministic.
+    ///
+    /// # Panics
+    /// If there is no such host.
+    pub fn disk(&mut self, host: Host) -> SimDisk {
+        self.run.host_disk(host.index())
+    }
+
     /// Makes a flood end the run.
     pub(crate) fn detect_floods(&mut self) {
         self.run.flood = Some(FloodDetector::new(self.run.plan));

@@ -7,7 +7,7 @@
 //!   one that marks the end. `WORD` is `agents`. A block begins with its length and the CRC-32C of
 //!   the contents of all blocks up to and including this one, as two little-endian `u32`.
 
-use super::draft::Draft;
+use super::draft::{Draft, check_room};
 use chatroom_agents::backup::Manifest;
 use chatroom_cli::failure::Failure;
 use chatroom_machine::RECORD_MAX;
@@ -73,6 +73,7 @@ pub(super) fn write(path: &Path, store: &KeyValue) -> Result<(), Failure> {
         2
     };
     let written = Draft::of(path).and_then(|mut draft| {
+        check_room(&draft.file, snapshot.len())?;
         writeln!(draft.file, "{MAGIC}{version} {}", checksum(&snapshot))?;
         draft.file.write_all(&snapshot)?;
         draft.commit()
@@ -151,6 +152,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn add(&mut self, block: &[u8]) -> io::Result<()> {
+        check_room(self.file, block.len())?;
         self.checksum = crc32c_append(self.checksum, block);
         let header = [block.len() as u32, self.checksum].map(u32::to_le_bytes);
         self.file.write_all(header.as_flattened())?;

@@ -4,6 +4,7 @@ use super::{Stop, print};
 use crate::commands::client_options::ClientOptions;
 use chatroom_client::entities::Entities;
 use chatroom_serve::input::duration;
+use chatroom_serve::output::print_error;
 use clap::Args;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +50,9 @@ impl Erase {
             )])
         });
         // The files may still hold a key that was not found. A closed pipe must not prevent this.
-        let unreachable = client.erase_all(entity_type, &keys, self.wait)?;
+        let unreachable = client.erase_all(entity_type, &keys, self.wait, &mut |reason| {
+            print_error(format!("warning: {reason}\n").as_bytes());
+        })?;
         printed?;
         for key in keys_with(true) {
             print(&[&format!("Erased {entity_type} {key}.")])?;

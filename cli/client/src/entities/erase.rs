@@ -25,7 +25,7 @@ impl Entities {
         key: &str,
         timeout: Duration,
     ) -> Result<Vec<u32>, Error> {
-        self.erase_all(entity_type, &[key], timeout)
+        self.erase_all(entity_type, &[key], timeout, &mut |_| {})
     }
 
     /// Returns whether each key has a state, items, events, pending work or dead letters. It serves
@@ -53,14 +53,15 @@ impl Entities {
         summaries.iter().zip(&pages).map(exists).collect()
     }
 
-    /// Like [`Self::erase`], with one rewrite of the files for all keys. It serves Chatroom's own
-    /// commands, and is no stable interface.
+    /// Like [`Self::erase`], with one rewrite of the files for all keys. Calls `explain` once if
+    /// the rewrite waits for disk space. It serves Chatroom's own commands, and is no stable interface.
     #[doc(hidden)]
     pub fn erase_all(
         &self,
         entity_type: &str,
         keys: &[&str],
         timeout: Duration,
+        explain: &mut dyn FnMut(&str),
     ) -> Result<Vec<u32>, Error> {
         let began = Instant::now();
         let incomplete = |reason: String| {
@@ -101,6 +102,7 @@ impl Entities {
         }
 
         let id = RandomState::new().hash_one(began);
+        let mut explain = Some(explain);
         loop {
             let reply = ask(Request::scrub(id))?;
             let progress = ScrubProgress::parse(&reply)
@@ -108,10 +110,10 @@ impl Entities {
             if progress.working.is_empty() {
                 return Ok(progress.unreachable);
             }
-            wait(format!(
-                "the servers {:?} have yet to rewrite their files",
-                progress.working
-            ))?;
+            if let Some(explain) = explain.take_if(|_| !progress.short_of_space.is_empty()) {
+                explain(&progress.describe());
+            }
+            wait(progress.describe())?;
         }
     }
 }

@@ -24,14 +24,19 @@ const UNREADABLE: &str = "its `restore` can't read a peer's snapshot, so this re
 const MAX_UNSYNCED_ANSWERS: usize = 6;
 /// The interval between two log lines about a download's progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(5_000);
+/// A snapshot that did not fit on the disk is requested again after this time, since the peer's
+/// state may have shrunk.
+const ROOM_RETRY: Duration = Duration::from_millis(60_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Downloads {
     current: Option<Download>,
     /// Whether the journal has an open checkpoint of a download, which may have been cancelled.
     is_in_journal: bool,
-    /// Whether a snapshot was declined for want of a permit.
+    /// Whether a snapshot was declined for want of a permit, or of disk space.
     is_queued: bool,
+    /// The size of the snapshot that waits for disk space, and when to request it anyway.
+    waits_for_room: Option<(u64, Instant)>,
     /// The peer that got the last catch-up request.
     asked: Option<u32>,
     /// The sender of the last snapshot, while that peer is ahead of this replica. No other peer is
@@ -73,6 +78,17 @@ impl Downloads {
 
     pub(super) const fn are_unfinished(&self) -> bool {
         self.current.is_some() || self.is_queued
+    }
+
+    /// Returns the size of the snapshot that waits for disk space.
+    pub(super) fn waiting_size(&self) -> Option<u64> {
+        let (size, _) = self.waits_for_room.filter(|_| self.is_queued)?;
+        Some(size)
+    }
+
+    fn wait_for_room(&mut self, now: Instant, size: u64) {
+        self.is_queued = true;
+        self.waits_for_room = Some((size, now + ROOM_RETRY));
     }
 
     /// Returns the download that expects more chunks from `peer`.
@@ -185,19 +201,29 @@ impl Replica {
     }
 
     /// Repeats an overdue request, ends a download that is outdated or stalled, and lets consensus
-    /// ask again once a permit is free.
+    /// ask again once a permit and enough disk space are free.
     pub(super) fn schedule_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let useful = self.first_useful_snapshot();
         let downloads = &mut self.downloads;
+        downloads
+            .waits_for_room
+            .take_if(|(size, retry_at)| env.room.fits(*size) || *retry_at <= env.now);
         if let Some(download) = &mut downloads.current {
+            let size = download.length;
+            let left = size.saturating_sub(download.cursor.offset);
             if download.cursor.slot < useful || download.expires <= env.now {
+                self.abandon_download(env, outputs);
+            } else if self.is_stored && left > 0 && !env.room.can_finish(size, left) {
+                downloads.wait_for_room(env.now, size);
                 self.abandon_download(env, outputs);
             } else if download.request.is_late(env.now, RESEND_TIMEOUT) {
                 download.request.repeat(env.now);
                 download.fetch(env, outputs);
             }
         } else if downloads.is_in_journal
-            || downloads.is_queued && self.snapshots.limits.downloads.available() > 0
+            || downloads.is_queued
+                && downloads.waits_for_room.is_none()
+                && self.snapshots.limits.downloads.available() > 0
         {
             downloads.is_queued = false;
             self.abandon_download(env, outputs);
@@ -233,6 +259,10 @@ impl Replica {
             self.downloads.cancel(&mut self.garbage);
         }
         if self.downloads.is_arriving() || cursor.slot < self.first_useful_snapshot() {
+            return false;
+        }
+        if self.is_stored && !env.room.fits(length) {
+            self.downloads.wait_for_room(env.now, length);
             return false;
         }
         let is_large = length > env.answer_size() as u64;

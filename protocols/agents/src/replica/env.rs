@@ -9,6 +9,7 @@ use crate::table::Chain;
 use alloc::string::String;
 use alloc::sync::Arc;
 use chatroom_machine::Instant;
+use chatroom_replica::room::Room;
 
 /// What a replica needs from its server for one call: its configuration, limits and the time.
 #[derive(Clone, Copy)]
@@ -38,6 +39,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) bounds: Bounds,
     /// How many bytes of a snapshot are written or stored at a time.
     pub(crate) chunk_size: usize,
+    /// The space on the disk, for checkpoints and downloads.
+    pub(crate) room: Room,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
     pub(crate) window: usize,
     /// The group's chain, with chain replication. `None` on servers without disks, because the

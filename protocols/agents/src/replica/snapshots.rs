@@ -13,8 +13,13 @@ use crate::journal::CHUNK_SIZE;
 use crate::state::{Garbage, SNAPSHOT_PANICKED, State, Stop};
 use alloc::vec::Vec;
 use chatroom_consensus::{MAX_ANSWER, Memberships, Record};
-use chatroom_machine::Instant;
+use chatroom_machine::{Duration, Instant};
 use chatroom_replica::compaction::Retention;
+use chatroom_replica::room::Room;
+
+/// After a checkpoint has run out of disk space, the next one waits this long, times the server's id
+/// plus one. Servers that share a disk then take turns.
+const ROOM_BACKOFF: Duration = Duration::from_millis(1_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
@@ -24,6 +29,12 @@ pub(super) struct Snapshots {
     pub(super) last_begun: u64,
     /// The size in bytes of the last snapshot that was written or restored.
     pub(super) last_size: usize,
+    /// How many bytes a snapshot has beyond those that count against the state's quota.
+    unmetered: usize,
+    /// How many bytes counted against the quota when the last checkpoint began.
+    metered: usize,
+    /// While a checkpoint waits for disk space, the earliest time at which it may begin.
+    pub(super) waits_for_room: Option<Instant>,
 }
 
 impl ReplicaEnv<'_> {
@@ -75,6 +86,7 @@ impl Replica {
     /// Advances the open checkpoint and the transfers by one step each. Called once the chunks and
     /// records of the previous step are durable.
     pub(crate) fn work(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        self.abandon_unless_fitting(env, outputs);
         self.continue_checkpoint(env, outputs);
         self.continue_download(env, outputs);
         self.prepare_uploads(env, outputs);
@@ -97,6 +109,60 @@ impl Replica {
     /// Returns about how many bytes a snapshot would have.
     pub(super) fn snapshot_size(&self) -> usize {
         self.snapshots.last_size.max(self.state.used())
+    }
+
+    /// Returns about how many bytes a checkpoint would have. Unlike
+    /// [`snapshot_size`](Self::snapshot_size), this falls as soon as data is deleted.
+    pub(crate) fn checkpoint_size(&self) -> u64 {
+        (self.state.used() + self.snapshots.unmetered) as u64
+    }
+
+    pub(crate) const fn checkpoint_waits_for_room(&self) -> bool {
+        self.snapshots.waits_for_room.is_some()
+    }
+
+    /// Returns how many more bytes must be free for the checkpoint or download that waits, if any.
+    pub(crate) fn missing_space(&self, room: Room) -> u64 {
+        let checkpoint = self
+            .snapshots
+            .waits_for_room
+            .map(|_| self.checkpoint_size());
+        let size = checkpoint.max(self.downloads.waiting_size());
+        size.map_or(0, |size| room.missing(size))
+    }
+
+    /// Ends a checkpoint's wait for disk space, if it fits now.
+    pub(super) fn review_room(&mut self, env: ReplicaEnv<'_>) {
+        let may_retry = self
+            .snapshots
+            .waits_for_room
+            .is_some_and(|at| at <= env.now);
+        if may_retry && env.room.fits(self.checkpoint_size()) {
+            self.snapshots.waits_for_room = None;
+        }
+    }
+
+    /// Abandons the open checkpoint if the rest of it no longer fits on the disk.
+    fn abandon_unless_fitting(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let snapshots = &mut self.snapshots;
+        let Some(Snapshot { offset, .. }) = snapshots.checkpoint else {
+            return;
+        };
+        let expected = snapshots.metered + snapshots.unmetered;
+        let left = expected.checked_sub(offset).unwrap_or(env.chunk_size);
+        if env
+            .room
+            .can_finish(expected.max(offset) as u64, left as u64)
+        {
+            return;
+        }
+        if offset > expected {
+            // The state has grown by an unknown amount, so the next attempt asks for more.
+            snapshots.unmetered += offset;
+        }
+        snapshots.waits_for_room = Some(env.now + ROOM_BACKOFF.times((env.server + 1).into()));
+        self.cancel_checkpoint();
+        outputs.records.push((env.group, ToStore::Abandon));
     }
 
     /// Drops the applied values that peers are unlikely to ask for.
@@ -206,6 +272,7 @@ impl Replica {
         old.discard(&mut self.garbage);
         self.size = size as u64;
         self.snapshots.last_size = size;
+        self.snapshots.unmetered = size.saturating_sub(self.state.used());
         self.proposals.clock.set(env.now, self.state.now);
         self.skip_to(env, header.next, header.memberships);
     }
@@ -227,7 +294,7 @@ impl Replica {
     /// Starts a checkpoint: a snapshot and the consensus records after it, which let the journal
     /// discard this replica's earlier records. Starts none while the replica has stopped applying
     /// its log, receives a peer's snapshot, or has yet to check the log that it replayed at startup
-    /// against the logged checksums.
+    /// against the logged checksums, nor if it does not fit on the disk.
     pub(crate) fn checkpoint(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if self.downloads.is_arriving() {
             return;
@@ -239,6 +306,13 @@ impl Replica {
         if is_unverified || self.stopped().is_some() {
             return outputs.records.push((env.group, ToStore::Postpone));
         }
+        if !env.room.fits(self.checkpoint_size()) {
+            self.snapshots.waits_for_room.get_or_insert(env.now);
+        }
+        if self.checkpoint_waits_for_room() {
+            return;
+        }
+        self.snapshots.metered = self.state.used();
         // Until the checkpoint's last chunk is durable, only this record has the commit index.
         self.record(env, outputs);
         self.open_checkpoint(env, self.next, outputs);
@@ -292,6 +366,7 @@ impl Replica {
                 self.checkpointed = checkpoint.slot;
                 self.snapshots.checkpoint = None;
                 self.snapshots.last_size = length;
+                self.snapshots.unmetered = length.saturating_sub(self.snapshots.metered);
                 self.resume_comparisons(env.now, length);
                 outputs.records.push((env.group, ToStore::End(length)));
             }

@@ -114,6 +114,7 @@ fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> Rep
             request_timeout: Duration::from_millis(32_000),
         },
         chunk_size: usize::MAX,
+        room: chatroom_replica::room::Room::default(),
         chain: None,
     }
 }

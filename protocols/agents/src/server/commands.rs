@@ -177,7 +177,7 @@ impl Agents {
             Order::Plan => {
                 let mut items = self.gateway.wants(client).lines();
                 let is_typed = items.any(|item| item == TYPED_STEPS);
-                self.prepare(client).map(|next| {
+                self.prepare(cx, client).map(|next| {
                     let table = &self.groups.directory.table;
                     let steps = next.steps(table, &self.groups);
                     let steps: String = steps
@@ -189,7 +189,7 @@ impl Agents {
             }
             Order::Apply(version) => {
                 let is_outdated = version.is_some_and(|version| version != table.version);
-                match self.prepare(client) {
+                match self.prepare(cx, client) {
                     Ok(_) if is_outdated => Ok("outdated".into()),
                     Ok(next) => {
                         let messages = put(self.setup.id, &next.to_bytes());
@@ -210,12 +210,16 @@ impl Agents {
 
     /// Takes a client's desired configuration, and returns the table version that would start the
     /// change.
-    fn prepare(&mut self, client: Conn) -> Result<Table, (ErrorCode, String)> {
+    fn prepare(&mut self, cx: &Cx<'_>, client: Conn) -> Result<Table, (ErrorCode, String)> {
         let planner = Planner {
             groups: &self.groups,
             peers: &self.peers,
             losses: &self.losses,
         };
-        planner.prepare(&core::mem::take(self.gateway.wants(client)))
+        let next = planner.prepare(&core::mem::take(self.gateway.wants(client)))?;
+        self.groups
+            .check_room_for_moves(cx, &next)
+            .map_err(|why| (ErrorCode::Rejected, why))?;
+        Ok(next)
     }
 }

@@ -7,6 +7,7 @@
 mod disk;
 mod isolation;
 mod routes;
+mod space;
 mod timers;
 
 pub(super) use disk::OwnDisk;
@@ -30,6 +31,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::PAUSE;
 use chatroom_machine::{Duration, Instant};
+use chatroom_replica::room::Room;
 use isolation::Parked;
 use timers::Timers;
 
@@ -51,6 +53,8 @@ pub(super) struct Groups {
     pub(super) disk: OwnDisk,
     /// Whether the server is handing over its work, in order to exit.
     pub(super) is_stopping: bool,
+    /// An injected bug: everything seems to fit on the disk.
+    pub(super) ignores_free_space: bool,
 
     /// The local replicas by group index; `None` for groups without one.
     pub(super) replicas: Vec<Option<Replica>>,
@@ -93,6 +97,7 @@ impl Groups {
             directory,
             disk: OwnDisk::default(),
             is_stopping: false,
+            ignores_free_space: false,
             replicas: (0..count).map(|_| None).collect(),
             owners: BTreeMap::new(),
             parked: BTreeMap::new(),
@@ -165,6 +170,7 @@ impl Groups {
             } else {
                 self.setup.high_water / 2
             },
+            room: self.room(cx),
             ..self.offline_env(peers, cx.now(), directory, group)
         }
     }
@@ -189,6 +195,7 @@ impl Groups {
             observes: false,
             generation: 0,
             chunk_size: usize::MAX,
+            room: Room::default(),
             window: self.setup.window(),
             kept: self.setup.high_water / 4,
             bounds: Bounds {

@@ -217,6 +217,7 @@ impl Agents {
     /// Starts the checkpoints that let the journal discard its oldest records, and schedules the
     /// other background work.
     pub(super) fn maintain_storage(&mut self, cx: &mut Cx<'_>) {
+        self.storage.review_room(cx, &self.groups);
         for owner in self.storage.journal.oldest() {
             if owner == DISK {
                 self.storage.store_disk(cx, &self.groups.disk);
@@ -224,9 +225,22 @@ impl Agents {
                 self.storage.store_table(cx, &self.versions.bytes);
             } else if let Some(&group) = self.groups.owners.get(&owner) {
                 self.checkpoint(cx, group);
-            } else {
+                let replica = self.groups.replicas[group].as_ref();
+                if replica.is_some_and(Replica::checkpoint_waits_for_room) {
+                    // The checkpoints of later groups would free nothing.
+                    self.groups.timers.ticking.insert(group);
+                    self.groups.timers.request_tick(cx.now());
+                    break;
+                }
+            } else if self
+                .groups
+                .room(cx)
+                .fits(self.groups.checkpoint_size(owner))
+            {
                 self.groups
                     .copy_parked(cx, &mut self.storage.journal, owner);
+            } else {
+                break;
             }
         }
         self.storage

@@ -6,7 +6,8 @@
 //! hears of the latest request when it is back. So nothing here must survive a crash.
 //!
 //! A requested scrub first lets the replicas [catch up](catch_up), and then does the [`rewrite`].
-//! The requests that arrive meanwhile share the next one.
+//! The requests that arrive meanwhile share the next one. A rewrite waits until a second copy of
+//! all states fits on the disk, and is given up if the space is taken meanwhile.
 
 mod catch_up;
 mod rewrite;
@@ -21,15 +22,18 @@ use crate::frame::Item;
 use crate::gateway::Gateway;
 use crate::keys::{GroupId, mix};
 use crate::query::QueryResult;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use catch_up::CatchUp;
+use chatroom_core::ProtocolGauge;
 use chatroom_entity_protocol::admin::ScrubProgress;
 use chatroom_machine::{Duration, Instant};
-use rewrite::Rewrite;
+use rewrite::{Outcome, Rewrite};
 
 const INTERVAL: Duration = Duration::from_millis(3_600_000);
 /// How many requests are remembered. One that is forgotten and repeated counts as new.
 const MAX_REQUESTS: usize = 4_096;
+/// The most MiB of missing disk space that a peer reports.
+const MAX_MISSING: u64 = 1 << 24;
 
 #[derive(Debug, Default)]
 pub(super) struct Scrubber {
@@ -53,6 +57,11 @@ pub(super) struct Scrubber {
     is_due: bool,
     due_at: Option<Instant>,
     ticks_at: Option<Instant>,
+    /// How many more bytes must be free for the rewrite, or 0 if it does not wait for space.
+    pub(super) missing_space: u64,
+    /// Since when a scrub has been due without any ending, and that span at the last check.
+    pending_since: Option<Instant>,
+    pending_for: Duration,
 }
 
 #[derive(Debug)]
@@ -61,6 +70,15 @@ struct Request {
     number: u64,
     /// The peers that are known to have done it.
     confirmed: BTreeSet<u32>,
+    /// The MiB of disk space that each of the other peers last lacked for it.
+    missing: BTreeMap<u32, u64>,
+}
+
+/// Returns the id with which a peer confirms that it is at work on a request. It adds the MiB of
+/// disk space that it lacks. Unlike a new kind of item, this needs no new format: earlier releases
+/// ignore the confirmation of an id that they don't know.
+fn report_id(request: u64) -> u64 {
+    mix(request, MAX_MISSING)
 }
 
 /// Returns a number that changes whenever any data may have become obsolete.
@@ -84,6 +102,7 @@ impl Scrubber {
             id,
             number: self.requested,
             confirmed: BTreeSet::new(),
+            missing: BTreeMap::new(),
         });
         self.requests.back().expect("it was just added")
     }
@@ -97,6 +116,7 @@ impl Scrubber {
         id: u64,
     ) -> ScrubProgress {
         let done = self.done;
+        let own_missing = self.missing_mib();
         let request = self.request(id);
         let mut progress = ScrubProgress::default();
         for server in peers.ids().filter(|peer| !request.confirmed.contains(peer)) {
@@ -111,18 +131,49 @@ impl Scrubber {
                 progress.unreachable.push(server);
             }
         }
+        let shortages = progress.working.iter().filter_map(|&server| {
+            let missing = if server == setup.id {
+                own_missing
+            } else {
+                *request.missing.get(&server)?
+            };
+            (missing > 0).then_some((server, missing))
+        });
+        progress.short_of_space = shortages.collect();
         progress
+    }
+
+    fn missing_mib(&self) -> u64 {
+        self.missing_space.div_ceil(1 << 20).min(MAX_MISSING)
+    }
+
+    pub(super) fn gauge(&self) -> ProtocolGauge {
+        ProtocolGauge::new(
+            "rewrite_pending_seconds",
+            "How long a rewrite of the files without deleted data has been due",
+            self.pending_for.as_micros() / 1_000_000,
+        )
     }
 
     pub(super) fn handle_peer(&mut self, cx: &mut Cx<'_>, peers: &mut Peers, peer: u32, id: u64) {
         if self.request(id).number <= self.done {
             peers.push(cx, peer, &Item::Scrubbed(id));
+        } else if cx.free_space().is_some() {
+            let report = report_id(id).wrapping_add(self.missing_mib());
+            peers.push(cx, peer, &Item::Scrubbed(report));
         }
     }
 
     pub(super) fn confirm(&mut self, peer: u32, id: u64) {
-        if let Some(request) = self.requests.iter_mut().rfind(|request| request.id == id) {
-            request.confirmed.insert(peer);
+        for request in self.requests.iter_mut().rev() {
+            let missing = id.wrapping_sub(report_id(request.id));
+            if request.id == id {
+                request.confirmed.insert(peer);
+                return;
+            } else if missing <= MAX_MISSING {
+                request.missing.insert(peer, missing);
+                return;
+            }
         }
     }
 
@@ -186,23 +237,42 @@ impl Scrubber {
                 self.catch_up = None;
             }
         }
-        if let Some((number, rewrite)) = &mut self.rewrite
-            && rewrite.advance(cx, groups, storage)
-        {
-            self.done = *number;
-            self.rewrite = None;
+        self.continue_rewrite(cx, groups, storage);
+        let room = groups.room(cx);
+        self.missing_space = 0;
+        if self.rewrite.is_some() {
+            self.missing_space = groups.missing_space(room);
+        } else if self.is_due || self.done < self.caught_up {
+            let size = groups.size_below(&storage.journal, storage.journal.end());
+            self.missing_space = room.missing(size);
+            if self.missing_space == 0
+                && let Some(rewrite) = Rewrite::begin(cx, storage, size)
+            {
+                self.rewrite = Some((self.caught_up, rewrite));
+                self.scrubbed = fingerprint(groups);
+                self.is_due = false;
+            }
         }
-        if self.rewrite.is_none()
-            && (self.is_due || self.done < self.caught_up)
-            && let Some(rewrite) = Rewrite::begin(cx, storage)
-        {
-            self.rewrite = Some((self.caught_up, rewrite));
-            self.scrubbed = fingerprint(groups);
-            self.is_due = false;
-        }
-        if self.done < self.requested || self.rewrite.is_some() {
+        if self.done < self.requested || self.rewrite.is_some() || self.missing_space > 0 {
             self.ticks_at.get_or_insert(now + TICK);
+            self.pending_since.get_or_insert(now);
         }
+        self.pending_for = now.since(self.pending_since.unwrap_or(now));
+    }
+
+    fn continue_rewrite(&mut self, cx: &mut Cx<'_>, groups: &mut Groups, storage: &mut Storage) {
+        let Some((number, rewrite)) = &mut self.rewrite else {
+            return;
+        };
+        match rewrite.advance(cx, groups, storage) {
+            None => return,
+            Some(Outcome::Done) => {
+                self.done = *number;
+                self.pending_since = None;
+            }
+            Some(Outcome::NoRoom) => self.is_due = true,
+        }
+        self.rewrite = None;
     }
 
     /// Asks for the scrubs that need no operator. The hourly one does not catch up, so that it needs no
@@ -210,7 +280,7 @@ impl Scrubber {
     fn schedule(&mut self, now: Instant, groups: &Groups) {
         let mut agents = groups.directory.agents.iter();
         match self.due_at {
-            Some(at) if at <= now => self.is_due = self.scrubbed != fingerprint(groups),
+            Some(at) if at <= now => self.is_due |= self.scrubbed != fingerprint(groups),
             None if !self.is_manual && agents.any(|agent| agent.kind.is_entity()) => {
                 self.requested += u64::from(core::mem::take(&mut self.has_restarted));
             }

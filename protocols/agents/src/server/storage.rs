@@ -14,6 +14,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::Disk;
 use chatroom_machine::{Duration, Instant};
+use chatroom_replica::room::Room;
 
 /// How much faster than the log a checkpoint should grow. Until the checkpoint is complete, each
 /// overwritten value stays in memory.
@@ -35,6 +36,8 @@ const UNSAVED_MAX: usize = 32 << 20;
 #[derive(Debug)]
 pub(super) struct Storage {
     pub(super) journal: Journal,
+    /// The space on the disk at the end of the last flush.
+    pub(super) room: Room,
     /// Whether the unsynced bytes have exceeded [`UNSAVED_MAX`].
     is_full: bool,
     /// The replicas with an unfinished snapshot, each with the journal position that must be
@@ -65,6 +68,7 @@ impl Storage {
     pub(super) fn new(high_water: usize) -> Self {
         Self {
             journal: Journal::new(high_water),
+            room: Room::default(),
             is_full: false,
             working: BTreeMap::new(),
             works_at: None,
@@ -143,12 +147,28 @@ impl Storage {
         }
     }
 
+    /// Notes the free space, and compacts the journal early if its checkpoints would no longer fit
+    /// by the usual time. That needs a third of it to be obsolete.
+    pub(super) fn review_room(&mut self, cx: &Cx<'_>, groups: &Groups) {
+        self.room = groups.room(cx);
+        let journal = &self.journal;
+        let is_worthwhile = |live: u64| journal.size() as u64 >= live + live / 2 + self.room.unit;
+        let stored = journal.checkpoints_size() as u64;
+        self.journal.is_pressed = !self.room.fits(2 * stored) && is_worthwhile(stored) && {
+            let size = groups.size_below(journal, journal.end());
+            self.room.fits(size) && is_worthwhile(size)
+        };
+    }
+
     /// Stores the encoded `table` again if that is due, and schedules the other background work.
     pub(super) fn maintain(&mut self, cx: &mut Cx<'_>, groups: &Groups, table: &[u8]) {
         let interval = TABLE_INTERVAL * table.len().max(groups.setup.high_water) as u64;
         if !table.is_empty() && self.journal.logged - self.logged_at_table > interval {
             self.logged_at_table = self.journal.logged;
             self.store_table(cx, table);
+        }
+        for position in core::mem::take(&mut self.journal.abandoned) {
+            cx.abandon(LOG, position);
         }
         if !groups.garbage.is_empty() || self.permits != groups.transfers.in_use() {
             self.schedule_work(cx);

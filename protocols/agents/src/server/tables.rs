@@ -23,6 +23,7 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_replica::room::Room;
 
 impl Agents {
     /// Restores the disk id, the table and the replicas from the journal at startup.
@@ -30,6 +31,7 @@ impl Agents {
         let recovery = core::mem::take(&mut self.preload.recovery);
         self.groups.format = recovery.format;
         self.storage.journal.format = recovery.format;
+        self.storage.journal.end_recovery();
         let mut recovered = recovery.groups;
         recovered.retain(|_, stored| stored.is_whole);
         recovered
@@ -134,9 +136,13 @@ impl Agents {
             if is_stored && found.is_none() {
                 // Recovery ignores records without a complete checkpoint, so write the first one in
                 // one go.
-                let chunk_size = usize::MAX;
+                let env = ReplicaEnv {
+                    chunk_size: usize::MAX,
+                    room: Room::default(),
+                    ..env
+                };
                 let mut outputs = Outputs::default();
-                replica.checkpoint(ReplicaEnv { chunk_size, ..env }, &mut outputs);
+                replica.checkpoint(env, &mut outputs);
                 for (_, what) in outputs.records {
                     self.storage.store(cx, &self.groups, group, what);
                 }

@@ -19,13 +19,16 @@
 //!   that has run gets `not-found` while the type exists.
 //! - 5%: While calls are under way, an operator takes a backup and restores it into a new grid. All
 //!   properties hold across that. These plans publish no events, whose numbers would jump.
+//! - 7%: The disks have a capacity, and the run ends with a rewrite of files while they are
+//!   [nearly full](crate::tight_disks).
 
 use super::exerciser;
 use super::features::add_features;
 use crate::directive::Directive;
 use crate::feed;
 use crate::generate::{add, add_workload, any_host, dense_faults};
-use crate::grid::{HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, TIMEOUT};
+use crate::grid::{FREE_SPACE, HAS_FEED, HIGH_WATER, HISTORY, QUOTA, SCRUBS, TIMEOUT};
+use crate::tight_disks::MIN_FREE;
 use crate::{MS, SECOND};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::generate::Profile;
@@ -84,6 +87,10 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
     }
     let mut calls = exerciser::workload(choice, if has_partition { 8 } else { 2 });
     add_features(&mut plan, &mut calls, choice.on("features"));
+    let has_quota = plan.notes.contains_key(QUOTA.name);
+    if !has_partition && !has_quota && choice.on(FREE_SPACE.name).chance(100) {
+        add_tight_disks(&mut plan, choice.on(FREE_SPACE.name));
+    }
     let kinds = exerciser::kinds(&plan).expect("its notes are valid");
     add_workload(
         &mut plan,
@@ -127,6 +134,17 @@ fn add_partition(plan: &mut Plan, victim: Host, choice: Choice) -> Instant {
         call.add_to(plan, begin.as_micros() + 40 * SECOND, victim);
     }
     begin + length(choice.on("calls"))
+}
+
+/// Leaves room for a second copy of the data in about half of the plans.
+fn add_tight_disks(plan: &mut Plan, choice: Choice) {
+    FREE_SPACE.set(plan, choice.on("bytes").between(MIN_FREE, 1_500_000));
+    // A checkpoint of the ballast then has dozens of chunks, and reaches all replicas quickly.
+    HIGH_WATER.set(plan, 16_000);
+    plan.net.buffer = plan.net.buffer.max(64 << 10);
+    plan.net.read = plan.net.read.max(16 << 10);
+    plan.net.split = 0;
+    plan.net.short_write = 0;
 }
 
 /// Moves the entities to a new grid, while some calls and what they have caused are under way.

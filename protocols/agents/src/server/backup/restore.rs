@@ -124,10 +124,20 @@ impl Restore {
     ) -> Result<(), Failure> {
         self.agents.clear();
         self.groups.clear();
+        let mut local_size = 0_u64;
         for saved in &self.manifest.agents {
             let agent = restored_agent(groups, &saved.name)?;
             check_fit(groups, agent, saved)?;
             let entry = &groups.directory.table.agents[agent];
+            for (&bucket, used) in &saved.buckets {
+                let agent = entry.id;
+                let home = groups.directory.home_of(BucketAddress { agent, bucket });
+                if home
+                    .is_some_and(|home| groups.is_stored(home) && groups.replicas[home].is_some())
+                {
+                    local_size = local_size.saturating_add(*used);
+                }
+            }
             let is_taken = groups
                 .directory
                 .agent(saved.id)
@@ -138,6 +148,9 @@ impl Restore {
             self.groups
                 .extend(entry.groups.iter().map(|group| (group.id, 0)));
         }
+        groups
+            .check_room(cx, "this restore", local_size)
+            .or_else(rejected)?;
         let table = &groups.directory.table;
         let can_change =
             groups.setup.file.has_table && !groups.setup.is_ephemeral && table.is_settled();

@@ -23,6 +23,15 @@ pub(crate) struct Parked {
     records: Option<Recovered>,
 }
 
+impl Parked {
+    /// Returns how many bytes a copy of its records has.
+    pub(super) fn size(&self) -> u64 {
+        self.records.as_ref().map_or(0, |stored| {
+            (stored.size + stored.records.iter().map(Vec::len).sum::<usize>()) as u64
+        })
+    }
+}
+
 impl Groups {
     pub(crate) fn park(
         &mut self,

@@ -13,12 +13,21 @@ const RETRY: Duration = Duration::from_millis(10_000);
 /// would stall a large journal. So one small write for this many bytes comes first.
 const FREED_PER_WRITE: usize = 4 << 20;
 
+pub(super) enum Outcome {
+    /// The old records have left the disk.
+    Done,
+    /// The remaining checkpoints no longer fit on the disk.
+    NoRoom,
+}
+
 #[derive(Debug)]
 pub(super) enum Rewrite {
-    /// Waits for the checkpoints that replace the `size` bytes before the first barrier.
+    /// Waits for the checkpoints that replace the `size` bytes before the first barrier. They
+    /// have about `copied` bytes.
     Checkpoints {
         barrier: u64,
         size: usize,
+        copied: u64,
         retries_at: Instant,
     },
     /// Waits for the record at `position`, which `writes` more follow.
@@ -30,34 +39,48 @@ pub(super) enum Rewrite {
 impl Rewrite {
     /// Returns `None` during a checkpoint, whose further chunks would carry an older state past the
     /// barrier.
-    pub(super) fn begin(cx: &mut Cx<'_>, storage: &mut Storage) -> Option<Self> {
+    pub(super) fn begin(cx: &mut Cx<'_>, storage: &mut Storage, copied: u64) -> Option<Self> {
         let journal = &mut storage.journal;
         if journal.has_open_checkpoint() {
             return None;
         }
         let barrier = journal.store_barrier(|record| cx.store(LOG, record));
-        journal.expire(barrier);
+        let mut retries_at = cx.now();
+        // An idle server's free space may be outdated, until the driver has stored the barrier.
+        if cx.free_space().is_none() {
+            journal.expire(barrier);
+            retries_at = retries_at + RETRY;
+        }
         Some(Self::Checkpoints {
             barrier,
             size: journal.size(),
-            retries_at: cx.now() + RETRY,
+            copied,
+            retries_at,
         })
     }
 
-    /// Returns whether the old records have left the disk.
+    /// Returns `None` until the rewrite has ended.
     pub(super) fn advance(
         &mut self,
         cx: &mut Cx<'_>,
         groups: &mut Groups,
         storage: &mut Storage,
-    ) -> bool {
+    ) -> Option<Outcome> {
         let journal = &mut storage.journal;
         match self {
+            Self::Checkpoints { barrier, .. }
+                if cx.free_space().is_some() && journal.durable <= *barrier => {}
             Self::Checkpoints {
                 barrier,
+                copied,
                 retries_at,
                 ..
             } if journal.needs_below(*barrier) => {
+                let left = groups.size_below(journal, *barrier);
+                if left > 0 && !groups.room(cx).can_finish(*copied, left) {
+                    journal.expire(0);
+                    return Some(Outcome::NoRoom);
+                }
                 if *retries_at <= cx.now() {
                     *retries_at = cx.now() + RETRY;
                     journal.expire(*barrier);
@@ -88,9 +111,9 @@ impl Rewrite {
                         replica.forget_checkpointed(cx.now());
                     }
                 }
-                return true;
+                return Some(Outcome::Done);
             }
         }
-        false
+        None
     }
 }
