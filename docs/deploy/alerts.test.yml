@@ -23,6 +23,51 @@ tests:
             exp_annotations:
               summary: a has not been connected to server 1 for a minute
               description: Check that the peer has the same grid file, and the address that is listed there.
+  - name: One server runs short of disk space and memory, and another only for a moment
+    interval: 1m
+    input_series:
+      - {series: 'chatroom_disk_free_bytes{instance="a"}', values: "10x10"}
+      - {series: 'chatroom_disk_free_bytes{instance="b"}', values: "50x4 10 50x5"}
+      - {series: 'chatroom_disk_size_bytes{instance="a"}', values: "100x10"}
+      - {series: 'chatroom_disk_size_bytes{instance="b"}', values: "100x10"}
+      - {series: 'chatroom_disk_missing_bytes{instance="a"}', values: "3145728x10"}
+      - {series: 'chatroom_disk_missing_bytes{instance="b"}', values: "0x5 1024 0x4"}
+      - {series: 'chatroom_rewrite_pending_seconds{instance="a"}', values: "3300+60x10"}
+      - {series: 'chatroom_rewrite_pending_seconds{instance="b"}', values: "0x5 60 0x4"}
+      - {series: 'process_resident_memory_bytes{instance="a"}', values: "90x10"}
+      - {series: 'process_resident_memory_bytes{instance="b"}', values: "30x5 90 30x4"}
+      - {series: 'chatroom_memory_limit_bytes{instance="a"}', values: "100x10"}
+      - {series: 'chatroom_memory_limit_bytes{instance="b"}', values: "100x10"}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ChatroomDiskLow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The disk of a has only 10% free
+              description: Delete other files, such as old backups, or enlarge the disk. A server exits when its disk is full.
+      - eval_time: 6m
+        alertname: ChatroomMaintenanceLacksSpace
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: a needs 3MiB more free disk space to copy its data
+              description: Free that much, as docs/operating/recovery.md explains.
+      - {eval_time: 5m, alertname: ChatroomRewriteOverdue, exp_alerts: []}
+      - eval_time: 6m
+        alertname: ChatroomRewriteOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a has been due to remove deleted data from its files for 1h 1m 0s
+              description: Check its disk space, and look for a stopped replica or a missing quorum in `chatroom status`.
+      - eval_time: 6m
+        alertname: ChatroomMemoryLow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a uses 90% of the memory that it may have
+              description: Delete data, or give the server more memory, as docs/operating/sizing.md explains.
   - name: Clients fill a server
     interval: 10s
     input_series:

@@ -73,6 +73,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of a quota"
           description: Delete data, or raise the quota. Send a chat `trim SIZE`.
+      - alert: ChatroomDiskLow
+        expr: chatroom_disk_free_bytes / chatroom_disk_size_bytes < 0.15
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has only {{ $value | humanizePercentage }} free"
+          description: Delete other files, such as old backups, or enlarge the disk. A server exits when its disk is full.
+      # Until a checkpoint fits, the log only grows.
+      - alert: ChatroomMaintenanceLacksSpace
+        expr: chatroom_disk_missing_bytes > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} needs {{ $value | humanize1024 }}B more free disk space to copy its data"
+          description: Free that much, as docs/operating/recovery.md explains.
+      - alert: ChatroomRewriteOverdue
+        expr: chatroom_rewrite_pending_seconds > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been due to remove deleted data from its files for {{ $value | humanizeDuration }}"
+          description: Check its disk space, and look for a stopped replica or a missing quorum in `chatroom status`.
+      - alert: ChatroomMemoryLow
+        expr: process_resident_memory_bytes / chatroom_memory_limit_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory that it may have"
+          description: Delete data, or give the server more memory, as docs/operating/sizing.md explains.
       - alert: ChatroomEntitiesStuck
         expr: max without (instance) (chatroom_entity_stuck) > 0
         for: 5m

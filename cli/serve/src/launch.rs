@@ -9,7 +9,7 @@ use crate::grid::StartConfig;
 use crate::hints::ServerInfo;
 use crate::liveness::{HANG_TIMEOUT, Liveness, Monitored};
 use crate::logging::{self, Verbosity};
-use crate::metrics::{self, Metrics};
+use crate::metrics::{self, Metrics, Resources};
 use crate::observer::Reporter;
 use crate::process::{self, CRASHED, Runtime, UNFINISHED};
 use crate::reload;
@@ -23,6 +23,7 @@ use crate::watchdog;
 use chatroom_core::{LINKS, MASTERS, Node, Protocol, Times};
 use chatroom_driver::{Addresses, Error, Outcome, Remotes};
 use chatroom_tls::Secured;
+use prometheus_client::collector::Collector;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -124,10 +125,13 @@ impl Serve {
         let liveness = Liveness::new(times.patience(HANG_TIMEOUT));
         let calls = self.calls.get().copied();
         let watchdog = watchdog::start(site.id, Arc::clone(&liveness), calls, &stop)?;
+        let resources = Resources {
+            state: addresses.state.clone(),
+        };
         let measured = self
             .options
             .metrics
-            .map(|at| self.serve_metrics(&site, at, tls, &liveness));
+            .map(|at| self.serve_metrics(&site, at, tls, resources, &liveness));
         let (metrics, metrics_at) = measured.transpose()?.unzip();
         let server_info = ServerInfo {
             id: site.id,
@@ -204,12 +208,14 @@ impl Serve {
         site: &Site,
         at: SocketAddr,
         tls: Option<TlsMetrics>,
+        resources: Resources,
         liveness: &Arc<Liveness>,
     ) -> Result<(Arc<Metrics>, SocketAddr), Failure> {
         self.options.check_exposure(at.ip())?;
         let metrics = Metrics::new(site.id, site.servers(), self.options.runtime.name());
         metrics.monitor(Arc::clone(liveness));
-        let others = tls.into_iter().map(|tls| Box::new(tls) as _).collect();
+        let mut others: Vec<Box<dyn Collector>> = vec![Box::new(resources)];
+        others.extend(tls.map(|tls| Box::new(tls) as Box<dyn Collector>));
         let at = metrics.serve(at, self.options.ready, others)?;
         Ok((metrics, at))
     }

@@ -3,9 +3,11 @@
 
 mod exposition;
 mod process;
+mod resources;
 mod scrape;
 
 pub use chatroom_core::ProtocolGauge;
+pub(crate) use resources::Resources;
 
 use crate::failure::Failure;
 use crate::liveness::Liveness;
