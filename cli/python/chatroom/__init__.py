@@ -38,6 +38,24 @@ from ._store import Lock, Stat, Txn
 from ._tls import Tls
 from ._watch import Change
 
+# Type checkers take this name to be true, as they do that in `typing`.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from . import aio as aio
+    from . import testing as testing
+else:
+
+    def __getattr__(name: str) -> object:
+        """Imports a submodule on first use, since asyncio would slow the start of every program and worker."""
+        if name not in ("aio", "testing"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        import importlib
+
+        return importlib.import_module(f"{__name__}.{name}")
+
+
+del TYPE_CHECKING
+
 __all__ = [
     "LATER",
     "Agent",
