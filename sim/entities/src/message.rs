@@ -3,6 +3,7 @@
 
 use crate::MS;
 use crate::effect::{BACKGROUND_TASK_TYPE, millis};
+use chatroom_entity_protocol::without_marks;
 use chatroom_sim::random::Choice;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -92,17 +93,31 @@ impl Call {
     }
 }
 
+impl Call {
+    /// Returns its arguments by name, without what only Python's workers need to know.
+    pub(crate) fn shown_arguments(&self) -> Option<BTreeMap<String, String>> {
+        /// Stands for the mark of a typed client, which a plan could not keep.
+        const TYPED: &str = "$typed";
+        let mut named: BTreeMap<String, &RawValue> = serde_json::from_str(&self.arguments).ok()?;
+        named.remove(TYPED);
+        let shown = named
+            .into_iter()
+            .map(|(name, value)| (name, without_marks(value.get()).into()));
+        Some(shown.collect())
+    }
+}
+
 /// Formatted as in `Account("ann").deposit(amount=5)`, or for a background task as in
 /// `charge(amount=5)`.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let arguments = match serde_json::from_str::<BTreeMap<String, &RawValue>>(&self.arguments) {
-            Ok(named) => named
+        let arguments = match self.shown_arguments() {
+            Some(named) => named
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect::<Vec<_>>()
                 .join(", "),
-            Err(_) => self.arguments.clone(),
+            None => self.arguments.clone(),
         };
         if !self.target.entity.kind.starts_with(BACKGROUND_TASK_TYPE) {
             write!(f, "{}.", self.target.entity)?;
@@ -133,10 +148,11 @@ impl Reply {
 
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.is_ok() {
-            write!(f, "{}: ", self.code)?;
+        if self.is_ok() {
+            f.write_str(&excerpt(&without_marks(&self.value)))
+        } else {
+            write!(f, "{}: {}", self.code, excerpt(&self.value))
         }
-        f.write_str(&excerpt(&self.value))
     }
 }
 

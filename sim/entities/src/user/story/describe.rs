@@ -6,6 +6,7 @@ use crate::effect::{Answer, BACKGROUND_TASK_TYPE, Due, Edit, Effect, RequestKind
 use crate::history::{Attempt, Delivery, History, Run};
 use crate::message::{Address, Call, Origin, Reply, Task};
 use crate::past::Past;
+use chatroom_entity_protocol::without_marks;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -53,7 +54,7 @@ pub(super) fn attempt(attempt: &Attempt) -> Phrase {
     ]);
     match &*attempt.events {
         [] => {}
-        [event] => phrase.push(Rank::Echo, Part::value("emits ", event, Rank::Echo)),
+        [event] => phrase.push(Rank::Echo, json("emits ", event, Rank::Echo)),
         events => phrase.push(
             Rank::Echo,
             Part::words(format!("emits {} events", events.len())),
@@ -129,7 +130,7 @@ fn subject(task: &Task) -> Phrase {
 }
 
 fn with_arguments(name: &str, call: &Call, rank: Rank) -> Part {
-    let details = match members(&call.arguments) {
+    let details = match call.shown_arguments() {
         Some(named) => named
             .iter()
             .map(|(name, value)| Detail::new(format!("{name}="), value, rank))
@@ -152,12 +153,15 @@ fn mention(verb: &str, call: &Call) -> Part {
 }
 
 fn reply(words: &str, reply: &Reply) -> Part {
-    let words = if reply.is_ok() {
-        words.into()
-    } else {
-        format!("{words}{}: ", reply.code)
-    };
+    if reply.is_ok() {
+        return json(words, &reply.value, Rank::Essential);
+    }
+    let words = format!("{words}{}: ", reply.code);
     Part::value(words, &reply.value, Rank::Essential)
+}
+
+fn json(words: &str, json: &str, rank: Rank) -> Part {
+    Part::value(words, &without_marks(json), rank)
 }
 
 /// If the violation's reason has the message of an error, the arguments that caused it tell more.
@@ -211,7 +215,7 @@ fn effect(effect: &Effect, reason: &str) -> Option<(Rank, Part)> {
                 Part::value(format!("asks {route} "), &message, Rank::Effect),
             )
         }
-        Effect::Event(event) => (Rank::Echo, Part::value("publishes ", event, Rank::Echo)),
+        Effect::Event(event) => (Rank::Echo, json("publishes ", event, Rank::Echo)),
         Effect::PendingRequest(pending_request)
             if matches!(pending_request.kind, RequestKind::BackgroundTask(_)) =>
         {
@@ -238,7 +242,10 @@ fn map_edit(map: &str, edit: &Edit) -> Part {
     let key = |key| Detail::new("", &format!("{key:?}"), Rank::Essential);
     match edit {
         Edit::Put { key: name, value } => {
-            let details = vec![key(name), Detail::new("", value, Rank::Effect)];
+            let details = vec![
+                key(name),
+                Detail::new("", &without_marks(value), Rank::Effect),
+            ];
             Part::list(format!("{map}["), details, "] = ", "")
         }
         Edit::Remove { key: name } => {
@@ -249,11 +256,12 @@ fn map_edit(map: &str, edit: &Edit) -> Part {
 }
 
 fn state(before: &str, after: &str, arguments: &str, reason: &str) -> Part {
-    let Some(fields) = members(after) else {
-        return Part::value("state ", after, Rank::Essential);
+    let [before, after, arguments] = [before, after, arguments].map(without_marks);
+    let Some(fields) = members(&after) else {
+        return Part::value("state ", &after, Rank::Essential);
     };
-    let before = members(before).unwrap_or_default();
-    let arguments = members(arguments).unwrap_or_default();
+    let before = members(&before).unwrap_or_default();
+    let arguments = members(&arguments).unwrap_or_default();
     let words = || reason.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
     let rank = |name: &String, value: &str| match before.get(name) {
         Some(old) if *old == value => Rank::Unchanged,
