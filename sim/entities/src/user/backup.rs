@@ -186,9 +186,9 @@ impl Backup {
     }
 
     /// Surveys batches until none is left. The thread that completes the last one sums them up.
-    fn take_part<'a>(
-        &'a self,
-        mut surveyor: Surveyor<'a>,
+    fn take_part(
+        &self,
+        test: &mut ApplicationTest,
         progress: &dyn Fn(usize, usize),
     ) -> io::Result<()> {
         let mut entities = self.entities.iter();
@@ -205,7 +205,7 @@ impl Backup {
                 .take(BATCH)
                 .collect();
             position = start + own.len();
-            let findings = surveyor.examine(&own)?;
+            let findings = Surveyor::new(&mut test.worker, self, test.horizon).examine(&own)?;
             let mut merger = self.merger.lock().expect("merging does not panic");
             let sum = merger.add(batch, findings, self.count);
             let done = self.count.min(merger.merged * BATCH);
@@ -214,7 +214,9 @@ impl Backup {
             progress(done, self.count);
             if let Some(mut findings) = sum {
                 let samples = Samples::choose(std::mem::take(&mut findings.feature_counts));
-                surveyor.try_workload(&samples, &mut findings)?;
+                let calls = test.workload_calls()?;
+                let mut surveyor = Surveyor::new(&mut test.worker, self, test.horizon);
+                surveyor.try_workload(calls, &samples, &mut findings)?;
                 let _ = self.survey.set(Ok(Survey {
                     suspects: findings.take_suspects(self.count),
                     findings,
@@ -271,8 +273,7 @@ impl ApplicationTest {
         progress: &dyn Fn(usize, usize),
     ) -> io::Result<()> {
         let _unwinding = Unwinding(backup);
-        let surveyor = Surveyor::new(&mut self.worker, backup, self.horizon);
-        if let Err(error) = backup.take_part(surveyor, progress) {
+        if let Err(error) = backup.take_part(self, progress) {
             let _ = backup.survey.set(Err(error.to_string()));
         }
         if let Err(error) = backup.survey.wait() {

@@ -129,7 +129,7 @@ impl ApplicationTest {
     }
 
     /// Returns a plan without calls and faults, in which any deploy comes at once.
-    fn calm_plan(&self, seed: u64) -> Plan {
+    pub(super) fn calm_plan(&self, seed: u64) -> Plan {
         let mut plan = sparse_faults(seed);
         plan.hosts = 1;
         plan.events.clear();

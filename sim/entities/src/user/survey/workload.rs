@@ -4,13 +4,18 @@
 use super::Surveyor;
 use super::dry_run::{Ending, Trial};
 use super::findings::{Concern, Findings};
-use crate::directive::{ClientCall, Directive};
+use crate::directive::{ClientCall, Directive, Session};
+use crate::generate::moment;
 use crate::rollout::Code;
+use crate::user::ApplicationTest;
+use crate::user::deploy::without_rollouts;
 use crate::user::samples::Samples;
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::testing::has_data;
 use chatroom_entity_protocol::{Invocation, Lineage, Origin};
 use chatroom_manifest::VERSION_FIELD;
+use chatroom_sim::names::Host;
+use chatroom_sim::random::Choice;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,6 +26,8 @@ const SEEDS: u64 = 8;
 const CALLS: u64 = 30;
 /// How many calls with different arguments each handler gets.
 const VARIANTS: usize = 3;
+/// How many sessions of each async workload are run for their calls.
+const SESSIONS: usize = 8;
 const MAX_TRIALS: usize = 8_000;
 
 /// The calls to one type, and the fields that each version writes into a new entity.
@@ -53,14 +60,64 @@ fn members(state: Option<&str>) -> Map<String, Value> {
     serde_json::from_str(state.unwrap_or_default()).unwrap_or_default()
 }
 
+impl ApplicationTest {
+    /// Returns some of the calls that the new version's workloads make to each handler.
+    pub(in crate::user) fn workload_calls(&mut self) -> io::Result<Vec<ClientCall>> {
+        let mut calls = Vec::new();
+        let mut sessions = Vec::<Session>::new();
+        for seed in 0..SEEDS {
+            for directive in self.worker.workload(Code::New, seed, CALLS)? {
+                if let Directive::Call(made) = directive {
+                    calls.push(made);
+                } else if let Directive::Session(session) = directive {
+                    let alike = sessions.iter().filter(|known| known.name == session.name);
+                    if alike.count() < SESSIONS {
+                        sessions.push(session);
+                    }
+                }
+            }
+        }
+        calls.extend(self.calls_of(sessions)?);
+        let mut variants = BTreeMap::<_, Vec<ClientCall>>::new();
+        for made in calls {
+            let target = &made.call.target;
+            let handler = (target.entity.kind.clone(), target.handler.clone());
+            let known = variants.entry(handler).or_default();
+            let is_new = known
+                .iter()
+                .all(|known| known.call.arguments != made.call.arguments);
+            if is_new && known.len() < VARIANTS {
+                known.push(made);
+            }
+        }
+        Ok(variants.into_values().flatten().collect())
+    }
+
+    /// Runs sessions on empty servers without faults, since their calls may depend on results.
+    fn calls_of(&mut self, sessions: Vec<Session>) -> io::Result<Vec<ClientCall>> {
+        if sessions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut plan = without_rollouts(self.calm_plan(0));
+        for session in sessions {
+            let at = moment(&plan, Choice::seed(session.seed));
+            Directive::Session(session).add_to(&mut plan, at, Host(0));
+        }
+        plan.events.sort_by_key(|event| event.at);
+        let requests = self.run(&plan)?.history.requests.into_iter();
+        Ok(requests.map(|request| request.made).collect())
+    }
+}
+
 impl Surveyor<'_> {
     pub(in crate::user) fn try_workload(
         &mut self,
+        calls: Vec<ClientCall>,
         samples: &Samples,
         findings: &mut Findings,
     ) -> io::Result<()> {
         std::mem::swap(&mut self.findings, findings);
-        let by_type = self.gather_calls()?;
+        let by_type = self.gather_calls(calls)?;
         let entities = samples.representatives().iter();
         let entities = entities.filter_map(|address| self.backup.get(address));
         let trials = entities.flat_map(|entity| {
@@ -90,42 +147,28 @@ impl Surveyor<'_> {
         Ok(())
     }
 
-    /// Returns some calls of each handler, except those that fail even at a new entity. Ordinary
-    /// runs find these.
-    fn gather_calls(&mut self) -> io::Result<BTreeMap<String, Calls>> {
-        let mut variants = BTreeMap::<_, Vec<ClientCall>>::new();
-        for seed in 0..SEEDS {
-            for directive in self.worker.workload(Code::New, seed, CALLS)? {
-                let Directive::Call(made) = directive else {
-                    continue;
-                };
-                let target = &made.call.target;
-                let handler = (target.entity.kind.clone(), target.handler.clone());
-                let known = variants.entry(handler).or_default();
-                let is_new = known
-                    .iter()
-                    .all(|known| known.call.arguments != made.call.arguments);
-                if is_new && known.len() < VARIANTS {
-                    known.push(made);
-                }
-            }
-        }
+    /// Sorts calls by type. It leaves out those that only the new code fails even at a new entity,
+    /// since ordinary runs find these.
+    fn gather_calls(&mut self, calls: Vec<ClientCall>) -> io::Result<BTreeMap<String, Calls>> {
         self.worker.reset(0)?;
         let mut by_type = BTreeMap::<String, Calls>::new();
-        for made in variants.into_values().flatten() {
+        for made in calls {
             if self.findings.is_conclusive() {
                 break;
             }
             let own = by_type
                 .entry(made.call.target.entity.kind.clone())
                 .or_default();
+            // A session may have prepared the entity for this call.
+            let mut needs_state = false;
             if self.worker.has_old() {
                 let old = self.dry_run(Code::Old, trial(&made), None)?;
+                needs_state = matches!(&old, Ending::Failed(failure) if !failure.ends_worker);
                 own.old_fields.extend(members(old.state()).keys().cloned());
             }
             let new = self.dry_run(Code::New, trial(&made), None)?;
             own.new_fields.extend(members(new.state()).keys().cloned());
-            if !matches!(new, Ending::Failed(_)) {
+            if !matches!(&new, Ending::Failed(failure) if failure.ends_worker || !needs_state) {
                 own.calls.push(made);
             }
         }
