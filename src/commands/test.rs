@@ -1,10 +1,12 @@
 //! `chatroom test`: runs an application's entities in the simulator.
 
+mod capture;
 pub(crate) mod confinement;
 mod descriptors;
 mod export;
 mod git;
 mod hint;
+mod ignored;
 mod interrupt;
 mod old;
 mod processes;
@@ -74,12 +76,16 @@ pub(crate) struct Test {
     /// The older spelling of A in `--seeds A..B`.
     #[arg(long, value_name = "SEED")]
     first_seed: Option<u32>,
-    /// Run only the calls and faults that a failed test has saved in this file.
+    /// Run only the calls and faults that a failed test has saved in this file. On a terminal,
+    /// Python's breakpoint() opens the debugger.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
     replay: Option<PathBuf>,
     /// Show every line of a failure's story, instead of folding what repeats itself.
     #[arg(long)]
     full: bool,
+    /// Show what the application prints in every seed, instead of only in the run that fails.
+    #[arg(short = 's', long)]
+    no_capture: bool,
     /// Simulate the deploy of APP over this version: its main file or executable, a folder that has
     /// it, or a git revision of a Python application. REVISION:PATH names a file that has moved.
     #[arg(long, value_name = "FILE|REVISION")]

@@ -44,6 +44,26 @@ class Document:
 
 testing.workload(lambda client: client.get(Document, "contract").keep())
 """
+# A mock is made anew for each run.
+EACH_RUN = """
+import logging, os, shutil, tempfile
+from pathlib import Path
+os.makedirs("logs", exist_ok=True)
+logging.basicConfig(filename="logs/write")
+print("loaded")
+unused = None
+
+def describe(path):
+    file = path.lstat()
+    is_plain = path.is_file() and not path.is_symlink() and not path.name.startswith("sqlite")
+    contents = (path.read_text(), file.st_nlink, file.st_mtime < 2) if is_plain else None
+    return str(path), file.st_mode, file.st_uid, contents
+
+@testing.mock("app.unused")
+class EachRun:
+    def __init__(self):
+        print("found", [describe(path) for top in ("real", "made") for path in sorted(Path(top).rglob("*"))])
+"""
 EXECUTABLE = """\
 #!/bin/sh
 python3 effects.py </dev/null
@@ -210,7 +230,7 @@ class Confinement(unittest.TestCase):
         }
         seeds = () if "--replay" in words else ("--seeds", "1", "--jobs", "1")
         done = subprocess.run(
-            [self.program, "test", *words, *seeds], cwd=self.folder, env=environment, preexec_fn=enter,
+            [self.program, "test", "--no-capture", *words, *seeds], cwd=self.folder, env=environment, preexec_fn=enter,
             pass_fds=[self.real.inherited], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             timeout=TIMEOUT, check=False)
         self.assertEqual(done.returncode, status, done.stdout)
@@ -324,28 +344,73 @@ class Confinement(unittest.TestCase):
                     self.assertRegex(said, rf"can't change real files: .*mock.*'{self.real.folder}/append'")
                 self.assertEqual(self.real.affected(), set())
 
-    def test_each_run_begins_with_the_files_as_they_really_are(self):
-        # A mock is made anew for each run. The log has the name of the file that changes.
-        at_import = """
-            import logging, os
-            logging.basicConfig(filename="real/tree/write")
-            print("loaded")
-            unused = None
-
-            @testing.mock("app.unused")
-            class EachRun:
-                def __init__(self):
-                    print("found", os.path.exists("real/delete") and open("real/write").read())
-        """
+    def runs(self, change, at_import=""):
+        """Returns the different files with which the runs have begun, and how often the application was imported."""
         if self.level([]) != COPY:
             self.skipTest("there is no private copy here")
-        for change in ["pass", "open('real/write', 'r+').write('REAL')", "pathlib.Path('real/delete').unlink(True)"]:
+        # The log has the name of a file that changes.
+        self.prepare(f"logging.error('expired')\n{textwrap.dedent(change)}", EACH_RUN + textwrap.dedent(at_import))
+        lines = self.chatroom("app.py", *FROM).splitlines()
+        self.assertEqual(self.real.affected(), set())
+        self.assertEqual((self.real.folder / "tree/leaf").read_text(), "real")
+        found = [line for line in lines if line.startswith("found")]
+        self.assertGreater(len(found), 1)
+        return set(found), lines.count("loaded")
+
+    def test_each_run_begins_with_the_files_as_the_import_has_left_them(self):
+        at_import = """
+            Path("made/empty").mkdir(parents=True)
+            Path("made/notes").write_text("imported")
+            os.symlink("notes", "made/link")
+            os.remove("real/append")
+        """
+        changes = [
+            "pass",
+            "Path('real/new').write_text('new'); Path('made/empty/new').touch(); Path('real/append').touch()",
+            "os.makedirs('real/only/folders', exist_ok=True)",
+            "Path('real/write').write_text('REAL'); Path('made/notes').write_text('IMPORTED')",
+            "os.chmod('real/write', 0o400); os.chmod('made/empty', 0o700); os.utime('real/delete', (5, 5))",
+            "Path('real/delete').unlink(True); shutil.rmtree('made', True); shutil.rmtree('real/tree', True)",
+            "shutil.rmtree('real/tree'); os.mkdir('real/tree')",
+            "shutil.rmtree('real/other', True); shutil.move('real/tree', 'real/other'); os.mkdir('real/tree')",
+            "os.remove('real/delete'); os.link('real/write', 'real/delete')",
+            # Whoever followed these links from outside would change real files.
+            "os.remove('made/notes'); os.symlink(os.path.abspath('real/write'), 'made/notes')",
+            "os.path.islink('made') or (shutil.rmtree('made'), os.symlink(os.path.abspath('real/tree'), 'made'))",
+        ]
+        for change in changes:
             with self.subTest(change):
-                self.prepare(f"import pathlib; logging.error('expired'); {change}", at_import)
-                lines = self.chatroom("app.py", *FROM).splitlines()
-                self.assertEqual({line for line in lines if line.startswith("found")}, {"found real"})
-                # A log is no reason to start another worker.
-                self.assertEqual(lines.count("loaded") > 1, change != "pass", lines)
+                found, imports = self.runs(change, at_import)
+                self.assertEqual((len(found), imports), (1, 1), found)
+
+    def test_what_a_run_remembers_of_its_files_goes_with_them(self):
+        at_import = """
+            import functools, sqlite3
+            DATABASE = sqlite3.connect("real/sqlite", check_same_thread=False, isolation_level=None)
+            DATABASE.execute("pragma journal_mode = {}")
+            OPEN = open("real/write", "r+b", buffering=0)
+            @functools.cache
+            def prepare():
+                os.mkdir("made")
+                DATABASE.execute("create table own (amount)")
+                assert OPEN.read() == b"real"
+                OPEN.write(b"more")
+        """
+        change = "prepare(); Path('made/new').touch(); DATABASE.execute('insert into own values (1)')"
+        for mode in ("delete", "wal"):
+            with self.subTest(mode):
+                self.assertEqual(self.runs(change, at_import.format(mode))[1], 1)
+
+    def test_a_worker_that_cannot_begin_anew_is_replaced(self):
+        thread = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
+        for change, at_import, is_replaced in [
+            ("Path('real/new').touch()", thread, True),
+            ("tempfile.NamedTemporaryFile().close()", thread, False),
+            ("Path('real/write').unlink(True)", "OPEN = open('real/write', 'r+')", True),
+        ]:
+            with self.subTest(change):
+                found, imports = self.runs(change, at_import)
+                self.assertEqual((len(found), imports > 1), (1, is_replaced), found)
 
     def test_the_copy_has_a_loopback_network_of_its_own(self):
         self.prepare()

@@ -87,7 +87,7 @@ class Command(Project):
     def test_a_found_file_that_needs_a_missing_module_stops_only_a_rehearsal(self):
         files = {"counter.py": COUNTER, "before.py": COUNTER, "tests/test_counter.py": "import missing" + FALSE}
         said = self.simulate(files, status=0)
-        self.assertIn("cannot load tests/test_counter.py: No module named 'missing'", said)
+        self.assertIn("(No module named 'missing')", " ".join(said.split()))
         self.assertIn("warning: tests/test_counter.py has declarations, and was not loaded", said)
         self.assertIn("ModuleNotFoundError", self.simulate(files, "--old", "before.py", status=2))
         self.simulate({"counter.py": COUNTER, "test_counter.py": "import missing"}, status=2)

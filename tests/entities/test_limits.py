@@ -184,7 +184,7 @@ class Limits(unittest.TestCase):
                 print("codes", *{call.code for call in world.calls(Order)})
         """
         code = shop(rows="chatroom.Map[str] = chatroom.Map()", rest=invariants)
-        report = self.expect(0, code, "--limit", "quota=30")
+        report = self.expect(0, code, "--limit", "quota=30", "-s")
         self.assertRegex(report, "codes.* full")
         report = self.expect(1, code + "    assert all(call.ok for call in world.calls(Order))", "--limit", "quota=30")
         self.assertIn("full: Order has reached its quota", report)

@@ -89,6 +89,27 @@ class Old(Command):
         self.assertEqual((self.folder / ".git/index").read_bytes(), index)
         self.assertIn("expected --old", self.shell(hint.replace(f"--old {commit}", ""), 2))
 
+    def test_a_revision_gets_copies_of_the_files_that_git_ignores(self):
+        reads = """
+            for name in ("../.env", "secrets/key", "local/deep/rates.json", "linked"):
+                with open(os.path.join(os.path.dirname(__file__), name), "r+") as file:
+                    assert file.read() == "real\\n"
+                    if not __file__.startswith(os.getcwd()):
+                        file.write("changed")
+            """
+        self.write(REMINDER, textwrap.dedent(reads) + ACT, "shop/app.py")
+        self.shell("""printf '%s\\n' .env key local/ linked '*.log' >.gitignore; mkdir -p shop/secrets shop/local/deep
+                      echo real | tee .env shop/secrets/key shop/local/deep/rates.json ../far; ln -s ../../far shop/linked""")
+        self.commit()
+        self.shell("sed -i 's/+= 1/+= 2/' shop/app.py")
+        self.assertIn("the old code had", self.shell("chatroom test shop/app.py --old HEAD --seeds 2"))
+        self.assertEqual(self.shell("cat .env shop/secrets/key shop/local/deep/rates.json ../far"), 4 * "real\n")
+        # A log that grows meanwhile is no change of the code.
+        self.write(REMINDER, ACT + "with open('app.log', 'a') as log: log.write('loaded')", "shop/app.py")
+        self.shell("touch app.log")
+        self.commit()
+        self.assertIn("the same code", self.shell("chatroom test shop/app.py --old HEAD --seeds 1"))
+
     def test_a_file_may_have_moved_and_is_named_as_in_git(self):
         self.write(REMINDER, "raise KeyError(7)", "before.py")
         commit = self.commit()
@@ -104,7 +125,7 @@ class Old(Command):
         self.commit()
         self.write(REMINDER.replace("+= 1", "+= print('from the folder') or 1"), name="HEAD/app.py")
         self.write(REMINDER + "def extra(self, ctx): ...")
-        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3 --jobs 1")
+        said = self.shell("chatroom test app.py --old HEAD --rollback --seeds 3 --jobs 1 -s")
         self.assertIn("from the folder", said)
         self.assertRegex(said, r"the old code had [1-9]\d* of these runs, and the new code [1-9]")
         self.assertIn("never ran in the new code: Thing.extra\n", said)
@@ -147,6 +168,19 @@ class Backup(Command):
         said = self.shell("chatroom test post.py --from post.backup --seeds 2 --horizon 1m")
         self.assertIn("warning: the session wrong failed and was set aside", said)
 
+    def test_the_calls_of_a_session_are_tried_on_real_entities(self):
+        shutil.copytree(ROOT / "tests/released/2b7bf95/entities-backup", self.folder, dirs_exist_ok=True)
+        (self.folder / "test_post.py").write_text(textwrap.dedent("""
+            from chatroom import testing
+            from post import Box
+            testing.invariant(Box)(lambda box: box.coins not in range(7002, 7100))
+            @testing.workload
+            async def saver(client):
+                await client.get(Box, "mine").add(7000)
+            """))
+        report, _ = self.fail_and_replay("chatroom test post.py --from post.backup --seeds 1 --horizon 1m")
+        self.assertRegex(report, r'(?s)backup +Box\("(?!mine).*add\(\w+=7000\)')
+
     def test_a_horizon_needs_a_backup_and_has_a_limit(self):
         self.assertIn("--from", self.shell("chatroom test app.py --horizon 2d", 2))
         self.assertIn("at most 3650d", self.shell("chatroom test app.py --from app.backup --horizon 3651d", 2))
@@ -162,8 +196,8 @@ class Jobs(Command):
             """
         for status, least in [(0, 1), (1, 0)]:
             self.write(handlers, rest % least)
-            alone = self.shell("chatroom test app.py --seeds 4 --jobs 1", status)
-            self.assertEqual(self.shell("chatroom test app.py --seeds 4 --jobs 3", status), alone)
+            alone = self.shell("chatroom test app.py -s --seeds 4 --jobs 1", status)
+            self.assertEqual(self.shell("chatroom test app.py -s --seeds 4 --jobs 3", status), alone)
             self.assertEqual(alone.count("loading"), 1)
         self.write(handlers, "raise KeyError(7)")
         self.assertEqual(self.shell("chatroom test app.py --jobs 3", 2).count("KeyError: 7"), 1)

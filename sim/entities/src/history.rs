@@ -46,6 +46,8 @@ pub(crate) struct History {
     /// By how much all clocks have been advanced beyond `now`.
     pub(crate) skipped: u64,
     pub(crate) requests: Vec<Request>,
+    /// What a user's application has printed in a run that has failed.
+    pub(crate) output: String,
     /// The calls that reached a supervisor, in the order of their first tasks.
     pub(crate) deliveries: Vec<Delivery>,
     /// The index of each delivery, by the id of its call.

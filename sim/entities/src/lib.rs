@@ -46,6 +46,8 @@ mod waits;
 
 pub use servers::EntityServers;
 #[cfg(unix)]
+#[doc(hidden)]
+pub use user::PrivateFiles;
 pub use user::{
     ApplicationTest, Backup, Counterexample, Coverage, Finding, Limit, Summary, Totals,
 };

@@ -2,6 +2,7 @@
 
 mod backup;
 mod columns;
+mod console;
 mod coverage;
 mod deploy;
 mod limits;
@@ -21,6 +22,8 @@ mod workload;
 mod world;
 
 pub use backup::Backup;
+#[doc(hidden)]
+pub use console::PrivateFiles;
 pub use coverage::Coverage;
 pub use limits::Limit;
 pub use summary::Summary;
@@ -59,6 +62,7 @@ pub struct ApplicationTest {
     backup: Option<Arc<Backup>>,
     limits: Vec<Limit>,
     summary: Summary,
+    take_output: Option<Box<dyn Fn() -> String>>,
 }
 
 /// What the runs of a test have covered, not counting those for shrinking.
@@ -77,7 +81,7 @@ pub struct Totals {
 
 /// A run that violates a property. It is displayed as the violation, followed by the handler runs
 /// and faults that led to it, in lines of 100 columns or of the format's width, as in `{:80}`.
-/// With `{:#}`, the violation stays on one line.
+/// With `{:#}`, the violation stays on one line. The run's output comes last, if it was captured.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Counterexample {
@@ -127,6 +131,7 @@ impl Counterexample {
             story.push(note);
         }
         past::add_extent(&mut story, plan);
+        story.output.clone_from(&outcome.history.output);
         Some(Self {
             plan: outcome.history.past.standalone(plan),
             property: property.into(),
@@ -167,6 +172,7 @@ impl ApplicationTest {
             backup: None,
             limits: Vec::new(),
             summary: Summary::default(),
+            take_output: None,
         })
     }
 
@@ -198,13 +204,6 @@ impl ApplicationTest {
         spawn: impl FnMut() -> io::Result<(Child, UnixStream)> + 'static,
     ) -> io::Result<()> {
         self.worker.spawn_old(Box::new(spawn))
-    }
-
-    /// Replaces a worker before a run if the `fingerprint` of its process id has changed, so that
-    /// no run finds what an earlier one has done to the worker's own copy of the files.
-    #[doc(hidden)]
-    pub const fn watch_private_files(&mut self, fingerprint: fn(u32) -> u64) {
-        self.worker.fingerprint = Some(fingerprint);
     }
 
     /// Sets whether the old version comes back after a deploy.
@@ -343,6 +342,11 @@ impl ApplicationTest {
     /// # Errors
     /// The plan is not one for this application, or the worker can't be started.
     pub fn replay(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {
+        self.debug_next_run();
+        self.judge(plan)
+    }
+
+    fn judge(&mut self, plan: &Plan) -> io::Result<Option<Counterexample>> {
         if let Some(index) = plan.notes.get(limits::INDEX) {
             return self.replay_overflow(plan, index);
         }
@@ -353,7 +357,7 @@ impl ApplicationTest {
             return Ok(None);
         };
         match self.enough_rounds(&found)? {
-            Some(rounds) => self.replay(&more_rounds::extended(&found.plan, rounds)),
+            Some(rounds) => self.judge(&more_rounds::extended(&found.plan, rounds)),
             None => Ok(Some(found)),
         }
     }
@@ -389,7 +393,8 @@ impl ApplicationTest {
         let invalid = |error: PlanError| io::Error::other(error.to_string());
         let grid = Grid::new(plan, &self.agents, entity_type(), &self.worker.all_kinds())
             .map_err(invalid)?;
-        self.worker.reset(plan.seed)?;
+        self.worker.begin_run(plan.seed)?;
+        self.take_output();
         self.worker.backup.clone_from(&self.backup);
         self.worker.limits = Limits::new(plan).map_err(invalid)?;
         let first = if is_control {
@@ -398,7 +403,11 @@ impl ApplicationTest {
             rollout.target
         };
         self.worker.begin_with(first, is_control);
-        let outcome = simulate(plan, &grid, &mut self.worker, Detail::None).map_err(invalid)?;
+        let mut outcome = simulate(plan, &grid, &mut self.worker, Detail::None).map_err(invalid)?;
+        self.worker.end_run()?;
+        if outcome.verdict.violation.is_some() {
+            outcome.history.output = self.take_output();
+        }
         if outcome.verdict.simulated >= plan.phases.end.as_micros() {
             return Err(io::Error::other(format!(
                 "the plan ends at {}, before the entities are at rest: expected a later `end`",

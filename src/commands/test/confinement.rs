@@ -4,21 +4,19 @@
 //! standard library can't do that for a child without `unsafe`. The confinement is meant for
 //! ordinary code with real effects, and not for code that tries to escape.
 
-mod changes;
 #[cfg(all(
     target_os = "linux",
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
 mod linux;
 
-pub(super) use changes::fingerprint;
-
 use chatroom_serve::failure::Failure;
+use chatroom_sim_entities::ApplicationTest;
 #[cfg(all(
     target_os = "linux",
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
-use linux::{enter_copy, enter_read_only};
+use linux::{enter_copy, enter_read_only, watch_copies};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -29,6 +27,8 @@ pub(crate) const CONFINED: &str = "exec-confined";
 
 /// Names the only folder in which a Python worker lets the application write.
 const WRITABLE: &str = "_ENTITY_TEST_WRITABLE";
+/// Has a Python worker do its runs in a fork, so that it can begin anew without another import.
+const FORKS: &str = "_ENTITY_TEST_FORKS";
 /// This works even after an upgrade has removed the program's file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 const COPY: &str = "copy";
@@ -87,9 +87,18 @@ impl Confinement {
         }
     }
 
+    /// Has each run of a test begin with the same private files, if there are any.
+    pub(super) fn isolate_runs(&self, test: &mut ApplicationTest) {
+        if matches!(self, Self::Copy) {
+            watch_copies(test);
+        }
+    }
+
     /// Changes a command that has only a program, arguments and variables, so that it runs confined.
     pub(super) fn confine(&self, worker: &mut Command, scratch: &Path) {
-        if !matches!(self, Self::Copy) {
+        if matches!(self, Self::Copy) {
+            worker.env(FORKS, "1");
+        } else {
             worker.envs([("TMPDIR", scratch), (WRITABLE, scratch)]);
         }
         let mut command = match self {
@@ -150,3 +159,9 @@ use {unsupported as enter_copy, unsupported as enter_read_only};
 fn unsupported(_scratch: &Path) -> io::Result<()> {
     Err(io::Error::other("that needs Linux on x86-64 or ARM64"))
 }
+
+#[cfg(not(all(
+    target_os = "linux",
+    any(target_arch = "x86_64", target_arch = "aarch64")
+)))]
+fn watch_copies(_test: &mut ApplicationTest) {}

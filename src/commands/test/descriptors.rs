@@ -8,6 +8,10 @@ const WRITABLE: u32 = 0o3;
 /// `O_WRONLY | O_APPEND` on Linux.
 const APPEND_ONLY: u32 = 0o2001;
 
+#[cfg_attr(
+    not(target_os = "linux"),
+    expect(dead_code, reason = "only a private copy needs all")
+)]
 pub(super) struct OpenFile {
     pub(super) path: PathBuf,
     pub(super) metadata: Metadata,

@@ -4,6 +4,7 @@
 //! no hook or filter runs.
 
 use super::git::Git;
+use super::ignored;
 use super::scratch::{self, Folder};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,11 +15,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
+use std::sync::OnceLock;
 
 /// Any Python file may be imported, so all are written. Of the others, which the code might read,
 /// a large repository gives only the nearest, up to this number and size.
-const MAX_DATA_FILES: usize = 3_000;
-const MAX_DATA_BYTES: u64 = 64 << 20;
+pub(super) const MAX_DATA_FILES: usize = 3_000;
+pub(super) const MAX_DATA_BYTES: u64 = 64 << 20;
 
 const EXECUTABLE: &str = "100755";
 const LINK: &str = "120000";
@@ -31,6 +33,8 @@ pub(super) struct Export {
     commit: String,
     /// The application's file, from the root.
     file: PathBuf,
+    /// The paths in the folder that come from the working tree, and not from the commit.
+    ignored: OnceLock<BTreeSet<PathBuf>>,
 }
 
 /// A line of `git ls-tree --long`.
@@ -51,6 +55,7 @@ impl Export {
             repository,
             commit,
             file,
+            ignored: OnceLock::new(),
         })
     }
 
@@ -64,9 +69,24 @@ impl Export {
         (self.folder.path(), &self.repository)
     }
 
-    pub(super) fn write(&self, observe: Observer<'_>) -> io::Result<()> {
-        let folder = self.folder.path();
-        write_commit(&self.repository, &self.commit, folder, &self.file, observe)
+    /// Writes the files. Only for confined workers it `may_link` to those of the working tree.
+    pub(super) fn write(&self, may_link: bool, observe: Observer<'_>) -> io::Result<()> {
+        let (folder, repository) = self.folders();
+        let ignored = write_commit(
+            repository,
+            &self.commit,
+            folder,
+            &self.file,
+            may_link,
+            observe,
+        )?;
+        self.ignored.get_or_init(|| ignored);
+        Ok(())
+    }
+
+    /// Returns whether a path in the folder stands for one that git ignores.
+    pub(super) fn is_ignored(&self, path: &Path) -> bool {
+        self.ignored.get().is_some_and(|paths| paths.contains(path))
     }
 
     pub(super) fn remove(&self) {
@@ -88,42 +108,40 @@ impl Export {
     }
 }
 
+/// Returns the paths that it has added for ignored files.
 fn write_commit(
     repository: &Path,
     commit: &str,
     folder: &Path,
     application: &Path,
+    may_link: bool,
     observe: Observer<'_>,
-) -> io::Result<()> {
+) -> io::Result<BTreeSet<PathBuf>> {
     let git = Git(repository);
     let listing = git.output(["ls-tree", "-r", "-z", "--long", commit])?;
     let entries = listing.split(|byte| *byte == 0).filter_map(Entry::parse);
     let (submodules, files): (Vec<_>, _) = entries.partition(|entry| entry.mode == SUBMODULE);
+    let mut ignored_files = BTreeSet::new();
     for Entry { object, path, .. } in submodules {
         // One that is not checked out is missing from the new version too.
         if repository.join(&path).join(".git").exists() {
             let repository = repository.join(&path);
             let folder = folder.join(&path);
-            write_commit(&repository, &object, &folder, Path::new(""), observe)?;
+            let added = write_commit(
+                &repository,
+                &object,
+                &folder,
+                Path::new(""),
+                may_link,
+                observe,
+            )?;
+            ignored_files.extend(added);
         }
     }
     write_files(git, &select(files, application), folder, observe)?;
-    // No commit has generated modules, such as `_version.py`, so today's must do.
-    let ignored = git.output([
-        "ls-files",
-        "-z",
-        "-o",
-        "-i",
-        "--exclude-standard",
-        "--directory",
-    ])?;
-    for path in ignored.split(|byte| *byte == 0).map(OsStr::from_bytes) {
-        let copy = folder.join(path);
-        if is_module(&copy) && copy.parent().is_some_and(Path::exists) && !copy.exists() {
-            let _ = fs::copy(repository.join(path), copy);
-        }
-    }
-    Ok(())
+    let added = ignored::add(repository, folder, application, may_link)?;
+    ignored_files.extend(added);
+    Ok(ignored_files)
 }
 
 impl Entry {
@@ -144,9 +162,16 @@ impl Entry {
     }
 }
 
-fn is_module(path: &Path) -> bool {
+pub(super) fn is_module(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == "py" || extension == "so")
+}
+
+/// Returns how far the way from the application to a path leads down, and then how far up.
+pub(super) fn distance(path: &Path, application: &Path) -> (usize, Reverse<usize>) {
+    let folders = path.iter().zip(application);
+    let shared = folders.take_while(|(one, other)| one == other).count();
+    (path.iter().count() - shared, Reverse(shared))
 }
 
 /// Returns the files to write. Links come last, so that nothing is written through one.
@@ -156,16 +181,8 @@ fn select(files: Vec<Entry>, application: &Path) -> Vec<Entry> {
         .partition(|file| is_module(&file.path) || file.mode == LINK);
     let with_code: BTreeSet<_> = chosen.iter().map(|file| file.path.parent()).collect();
     data.sort_by_cached_key(|file| {
-        let folders = file.path.iter().zip(application);
-        let shared = folders.take_while(|(one, other)| one == other).count();
-        // How far the way from the application leads down, after it has led up.
-        let down = file.path.iter().count() - shared;
-        (
-            !with_code.contains(&file.path.parent()),
-            down,
-            Reverse(shared),
-            file.size,
-        )
+        let has_code = with_code.contains(&file.path.parent());
+        (!has_code, distance(&file.path, application), file.size)
     });
     let mut room = MAX_DATA_BYTES;
     let fits = |file: &Entry| {

@@ -104,6 +104,8 @@ impl Old {
             Self::File(_) => package_root(&old).zip(package_root(&new)),
             Self::Revision(export, _) => Some(export.folders()),
         };
+        let is_ignored = |path: &Path| self.export().is_some_and(|export| export.is_ignored(path));
+        let is_contained = |old: &Path, new: &Path| is_contained(old, new, &is_ignored);
         let has_same_main = old.file_name() == new.file_name() && is_contained(&old, &new);
         is_python(application)
             && has_same_main
@@ -124,7 +126,10 @@ fn package_root(file: &Path) -> Option<&Path> {
 }
 
 /// Returns whether `new` has the file `old`, or each file of that folder, with the same contents.
-fn is_contained(old: &Path, new: &Path) -> bool {
+fn is_contained(old: &Path, new: &Path, is_ignored: &dyn Fn(&Path) -> bool) -> bool {
+    if is_ignored(old) {
+        return true;
+    }
     if old.is_symlink() {
         return fs::read_link(old).ok() == fs::read_link(new).ok();
     }
@@ -135,7 +140,7 @@ fn is_contained(old: &Path, new: &Path) -> bool {
     entries.all(|entry| {
         entry.is_ok_and(|entry| {
             let name = entry.file_name();
-            name == "__pycache__" || is_contained(&entry.path(), &new.join(name))
+            name == "__pycache__" || is_contained(&entry.path(), &new.join(name), is_ignored)
         })
     })
 }

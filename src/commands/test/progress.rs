@@ -21,6 +21,7 @@ struct Step {
     began: Instant,
     lines_logged: u32,
     is_on_screen: bool,
+    is_hidden: bool,
 }
 
 impl Progress {
@@ -31,6 +32,7 @@ impl Progress {
             began: Instant::now(),
             lines_logged: 0,
             is_on_screen: false,
+            is_hidden: false,
         }))
     }
 
@@ -45,9 +47,18 @@ impl Progress {
         step.count = count;
     }
 
+    /// Leaves the terminal to a debugger from now on.
+    pub(super) fn hide(&self) {
+        self.step().is_hidden = true;
+        self.make_way(|| {});
+    }
+
     /// Shows the progress if that is due.
     pub(super) fn tick(&self, columns: usize) {
         let mut step = self.step();
+        if step.is_hidden {
+            return;
+        }
         let elapsed = step.began.elapsed();
         let count = step.count.map(|(done, all)| format!(", {done} of {all}"));
         let count = count.unwrap_or_default();

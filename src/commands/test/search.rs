@@ -1,14 +1,16 @@
 //! Runs a test's seeds on several threads, each with workers of its own, or replays its plan.
 
+use super::capture::{Capture, Printed};
 use super::old::Old;
 use super::progress::Progress;
 use super::turns::Turns;
-use super::workers::{Capture, Printed, Workers};
+use super::workers::Workers;
 use super::{Test, is_python};
 use chatroom_agents::Composition;
 use chatroom_run::Program;
 use chatroom_sim::plan::Plan;
 use chatroom_sim_entities::{ApplicationTest, Backup, Counterexample, Summary};
+use std::io::IsTerminal;
 use std::num::NonZero;
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,16 +36,34 @@ pub(super) enum Verdict {
 impl Search<'_> {
     pub(super) fn replay(&self, plan: &Plan) -> io::Result<Verdict> {
         let (mut test, capture) = self.load_first()?;
+        let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
+        let has_debugger = is_interactive && is_python(&self.options.application);
+        if has_debugger {
+            test.attach_debugger(self.prompt(&capture));
+        }
         let found = self.survey(&mut test, &capture).and_then(|()| {
             self.progress.set("replaying", None);
+            if has_debugger {
+                self.progress.hide();
+            }
             test.replay(plan)
         });
         let verdict = found.map(|found| match found {
             Some(found) => Verdict::Violated(found.into()),
             None => Verdict::Passed(test.summary().into()),
         });
-        self.close(test, &capture);
+        self.close(test, &capture, verdict.is_err());
         verdict
+    }
+
+    /// Returns a function that shows the output up to a debugger's prompt, and reads a command.
+    fn prompt(&self, capture: &Arc<Capture>) -> impl Fn() -> Option<String> + 'static {
+        let workers = self.workers.clone();
+        let capture = capture.clone();
+        move || {
+            workers.show(capture.take_with_prompt());
+            io::stdin().lines().next()?.ok()
+        }
     }
 
     pub(super) fn run(&self, seeds: &Range<u64>) -> io::Result<Verdict> {
@@ -70,7 +90,7 @@ impl Search<'_> {
             Ok(None) => {}
             Ok(Some(found)) => return Ok(Verdict::Violated(found.into())),
             Err(error) => {
-                self.close(test, &capture);
+                self.close(test, &capture, true);
                 return Err(error);
             }
         }
@@ -90,12 +110,12 @@ impl Search<'_> {
                 violated @ Verdict::Violated(_) => return Ok(violated),
             }
         }
-        self.show(capture.take());
+        self.show(self.passed_on(&capture));
         self.progress.set("filling collections that grow", None);
         let overflow = test.find_overflow(&mut summary);
         // Thousands of further calls would bury what the seeds have printed.
         capture.take();
-        self.close(test, &capture);
+        self.close(test, &capture, overflow.is_err());
         Ok(match overflow? {
             Some(found) => Verdict::Violated(found.into()),
             None => Verdict::Passed(summary.into()),
@@ -113,10 +133,10 @@ impl Search<'_> {
     }
 
     /// Loads the application for the first thread. Only its workers' output is shown when they
-    /// load, or fail to.
+    /// fail to load.
     fn load_first(&self) -> io::Result<(ApplicationTest, Arc<Capture>)> {
         if let Some(export) = self.old.and_then(Old::export) {
-            export.write(&|done, all| {
+            export.write(self.workers.has_real_data(), &|done, all| {
                 self.progress.set(
                     "exporting the old version's files",
                     Some((done as u64, all as u64)),
@@ -125,9 +145,9 @@ impl Search<'_> {
             })?;
         }
         self.progress.set("loading the application", None);
-        let capture = Capture::new()?;
+        let capture = Capture::new(self.options.no_capture)?;
         let test = self.load(&capture);
-        self.show(capture.take());
+        self.show_last_words(&capture, test.is_err());
         Ok((test?, capture))
     }
 
@@ -135,8 +155,12 @@ impl Search<'_> {
         let options = self.options;
         let spawn = self.workers.spawner(&self.program, capture);
         let mut test = ApplicationTest::new(spawn, self.agents.clone(), options.hang_after)?;
-        if self.workers.have_private_files() {
-            test.watch_private_files(super::confinement::fingerprint);
+        if let Some(confinement) = self.workers.confinement() {
+            confinement.isolate_runs(&mut test);
+        }
+        if !options.no_capture {
+            let capture = capture.clone();
+            test.capture_output(move || capture.take().into_text());
         }
         // `--old HEAD` after a commit must not excuse each fault as one that the old code has too.
         let is_mistaken = |old: &&Old| {
@@ -219,7 +243,7 @@ impl Search<'_> {
     /// Runs a further thread. Returns `None` if its workers can't start, as when the application
     /// locks a file: the others then do its share.
     fn help(&self, seeds: &Range<u64>, turns: &Turns<Printed>) -> Option<io::Result<Verdict>> {
-        let capture = Capture::new().ok()?;
+        let capture = Capture::new(self.options.no_capture).ok()?;
         let mut test = self.load(&capture).ok()?;
         capture.take();
         // The first thread gets the same error.
@@ -231,7 +255,7 @@ impl Search<'_> {
             }
             Ok(Some(found)) => Ok(Verdict::Violated(found.into())),
             Err(error) => {
-                self.close(test, &capture);
+                self.close(test, &capture, true);
                 Err(error)
             }
         })
@@ -257,7 +281,7 @@ impl Search<'_> {
                 if !turns.fail(trial) {
                     break;
                 }
-                self.show(capture.take());
+                self.show_last_words(capture, finding.is_err());
                 self.progress.set("shrinking a failure", None);
                 let shrunk = finding.and_then(|finding| test.shrink(finding));
                 if !matches!(shrunk, Ok(None)) {
@@ -268,7 +292,7 @@ impl Search<'_> {
                 // The runs for shrinking would bury what the others print.
                 capture.take();
             }
-            turns.pass(trial, capture.take(), |trial, printed| {
+            turns.pass(trial, self.passed_on(capture), |trial, printed| {
                 self.show(printed);
                 self.report(seeds, trial + 1);
             });
@@ -277,10 +301,29 @@ impl Search<'_> {
     }
 
     /// Ends a test's workers, and shows their last words.
-    fn close(&self, test: ApplicationTest, capture: &Capture) {
+    fn close(&self, test: ApplicationTest, capture: &Capture, is_error: bool) {
         self.workers.note_open_files();
         drop(test);
-        self.show(capture.take());
+        self.show_last_words(capture, is_error);
+    }
+
+    /// Shows even captured output before an error, which it may explain.
+    fn show_last_words(&self, capture: &Capture, is_error: bool) {
+        if is_error && !self.options.no_capture {
+            self.show(capture.take().into_error());
+        } else {
+            self.show(self.passed_on(capture));
+        }
+    }
+
+    /// Takes the workers' output, and drops it unless the user has asked for all of it.
+    fn passed_on(&self, capture: &Capture) -> Printed {
+        let printed = capture.take();
+        if self.options.no_capture {
+            printed
+        } else {
+            Printed::default()
+        }
     }
 
     fn show(&self, printed: Printed) {

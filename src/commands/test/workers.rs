@@ -1,23 +1,18 @@
-//! Starts the workers of a test, holds back what they print, and stops them all at once.
+//! Starts the workers of a test, passes on what they print, and stops them all at once.
 
+use super::capture::{Capture, Printed};
 use super::confinement::Confinement;
 use super::export::Export;
 use super::processes::Processes;
-use super::scratch::{self, Folder};
+use super::scratch::Folder;
 use super::written::{Baseline, JOURNAL};
 use chatroom_run::{Mode, Program};
 use chatroom_serve::output::{print, print_error};
-use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Child;
 use std::sync::{Arc, Mutex, MutexGuard};
-
-/// The most that is shown of what the workers print in one run, in bytes.
-const MAX_PRINTED: u64 = 16 << 20;
 
 pub(super) struct Workers {
     processes: Mutex<Processes>,
@@ -69,8 +64,8 @@ impl Workers {
         self.confinement.is_some()
     }
 
-    pub(super) const fn have_private_files(&self) -> bool {
-        matches!(self.confinement, Some(Confinement::Copy))
+    pub(super) const fn confinement(&self) -> Option<&Confinement> {
+        self.confinement.as_ref()
     }
 
     /// Remembers for [`Self::written_files`] what the running workers have open.
@@ -109,8 +104,7 @@ impl Workers {
         move || {
             // The lock is held until the worker is added, so that `stop` can't miss it.
             let mut processes = workers.running()?;
-            let stdout = capture.stdout.try_clone()?;
-            let stderr = capture.stderr.as_ref().unwrap_or(&stdout).try_clone()?;
+            let (stdout, stderr) = capture.streams()?;
             let (child, socket) = program.spawn_with(Mode::Test, |command| {
                 if let Some(confinement) = &workers.confinement {
                     confinement.confine(command, workers.scratch.path());
@@ -146,58 +140,4 @@ impl Workers {
         let _ = print(&stdout);
         print_error(&stderr);
     }
-}
-
-/// The files to which the workers of one thread print.
-pub(super) struct Capture {
-    stdout: File,
-    /// Absent if this program's two streams go to one place, where their order shows.
-    stderr: Option<File>,
-}
-
-/// Standard output and standard error.
-#[derive(Default)]
-pub(super) struct Printed([Vec<u8>; 2]);
-
-impl Printed {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.iter().all(Vec::is_empty)
-    }
-}
-
-impl Capture {
-    pub(super) fn new() -> io::Result<Arc<Self>> {
-        let is_merged = identity(io::stdout()) == identity(io::stderr());
-        Ok(Arc::new(Self {
-            stdout: scratch::file()?,
-            stderr: (!is_merged).then(scratch::file).transpose()?,
-        }))
-    }
-
-    /// Returns what has been printed since the last call.
-    pub(super) fn take(&self) -> Printed {
-        let files = [Some(&self.stdout), self.stderr.as_ref()];
-        Printed(files.map(|file| file.and_then(|file| drain(file).ok()).unwrap_or_default()))
-    }
-}
-
-fn identity(stream: impl AsFd) -> Option<(u64, u64)> {
-    let file = File::from(stream.as_fd().try_clone_to_owned().ok()?);
-    file.metadata().ok().map(|file| (file.dev(), file.ino()))
-}
-
-fn drain(mut file: &File) -> io::Result<Vec<u8>> {
-    let length = file.metadata()?.len();
-    let mut bytes = Vec::new();
-    file.rewind()?;
-    file.take(MAX_PRINTED).read_to_end(&mut bytes)?;
-    file.set_len(0)?;
-    if length > MAX_PRINTED {
-        bytes.extend(format!("… {} more bytes", length - MAX_PRINTED).bytes());
-    }
-    // The report must begin on a line of its own.
-    if bytes.last().is_some_and(|last| *last != b'\n') {
-        bytes.push(b'\n');
-    }
-    Ok(bytes)
 }

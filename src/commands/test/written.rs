@@ -110,7 +110,7 @@ fn files_below(folders: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
 }
 
 /// Returns whether a folder is a repository, a cache, or the state of `chatroom run`.
-fn belongs_to_tool(folder: &Path) -> bool {
+pub(super) fn belongs_to_tool(folder: &Path) -> bool {
     let names = [".git", "__pycache__", "node_modules", "site-packages"];
     names.iter().any(|name| folder.ends_with(name))
         || folder.extension() == Some("state".as_ref())

@@ -33,6 +33,11 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_begin_child)
 
 
+def become_worker() -> None:
+    """Lets a forked child answer in the place of its parent."""
+    _FORKED.clear()
+
+
 def exit_now(status: int) -> NoReturn:
     """Ends the process without waiting for threads, and without running `atexit` functions."""
     try:

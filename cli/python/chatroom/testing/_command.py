@@ -43,6 +43,7 @@ def simulate(
     call_timeout: float | timedelta | str | None = None,
     limit: Mapping[str, int | str] | None = None,
     deny_warnings: bool = False,
+    capture: bool = True,
 ) -> str:
     """Runs `chatroom test` on an application's file, with a number or a range of `seeds`, or on the failure `replay`.
 
@@ -53,7 +54,7 @@ def simulate(
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
     simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as
     "30d". `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a warning is a
-    `Violation`.
+    `Violation`. The report has what the application prints in the failing run, or with `capture=False` in every seed.
 
     `simulate` adds the declarations of the calling file, and of the other modules that the test runner has
     imported, such as `conftest.py`. It leaves out those for another application, and those in a file with its own
@@ -91,6 +92,8 @@ def simulate(
         command.append("--rollback")
     if deny_warnings:
         command.append("--deny-warnings")
+    if not capture:
+        command.append("--no-capture")
     environment = {
         **_environment(),
         EXPECTED: json.dumps(expected),

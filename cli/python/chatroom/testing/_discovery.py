@@ -20,6 +20,8 @@ _DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|work
 _ENTITY = re.compile(r"@(?:\w+\.)?entity\b")
 _IMPORT = re.compile(r"^\s*(?:from|import) (.*)", re.MULTILINE)
 _SIMULATE = re.compile(r"\bsimulate\(")
+# The error for which each file was left out.
+_OBSTACLES: dict[Path, str] = {}
 
 
 def test_files(application: Path) -> list[Path]:
@@ -44,7 +46,12 @@ def load_usable_tests(application: Path) -> None:
         except ModuleNotFoundError as error:
             if file == _beside(application):
                 raise
-            sys.stderr.write(f"cannot load {os.path.relpath(file)}: {error}\n")
+            _OBSTACLES[file] = str(error)
+
+
+def obstacle(file: Path) -> str:
+    """Returns why `load_usable_tests` has left out a file, as the end of a sentence. Otherwise it is empty."""
+    return f" ({_OBSTACLES[file]})" if file in _OBSTACLES else ""
 
 
 def overlooked(application: Path, type_names: Iterable[str]) -> list[Path]:

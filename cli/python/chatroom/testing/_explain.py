@@ -9,6 +9,7 @@ import traceback
 from types import FrameType
 
 from .._entities.wire import Mismatch, describe, message
+from ._debugger import NoDebugger
 from ._isolation import NetworkUse
 from ._modules import LIBRARIES
 
@@ -19,7 +20,7 @@ _MAX_VALUE = 200
 
 def explain(error: BaseException) -> str:
     """Returns the message and place of an exception. An `assert` without a message is shown with its variables."""
-    speaks_for_itself = isinstance(error, (AssertionError, Mismatch, NetworkUse)) and error.args
+    speaks_for_itself = isinstance(error, (AssertionError, Mismatch, NetworkUse, NoDebugger)) and error.args
     text = message(error) if speaks_for_itself else describe(error)
     for frame, line in _users_frames(error):
         if isinstance(error, AssertionError) and not error.args:

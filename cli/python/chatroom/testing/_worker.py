@@ -24,9 +24,11 @@ from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
 from .._startup import restore_path
 from ._deadline import DEADLINE, Killed
-from ._discovery import EXPECTED, load_tests, overlooked
+from ._debugger import DEBUGGER, NoDebugger
+from ._discovery import EXPECTED, load_tests, obstacle, overlooked
 from ._explain import explain
 from ._files import watch_files
+from ._forks import FORKS
 from ._invariants import Invariants, violated
 from ._isolation import CLOCK, NetworkUse, block_programs, isolate, seed
 from ._modules import OneModulePerFile, import_file
@@ -53,6 +55,7 @@ def prepare() -> None:
     isolate()
     CONNECTIONS.install()
     watch_files()
+    DEBUGGER.install()
     restore_path()
     Version.prepare()
 
@@ -66,7 +69,7 @@ def serve(connection: socket.socket, code: Code, greeting: str, file: str) -> No
         new = Version.loaded(Path(file), code)
         simulator.send(greeting)
         _answer_all(new, simulator)
-    except (Exception, NetworkUse) as error:  # noqa: BLE001 (the user's tests may raise anything)
+    except (Exception, NetworkUse, NoDebugger) as error:  # noqa: BLE001 (the user's tests may raise anything)
         with contextlib.suppress(OSError):
             simulator.flush()
         sys.exit(format_failure(error, sys.argv[0]))
@@ -88,8 +91,18 @@ class _Simulator:
     def flush(self) -> None:
         if self._unsent:
             exit_if_forked()
+            _flush_output()
             self._socket.sendall("\n".join([*self._unsent, ""]).encode())
             self._unsent.clear()
+
+    def ask(self, line: str) -> str:
+        """Sends a line, and returns the next message. Exits if there is none."""
+        self.send(line)
+        self.flush()
+        answer = next(self.lines, None)
+        if answer is None:
+            exit_now(0)
+        return answer
 
     def _receive(self) -> Iterator[str]:
         partial = bytearray()
@@ -103,6 +116,14 @@ class _Simulator:
                 yield from partial.decode().split("\n")
                 partial.clear()
             partial += rest
+
+
+def _flush_output() -> None:
+    """Lets the simulator tell in which run an unfinished line was printed."""
+    for stream in (sys.__stdout__, sys.__stderr__):
+        with contextlib.suppress(OSError, ValueError):
+            if stream is not None:
+                stream.flush()
 
 
 def _answer_all(new: Version, simulator: _Simulator) -> None:
@@ -131,6 +152,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     warnings = list(dict.fromkeys(outside.warnings))
     warnings += [
         f"{os.path.relpath(file)} has declarations, and was not loaded: import it in the tests, or name it with --tests"
+        f"{obstacle(file)}"
         for file in overlooked(new.file, new.code.types)
         if old is None or not old.has_loaded(file)
     ]
@@ -139,6 +161,8 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
     if any(suite.mocks for suite in suites):
         stay_on_importing_thread()
+    _flush_output()
+    line = FORKS.begin(line, lambda: simulator.ask("ready"))
     for message in itertools.chain([line], simulator.lines):
         if message.startswith("check\t"):
             simulator.send(current.check(*message.split("\t")[1:]))
@@ -148,8 +172,11 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
         if message.startswith("reset\t"):
             if current.refusal is not None:
                 sys.exit(current.refusal)
+            DEBUGGER.begin_run(simulator.ask, *message.split("\t")[2:3])
             current = _Run(new, old, simulator, message.split("\t")[1], outside, warnings)
-            simulator.send("ready")
+            simulator.send("ready\tforked" if FORKS.is_forked else "ready")
+        elif message == "restart":
+            FORKS.restart()
         elif message.startswith("use\t"):
             current.use(message.split("\t")[1])
         else:
@@ -346,12 +373,7 @@ class _Run(Host):
         return run.failure(task, timeout.code, timeout.reason) if DEADLINE.is_killed else answer
 
     def read(self, task: protocol.Task, request: Sequence[str]) -> list[str]:
-        self._simulator.send(protocol.read(task, request))
-        self._simulator.flush()
-        line = next(self._simulator.lines, None)
-        if line is None:
-            exit_now(0)
-        return line.split("\t")[2:]
+        return self._simulator.ask(protocol.read(task, request)).split("\t")[2:]
 
     def emit(self, task: protocol.Task, event: str) -> None:
         self._simulator.send(protocol.emit(task, event))

@@ -69,7 +69,13 @@
 //! - `timeout MS`, answered with `ready`: Set the call timeout, which is 30,000 at first. A handler
 //!   whose simulated sleeps reach it answers `again`.
 //! - `isolate`, answered with `ready`: From now on, starting a program violates `no-network`.
+//! - `restart`, answered with `ready`: Forget all runs. Until the `reset` that follows, the worker
+//!   must not use its files. Only a worker that has answered `reset` with `ready forked` gets this.
+//! - `reset SEED stop`, `reset SEED skip`: In this run, breakpoints open a debugger, or are ignored.
+//!   Otherwise they raise an exception. Before any answer, the debugger may send `input`, which is
+//!   answered with `line TEXT` or `end`, and `quit`, after whose answer the worker exits.
 
+use super::console::{Breakpoints, PrivateFiles, Prompt, Snapshot};
 use crate::message::{excerpt, fields};
 use crate::rollout::Code;
 use crate::{Checked, violated};
@@ -104,8 +110,14 @@ pub(super) struct Process {
     pub(super) has_failed: bool,
     /// The version that its messages are for, if it has two.
     selected: Code,
-    /// The fingerprint of its private files before its first run.
-    files: Option<u64>,
+    /// Its private files before its first run.
+    files: Option<Box<dyn PrivateFiles>>,
+    /// Whether it takes the message `restart`.
+    can_restart: bool,
+    /// Present while its debugger may stop.
+    prompt: Option<Prompt>,
+    /// Whether the user has quit its debugger.
+    pub(super) has_quit: bool,
 }
 
 impl Process {
@@ -117,6 +129,9 @@ impl Process {
             has_failed: false,
             selected: Code::New,
             files: None,
+            can_restart: false,
+            prompt: None,
+            has_quit: false,
         };
         let greeting = process.greet("", "loading the application")?;
         Ok((process, greeting))
@@ -156,10 +171,20 @@ impl Process {
         expect_ready(self.exchange(&format!("{message}\n"), SETUP_TIMEOUT, activity))
     }
 
-    pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
+    pub(super) fn reset(&mut self, seed: u64, breakpoints: Breakpoints) -> io::Result<()> {
         self.selected = Code::New;
-        let request = format!("reset\t{seed}\n");
+        let (field, prompt) = match breakpoints {
+            Breakpoints::Fail => ("", None),
+            Breakpoints::Skip => ("\tskip", None),
+            Breakpoints::Stop(prompt) => ("\tstop", Some(prompt)),
+        };
+        self.prompt = prompt;
+        let request = format!("reset\t{seed}{field}\n");
         match self.exchange(&request, SETUP_TIMEOUT, "resetting its mocks") {
+            Ok(answer) if answer == "ready\tforked" => {
+                self.can_restart = true;
+                Ok(())
+            }
             // This is also how a worker refuses an application, once it has printed why.
             Err(violation) if violation.property == CRASH => Err(io::Error::other(
                 "the worker has ended the test: see its output above",
@@ -168,15 +193,39 @@ impl Process {
         }
     }
 
-    pub(super) fn remember_files(&mut self, fingerprint: fn(u32) -> u64) {
+    pub(super) fn remember_files(&mut self, snapshot: Snapshot) {
         let id = self.child.id();
-        self.files.get_or_insert_with(|| fingerprint(id));
+        self.files.get_or_insert_with(|| snapshot(id));
     }
 
-    /// Counts it as failed if its private files are no longer those that it began with.
-    pub(super) fn compare_files(&mut self, fingerprint: fn(u32) -> u64) {
-        let id = self.child.id();
-        self.has_failed |= self.files.is_some_and(|first| first != fingerprint(id));
+    /// Takes it back to before its first run if it has changed its private files. If that is not
+    /// possible, it counts as failed.
+    pub(super) fn restore_files(&mut self) {
+        let Some(mut files) = self.files.take() else {
+            return;
+        };
+        if !self.has_failed && files.have_changed() {
+            self.has_failed = !self.can_restart
+                || self.prepare("restart", "restarting").is_err()
+                || files.restore().is_err();
+        }
+        self.files = Some(files);
+    }
+
+    /// Disconnects it, and waits until it has printed its last words.
+    pub(super) fn end(&mut self) {
+        // A worker may still be printing why it failed, or flushing its output.
+        const GRACE: Duration = Duration::from_millis(300);
+        let _ = self.socket.get_ref().shutdown(Shutdown::Both);
+        let begin = Instant::now();
+        while begin.elapsed() < GRACE {
+            if !matches!(self.child.try_wait(), Ok(None)) {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 
     /// Directs the following messages to one of the worker's two versions.
@@ -249,7 +298,20 @@ impl Process {
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
         socket.write_all(request.as_bytes())?;
-        self.read_line()
+        loop {
+            let line = self.read_line()?;
+            let answer = match (&*line, &self.prompt) {
+                ("input", Some(prompt)) => {
+                    prompt().map_or("end\n".into(), |command| format!("line\t{command}\n"))
+                }
+                ("quit", Some(_)) => {
+                    self.has_quit = true;
+                    "end\n".into()
+                }
+                _ => return Ok(line),
+            };
+            self.socket.get_mut().write_all(answer.as_bytes())?;
+        }
     }
 
     fn read_line(&mut self) -> io::Result<String> {
@@ -265,18 +327,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // A worker may still be printing why it failed, or flushing its output.
-        const GRACE: Duration = Duration::from_millis(300);
-        let _ = self.socket.get_ref().shutdown(Shutdown::Both);
-        let begin = Instant::now();
-        while begin.elapsed() < GRACE {
-            if !matches!(self.child.try_wait(), Ok(None)) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.end();
     }
 }
 

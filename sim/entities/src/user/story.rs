@@ -20,6 +20,8 @@ pub(super) struct Story {
     /// Which lines are shown, and what stands for the others.
     passages: Vec<Passage>,
     notes: Vec<String>,
+    /// What the application has printed.
+    pub(super) output: String,
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +51,7 @@ impl Story {
         Self {
             lines: lines.collect(),
             passages: fold::passages(history, &told),
-            notes: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -97,7 +99,12 @@ impl Story {
         }
         self.notes
             .iter()
-            .try_for_each(|note| write!(f, "\n{}", wrap("  ", note, columns)))
+            .try_for_each(|note| write!(f, "\n{}", wrap("  ", note, columns)))?;
+        if !self.output.is_empty() {
+            f.write_str("\noutput of this run:")?;
+        }
+        let mut lines = self.output.lines();
+        lines.try_for_each(|line| write!(f, "\n  {line}"))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The application as the simulation sees it: the handlers and invariants of its one or two
 //! versions, which run in worker processes.
 
+use super::console::{Breakpoints, Debugger, Snapshot};
 use super::coverage::state_warnings;
 use super::limits::Limits;
 use super::process::{Greeting, Process, Spawn, unexpected};
@@ -95,8 +96,9 @@ pub(super) struct Worker {
     pub(super) backup: Option<Arc<Backup>>,
     /// How long a handler or an invariant may take, in real time.
     pub(super) timeout: Duration,
-    /// Hashes the private files of a process, if each has its own.
-    pub(super) fingerprint: Option<fn(u32) -> u64>,
+    /// Present if each process has its own copy of the files.
+    pub(super) snapshot: Option<Snapshot>,
+    pub(super) debugger: Option<Debugger>,
 }
 
 impl Worker {
@@ -119,7 +121,8 @@ impl Worker {
             limits: Limits::default(),
             backup: None,
             timeout,
-            fingerprint: None,
+            snapshot: None,
+            debugger: None,
         })
     }
 
@@ -133,7 +136,7 @@ impl Worker {
         self.old = Some((greeting, Home::Own(spawn, process)));
         // Only the old process gets this, since the new one may yet have to load its tests.
         let process = self.process(Code::Old);
-        process.reset(0)?;
+        process.reset(0, Breakpoints::Fail)?;
         let calls = generate(process, 0, CALLS_TO_SHOW_SESSIONS)?;
         self.old_has_sessions = calls
             .iter()
@@ -187,20 +190,62 @@ impl Worker {
         Ok(())
     }
 
-    /// Prepares a run, with new processes in place of those that have failed, or have changed their
-    /// private files.
-    pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
-        if let Some(fingerprint) = self.fingerprint {
-            self.process.compare_files(fingerprint);
-            if let Some((_, Home::Own(_, process))) = &mut self.old {
-                process.compare_files(fingerprint);
+    /// Prepares a simulated run, in which a debugger may stop.
+    pub(super) fn begin_run(&mut self, seed: u64) -> io::Result<()> {
+        self.restore_files();
+        let breakpoints = match &mut self.debugger {
+            Some(debugger) if debugger.stops_in_next_run => {
+                debugger.stops_in_next_run = false;
+                Breakpoints::Stop(debugger.prompt.clone())
             }
+            Some(_) | None => self.idle_breakpoints(),
+        };
+        self.reset_with(seed, breakpoints)
+    }
+
+    /// Waits for the last words of a process that has failed. Fails if the user has quit.
+    pub(super) fn end_run(&mut self) -> io::Result<()> {
+        for process in self.processes().filter(|process| process.has_failed) {
+            process.end();
         }
+        if self.process.has_quit {
+            return Err(io::Error::other("the replay was ended in the debugger"));
+        }
+        Ok(())
+    }
+
+    /// Prepares a run, with new processes in place of those that have failed, and with their private
+    /// files as they were at first.
+    pub(super) fn reset(&mut self, seed: u64) -> io::Result<()> {
+        self.restore_files();
         self.reset_keeping_files(seed)
     }
 
-    /// Does the same but for the files, since a survey can't afford a process for each entity.
+    /// Does the same but for the files, since a survey can't afford that for each entity.
     pub(super) fn reset_keeping_files(&mut self, seed: u64) -> io::Result<()> {
+        self.reset_with(seed, self.idle_breakpoints())
+    }
+
+    const fn idle_breakpoints(&self) -> Breakpoints {
+        match self.debugger {
+            Some(_) => Breakpoints::Skip,
+            None => Breakpoints::Fail,
+        }
+    }
+
+    fn restore_files(&mut self) {
+        self.processes().for_each(Process::restore_files);
+    }
+
+    fn processes(&mut self) -> impl Iterator<Item = &mut Process> {
+        let own = match &mut self.old {
+            Some((_, Home::Own(_, process))) => Some(process),
+            Some(_) | None => None,
+        };
+        own.into_iter().chain([&mut self.process])
+    }
+
+    fn reset_with(&mut self, seed: u64, breakpoints: Breakpoints) -> io::Result<()> {
         if self.process.has_failed {
             self.process = Process::start(&mut self.spawn)?.0;
             if let Some((_, Home::Shared(file))) = &self.old {
@@ -214,15 +259,14 @@ impl Worker {
             if process.has_failed {
                 *process = Process::start(spawn)?.0;
             }
-            process.reset(seed)?;
+            process.reset(seed, Breakpoints::Fail)?;
         }
         self.coverage = None;
         self.begin_with(Code::New, false);
-        self.process.reset(seed)?;
-        if let Some(fingerprint) = self.fingerprint {
-            self.process.remember_files(fingerprint);
-            if let Some((_, Home::Own(_, process))) = &mut self.old {
-                process.remember_files(fingerprint);
+        self.process.reset(seed, breakpoints)?;
+        if let Some(snapshot) = self.snapshot {
+            for process in self.processes() {
+                process.remember_files(snapshot);
             }
         }
         Ok(())

@@ -3,10 +3,12 @@
 //! Namespaces give a worker its own files and network. Where they are forbidden, Landlock denies
 //! writes. At both levels, a seccomp filter denies what is left.
 
+mod changes;
 mod filter;
 mod namespaces;
 mod view;
 
+use chatroom_sim_entities::ApplicationTest;
 use filter::Filter;
 use landlock::{
     ABI, AccessFs, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetError,
@@ -37,6 +39,11 @@ pub(super) fn enter_copy(scratch: &Path) -> io::Result<()> {
         filter.deny_unix_sockets();
     }
     restrict(all_but(Path::new("/"), &shared), filter)
+}
+
+/// Has a test undo what a run changes in the copy of its worker.
+pub(super) fn watch_copies(test: &mut ApplicationTest) {
+    test.watch_private_files(changes::watch);
 }
 
 /// Lets this process write only in `scratch`, and connect to nothing.

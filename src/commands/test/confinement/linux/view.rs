@@ -27,6 +27,8 @@ const MEMORY: &str = "size=1g,mode=700";
 const MAX_COPIED: u64 = 4 << 20;
 /// The view's folder in that file system, which is the working directory meanwhile.
 const ROOT: &str = "root";
+/// The folder beside it in which a link with the name of each upper layer names its mount point.
+const POINTS: &str = "points";
 const NONE: Option<&str> = None;
 
 struct View {
@@ -63,6 +65,7 @@ pub(super) fn enter(scratch: &Path) -> io::Result<Vec<PathBuf>> {
     fs::create_dir("trial")?;
     view.overlay(Path::new("trial"), Path::new("trial"))
         .map_err(failed("overlayfs"))?;
+    fs::create_dir(POINTS)?;
     view.add(Path::new("/"))?;
     // The root must be a mount, or the kernel would list none for it.
     let recursive = MsFlags::MS_BIND | MsFlags::MS_REC;
@@ -70,6 +73,22 @@ pub(super) fn enter(scratch: &Path) -> io::Result<Vec<PathBuf>> {
     chroot(ROOT).map_err(failed("chroot"))?;
     env::set_current_dir(&current).map_err(failed(current.display()))?;
     Ok(view.shared)
+}
+
+/// Returns the folders in a view's `memory` that hold its changes, each with the path for which it
+/// stands. A mount follows the one that it lies in.
+pub(super) fn layers(memory: &Path) -> Vec<(PathBuf, PathBuf)> {
+    let points = fs::read_dir(memory.join(POINTS)).into_iter().flatten();
+    let layer = |link: fs::DirEntry| {
+        Some((
+            memory.join(link.file_name()),
+            fs::read_link(link.path()).ok()?,
+        ))
+    };
+    let mut layers = vec![(memory.join(ROOT), PathBuf::from("/"))];
+    layers.extend(points.flatten().filter_map(layer));
+    layers.sort_by(|(_, one), (_, other)| one.cmp(other));
+    layers
 }
 
 impl View {
@@ -106,7 +125,10 @@ impl View {
             return self.imitate(real, metadata, &target);
         }
         let below = self.mounts_directly_below(real);
-        if (self.is_root || below.is_empty()) && self.overlay(real, &target).is_ok() {
+        if (self.is_root || below.is_empty())
+            && let Ok(upper) = self.overlay(real, &target)
+        {
+            symlink(real, Path::new(POINTS).join(upper))?;
             return below.iter().try_for_each(|point| self.add(point));
         }
         match fs::read_dir(real) {
@@ -154,7 +176,8 @@ impl View {
         self.add(Path::new("/dev/shm"))
     }
 
-    fn overlay(&mut self, real: &Path, target: &Path) -> io::Result<()> {
+    /// Mounts an overlay of `real`, and returns the name of its upper layer.
+    fn overlay(&mut self, real: &Path, target: &Path) -> io::Result<String> {
         self.overlays += 1;
         let upper = format!("upper-{}", self.overlays);
         let work = format!("work-{}", self.overlays);
@@ -176,10 +199,10 @@ impl View {
             mount(overlay, target, overlay, MsFlags::empty(), Some(&*options))
         };
         // This lets folders be renamed, but a user namespace forbids it.
-        if self.is_root && mount_with("redirect_dir=on").is_ok() {
-            return Ok(());
+        if !self.is_root || mount_with("redirect_dir=on").is_err() {
+            mount_with("userxattr")?;
         }
-        Ok(mount_with("userxattr")?)
+        Ok(upper)
     }
 
     /// Creates folders in an upper layer. Before a write, the kernel copies all folders on the way
