@@ -98,6 +98,8 @@ class WithoutWorkers(Case):
             state(17, "{}"): "`key` is 17: expected a string",
             state("a\tb", "{}"): "without control characters",
             state("a", "[]"): "expected an object",
+            state("a", '{},"key":"b"'): "`key` is repeated",
+            state("a", r'{"x":1,"\u0078":2}'): "in `value`, `x` is repeated",
             state("a", '{},"version":2'): "has no field `version`",
             item("a", "b", 1, version=0): "`version` is 0",
             item("a", "b", "[" * 65 + "]" * 65): "nested more than 64 deep",
@@ -109,7 +111,7 @@ class WithoutWorkers(Case):
         _, errors = self.entity("import", data=data, status=1)
         for number, reason in enumerate([*bad.values(), "expected UTF-8"], 3):
             self.assertIn(reason, next(line for line in errors.splitlines() if line.startswith(f"line {number}: ")))
-        self.assertIn("has 14 bad lines", errors)
+        self.assertIn("has 16 bad lines", errors)
 
         maps = [item("a", "b", 1, map_name=f"{number:03}") for number in range(257)]
         self.assertIn("line 257: its entity has more than 256 maps", self.load(maps, status=1)[1])

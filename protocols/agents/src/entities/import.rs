@@ -7,7 +7,7 @@
 //! that a repeated import can tell its own work from other data.
 
 use super::Entities;
-use super::maps::{Map, check_map_count};
+use super::maps::{Map, check_map_count, size_of_item};
 use super::quota::no_room;
 use super::records::Kind;
 use super::timers::MINUTE;
@@ -89,7 +89,13 @@ impl Entities {
                 Imported::Staged
             });
         }
-        self.check_part(turn, &staged, part)?;
+        if let Err(failure) = self.check_part(turn, key, &staged, part) {
+            // The earlier parts may be what has filled the shard, and must not block its calls.
+            if staged.items > 0 {
+                self.discard_staged(turn, key);
+            }
+            return Err(failure);
+        }
         if part.earlier == 0 {
             self.discard_staged(turn, key);
         }
@@ -127,12 +133,18 @@ impl Entities {
     }
 
     /// Checks that a part can be added to the earlier ones.
-    fn check_part(&self, turn: &Turn<'_>, staged: &Staged, part: Part<'_>) -> Result<(), Failure> {
+    fn check_part(
+        &self,
+        turn: &Turn<'_>,
+        key: &str,
+        staged: &Staged,
+        part: Part<'_>,
+    ) -> Result<(), Failure> {
         if staged.items < part.earlier {
             let reason = "the entity's earlier parts are gone: it was deleted or imported meanwhile, or they have waited for too long";
             return Err(Failure::new(Code::Rejected, reason));
         }
-        if self.is_full(turn) {
+        if self.is_full(turn) && self.grows(key, part) {
             let used = turn.used_by_others + self.used();
             let reason = no_room(used, Store::quota(turn.attributes));
             return Err(Failure::new(Code::Full, reason));
@@ -140,6 +152,15 @@ impl Entities {
         let mut names: BTreeSet<_> = staged.maps.keys().map(String::as_str).collect();
         names.extend(part.items().map(|[map, ..]| map));
         check_map_count(names.len())
+    }
+
+    /// Returns whether a part needs more room than it frees. Staged items free none.
+    fn grows(&self, key: &str, part: Part<'_>) -> bool {
+        let items = part
+            .items()
+            .map(|[_, item, value]| size_of_item(item, value));
+        let new = part.state.len() + items.sum::<usize>();
+        !part.is_whole() || new > self.state(key).len() + self.size_of_maps(key)
     }
 
     fn replace(&mut self, turn: &Turn<'_>, key: &str, state: &str, maps: BTreeMap<String, Map>) {

@@ -47,7 +47,7 @@ impl Map {
     }
 }
 
-const fn size_of_item(item: &str, value: &str) -> usize {
+pub(super) const fn size_of_item(item: &str, value: &str) -> usize {
     OVERHEAD + item.len() + value.len()
 }
 
@@ -93,6 +93,11 @@ impl Entities {
     pub(super) fn item(&self, key: &str, name: &str, item: &str) -> Option<&str> {
         let record = self.map(key, name)?.record(item);
         self.records.get(&record).map(text)
+    }
+
+    /// Returns the total size of an entity's items.
+    pub(super) fn size_of_maps(&self, key: &str) -> usize {
+        self.maps(key).map(|(_, map)| map.bytes).sum()
     }
 
     /// Returns the size of a stored item, or 0.

@@ -4,9 +4,12 @@
 use crate::commands::entity::export::ITEM_MARK;
 use chatroom_entity_protocol::limits::{MAX_DEPTH, MAX_NAME, MAX_PAYLOAD};
 use chatroom_entity_protocol::{Fields, is_name};
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::{
+    self, Deserialize, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, Visitor,
+};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, BufRead, Read};
 use std::num::NonZeroU32;
 
@@ -119,15 +122,46 @@ impl<'a> Row<'a> {
 /// The fields of a line that have not been taken yet.
 struct Object<'a>(BTreeMap<String, &'a RawValue>);
 
+impl<'a> Deserialize<'a> for Object<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(BTreeMap::new()))
+    }
+}
+
+/// Refuses a repeated field, of which an index would take the first value, and a worker the last.
+impl<'a> Visitor<'a> for Object<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut fields: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = fields.next_entry::<String, _>()? {
+            if self.0.contains_key(&name) {
+                let name = beginning(&name);
+                return Err(de::Error::custom(format!(
+                    "`{name}` is repeated: expected each field once"
+                )));
+            }
+            self.0.insert(name, value);
+        }
+        Ok(self)
+    }
+}
+
 impl<'a> Object<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
         if !text.trim_ascii_start().starts_with('{') {
             return Err(format!("{}: expected a JSON object", beginning(text)));
         }
-        serde_json::from_str(text).map(Self).map_err(|error| {
+        serde_json::from_str(text).map_err(|error| {
             // The library counts the lines of this one line.
             let message = error.to_string();
             let reason = message.split(" at line ").next().unwrap_or_default();
+            if error.is_data() {
+                return reason.into();
+            }
             format!("invalid JSON at column {}: {reason}", error.column())
         })
     }
@@ -178,6 +212,8 @@ impl<'a> Object<'a> {
                 "`value` is {}: expected an object",
                 beginning(&value)
             ));
+        } else if let Err(reason) = Object::parse(&value) {
+            return Err(format!("in `value`, {reason}"));
         }
         if value.len() > MAX_PAYLOAD {
             let size = value.len();

@@ -140,3 +140,34 @@ fn the_limits_of_maps_and_the_quota_hold() {
     host.attributes.insert("quota".into(), "100".into());
     assert!(ask(host, "import|bob|1|0|1|0|{}").starts_with("full|the shard holds"));
 }
+
+#[test]
+fn an_entity_that_does_not_fit_gives_its_room_back() {
+    let host = &mut Alone::<Entities>::default();
+    host.attributes.insert("quota".into(), "1000".into());
+    let large = "1".repeat(1_000);
+    assert_eq!(
+        ask(host, &format!("import|ann|1|0|0|0||m|a|{large}")),
+        "ok|staged"
+    );
+    assert!(ask(host, "import|ann|1|1|1|0|{}|m|b|1").starts_with("full|"));
+    host.wait(chatroom_machine::Duration::from_millis(1_000));
+    assert_eq!(ask(host, "import|bob|1|0|1|0|{}"), "ok|added");
+}
+
+proptest! {
+    #[test]
+    fn a_full_shard_takes_a_replacement_unless_it_is_larger(sizes in [1..4_usize, 1..4, 1..4, 1..4]) {
+        let host = &mut Alone::<Entities>::default();
+        let import = |digit: &str, state, item| {
+            let [state, item] = [state, item].map(|size| digit.repeat(size));
+            format!("import|ann|1|0|1|1|{{\"x\":{state}}}|m|a|{item}")
+        };
+        let [old_state, old_item, state, item] = sizes;
+        ask(host, &import("1", old_state, old_item));
+        host.attributes.insert("quota".into(), "1".into());
+        let reply = ask(host, &import("2", state, item));
+        let is_larger = state + item > old_state + old_item;
+        prop_assert!(reply.starts_with(if is_larger { "full|" } else { "ok|replaced" }), "{}", reply);
+    }
+}
