@@ -85,6 +85,9 @@ class Hosts(unittest.TestCase):
         notes = {step.split()[1]: "can never be split" in step for step in steps}
         self.assertEqual(notes, {"Fan,": False, "stock,": True, "Lamp,": False})
 
+        self.grid.write(AUTO_CREATE, '[agent.cache]\ntype = "kv"\nvoters = 1\ndurable = false\n')
+        self.assertRegex(self.plan().stdout, "add cache, .*it is not durable, so it can never be split\n")
+
     def test_a_restore_into_a_new_grid_names_the_types_to_add(self):
         self.serve(1, AUTO_CREATE)
         app = self.attach(code("Lamp", "Fan") + "@chatroom.task\ndef mail(task: chatroom.Task) -> None: ...\n")

@@ -40,8 +40,8 @@ pub(crate) struct Step {
     action: String,
     /// The rest of the description, with the sizes that change under load.
     estimate: String,
-    /// Whether it adds an agent without `shards`.
-    adds_unsharded: bool,
+    /// What an operator should know before the step, or empty.
+    note: &'static str,
 }
 
 impl Step {
@@ -54,7 +54,7 @@ impl Step {
             kind,
             action,
             estimate: String::new(),
-            adds_unsharded: false,
+            note: "",
         }
     }
 
@@ -64,13 +64,9 @@ impl Step {
             kind,
             action,
             estimate,
-            adds_unsharded,
+            note,
         } = self;
-        let note = if *adds_unsharded && format >= Format::V5 {
-            "; note: it has no `shards`, so it can never be split. With shards = 1 it could be"
-        } else {
-            ""
-        };
+        let note = if format >= Format::V5 { *note } else { "" };
         if !is_typed {
             return format!("\t{action}{estimate}{note}");
         }
@@ -181,7 +177,13 @@ impl TableEntry {
                 spec.kind
             );
             let mut step = Step::of(kind, action);
-            step.adds_unsharded = spec.shards.is_none();
+            step.note = match spec.shards {
+                Some(_) => "",
+                None if spec.durable => {
+                    "; note: it has no `shards`, so it can never be split. With shards = 1 it could be"
+                }
+                None => "; note: it is not durable, so it can never be split",
+            };
             return [step].into();
         }
         if self.is_leaving {
