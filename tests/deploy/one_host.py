@@ -86,10 +86,11 @@ class Deploys(Host):
         return done.stderr
 
     def expect_failure(self, reason: str, **environment: str) -> None:
-        state = "readlink /opt/chatroom/current; ls /opt/chatroom/releases; systemctl show -p ActiveState chatroom-app"
+        state = "readlink /opt/chatroom/current; systemctl show -p ActiveState chatroom-app"
         before = ssh(state)
         self.assertIn(reason, self.deploy(1, **environment))
         self.assertEqual(ssh(state), before)
+        self.assertEqual(ssh("cd /opt/chatroom; ls -d releases/*"), ssh("readlink /opt/chatroom/current"))
 
     def test_a_release_has_its_own_dependencies(self) -> None:
         with zipfile.ZipFile(self.code / "taxes-1-py3-none-any.whl", "w") as wheel:
@@ -153,6 +154,11 @@ class Deploys(Host):
         self.mount("/opt/chatroom", int(ssh("du -sB1 /opt/chatroom | cut -f1")) + (260 << 20))
         (self.code / "large").write_bytes(bytes(8 << 20))
         self.expect_failure("the release does not fit")
+
+    def test_old_releases_make_room_for_a_new_one(self) -> None:
+        self.mount("/opt/chatroom", int(ssh("du -sB1 /opt/chatroom | cut -f1")) + (260 << 20))
+        ssh("cd /opt/chatroom/releases; mkdir old; head -c 8M /dev/zero >old/large")
+        self.deploy()
 
 
 class Backups(Host):
