@@ -26,7 +26,7 @@ use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use chatroom_serve::{GridFile, agents};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
-use chatroom_sim_entities::{Backup, Counterexample, Limit};
+use chatroom_sim_entities::{Acceptance, Backup, Counterexample, Limit};
 use clap::{Args, value_parser};
 use interrupt::Interrupt;
 use old::Old;
@@ -61,7 +61,7 @@ EXAMPLE
         chatroom test bank.py --old HEAD --from bank.backup --deny-warnings
 
 EXIT STATUS
-    0  no violation and, with --deny-warnings, no warning
+    0  no violation and, with --deny-warnings, no warning that is not accepted
     1  an invariant was violated, a handler failed, the new code breaks a task, a call was never
        answered, or --deny-warnings met a warning
     2  the command line is wrong, or the application, the plan or the backup could not be loaded")]
@@ -99,9 +99,14 @@ pub(crate) struct Test {
     /// How far a run from a backup looks ahead. The default is 30d.
     #[arg(long, value_parser = horizon, value_name = "TIME", requires = "from")]
     horizon: Option<Duration>,
-    /// Exit with status 1 after a warning, such as that of a renamed field. Notes do not count.
+    /// Exit with status 1 after a warning: about what the test could not judge, or about what may
+    /// be wrong, such as a renamed field. Notes do not count.
     #[arg(long)]
     deny_warnings: bool,
+    /// Accept the warnings of this name, or only those about one subject, as in
+    /// renamed-field:Order.total. May be repeated.
+    #[arg(long, value_name = "NAME[:SUBJECT]")]
+    accept: Vec<Acceptance>,
     /// A further Python file with invariants, workloads or mocks. May be repeated.
     #[arg(long, value_name = "FILE")]
     tests: Vec<PathBuf>,
@@ -251,7 +256,10 @@ impl Test {
                 }
                 Ok(ExitCode::FAILURE)
             }
-            Verdict::Passed(summary) => {
+            Verdict::Passed(mut summary) => {
+                for acceptance in &self.accept {
+                    summary.accept(acceptance.clone());
+                }
                 let scope = match (&self.replay, seeds.end - seeds.start) {
                     (Some(path), _) => path.display().to_string(),
                     (None, 1) => "1 seed".into(),

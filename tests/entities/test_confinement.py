@@ -344,6 +344,11 @@ class Confinement(unittest.TestCase):
                     self.assertRegex(said, rf"can't change real files: .*mock.*'{self.real.folder}/append'")
                 self.assertEqual(self.real.affected(), set())
 
+    def test_a_refused_write_gets_a_warning_even_if_the_code_catches_the_error(self):
+        self.prepare("with contextlib.suppress(OSError): open('report', 'w').close()", "import contextlib")
+        said = self.chatroom("app.py", *FROM, "--deny-warnings", forbidden=[UNSHARE], status=1)
+        self.assertIn("--accept write-refused:Document.expire", said)
+
     def runs(self, change, at_import=""):
         """Returns the different files with which the runs have begun, and how often the application was imported."""
         if self.level([]) != COPY:

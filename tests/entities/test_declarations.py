@@ -100,7 +100,7 @@ class Command(Project):
     def test_the_summary_counts_evaluations_and_names_an_idle_invariant(self):
         source = COUNTER.replace("+= 1", "+= 0") + TRUE + "@testing.invariant(Counter)\ndef idle(counter): ..."
         said = self.simulate({"counter.py": source}, status=0)
-        self.assertIn("  1 invariant evaluated (2 times)\nwarning: the invariant idle was never evaluated", said)
+        self.assertIn("  1 invariant evaluated (2 times)\nwarning: not judged: the invariant idle was never evaluated", said)
 
     def test_an_invariant_that_returns_something_unevaluated_fails(self):
         for lazy in ("(False for _ in 'a')", "map(bool, [0])", "__import__('asyncio').sleep(0)", "world.states"):

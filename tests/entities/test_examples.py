@@ -93,12 +93,16 @@ class Examples(unittest.TestCase):
         self.assertRegex(app.chatroom("entity", "find", "Order", "item=lamp").stderr, "item.*owner")
         self.assertIn("expected a field", app.chatroom("entity", "find", "Order", "=5").stderr)
 
-    def test_they_pass_their_simulations(self):
-        for file in ("webshop/main.py", "assistant/assistant.py", "jobs/jobs.py"):
+    def test_they_pass_their_simulations_without_any_warning(self):
+        files = [tests.with_name(tests.name.removeprefix("test_")) for tests in sorted(EXAMPLES.glob("*/test_*.py"))]
+        self.assertGreaterEqual(len(files), 6)
+        for file in files:
             with self.subTest(file):
-                done = subprocess.run([program(), "test", EXAMPLES / file, "--seeds=5"], env=ENVIRONMENT, text=True,
-                                      capture_output=True, timeout=5 * TIMEOUT, check=False)
-                self.assertRegex(done.stdout, r"(?m)^no violation in 5 seeds", done.stderr)
+                done = subprocess.run([program(), "test", file, "--seeds=5", "--deny-warnings"], env=ENVIRONMENT,
+                                      text=True, capture_output=True, timeout=5 * TIMEOUT, check=False)
+                self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+                self.assertRegex(done.stdout, r"(?m)^no violation in 5 seeds")
+                self.assertNotIn("accepted", done.stdout)
 
     def test_an_order_waits_three_days_and_a_sale_is_reported_at_nine(self):
         from webshop import main as shop

@@ -133,8 +133,9 @@ class Old(Command):
     def test_the_same_code_excuses_nothing(self):
         self.write(REMINDER)
         self.commit()
-        for old in ("HEAD", "app.py"):
-            self.assertIn("note: --old names the same code", self.shell(f"chatroom test app.py --old {old} --seeds 1"))
+        for old, label in [("HEAD", "warning: not judged"), ("app.py", "note")]:
+            said = self.shell(f"chatroom test app.py --old {old} --seeds 1")
+            self.assertIn(f"{label}: --old names the same code", said)
         self.assertNotIn("old code", self.shell("chatroom test app.py --old HEAD --seeds 2"))
         self.write(REMINDER + "def extra(self, ctx): ...")
         self.assertNotIn("the same code", self.shell("chatroom test app.py --old HEAD --seeds 1"))
@@ -166,7 +167,7 @@ class Backup(Command):
         tests = "from chatroom import testing\n@testing.workload\nasync def wrong(client): assert False"
         (self.folder / "test_post.py").write_text(tests)
         said = self.shell("chatroom test post.py --from post.backup --seeds 2 --horizon 1m")
-        self.assertIn("warning: the session wrong failed and was set aside", said)
+        self.assertIn("warning: not judged: the session wrong failed and was set aside", said)
 
     def test_the_calls_of_a_session_are_tried_on_real_entities(self):
         shutil.copytree(ROOT / "tests/released/2b7bf95/entities-backup", self.folder, dirs_exist_ok=True)

@@ -121,8 +121,9 @@ class RustBank(unittest.TestCase):
         self.take_over(rust_example("bank"), PYTHON)
 
     def test_the_simulator_finds_no_violation(self):
-        result = run(program(), "test", rust_example("bank"), "--seeds", "5")
+        result = run(program(), "test", rust_example("bank"), "--seeds", "5", "--deny-warnings")
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+        self.assertNotIn("accepted", result.stdout)
 
     def test_started_alone_it_names_the_command(self):
         result = run(rust_example("bank"))

@@ -133,7 +133,7 @@ class Batches(Project):
         for new, old in itertools.permutations(files):
             with self.subTest(new):
                 said = self.run_in(files, program(), "test", new, "--old", old, "--rollback", "--seeds", "3", status=0)
-                self.assertNotIn("the old code", said.partition("note: ")[2])
+                self.assertNotIn("the old code", said.partition("warning: ")[2])
 
     def test_only_a_type_without_io_runs_ahead_of_the_log(self):
         self.simulate({"app.py": WITNESS.replace("io=False", "io=True")}, status=0)

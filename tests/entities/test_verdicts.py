@@ -68,6 +68,7 @@ testing.mock(f"{__name__}.post", fails=TimeoutError)(lambda text: {"id": "r1", "
 BOTH = ("--old", "old/app.py", "--from", "app.backup")
 OLD = BOTH[:2]
 FROM = BOTH[2:]
+ACCEPTS_MAIL = ("--deny-warnings", "--accept=old-code-fails:mail", "--accept=task-never-succeeds:mail")
 ANSWER = "    answer = post(str(bill.total))\n"
 WRAPS = """\
     try:
@@ -167,9 +168,11 @@ class Python(Rehearsals):
                 self.rehearse(edits, *BOTH, "--deny-warnings", status=0)
 
     def test_a_task_that_raises_on_purpose_is_no_violation(self):
+        self.assertNotIn("warning", self.rehearse(CHECKS_STATUS, *BOTH, old=CHECKS_STATUS, status=0))
+        said = self.rehearse(UNKNOWN_TEMPLATE, *BOTH, old=UNKNOWN_TEMPLATE, status=0)
+        self.assertRegex(said, "warning: not judged: the task mail .*KeyError.*\n.*task-never-succeeds:mail")
         for edits, exception in [(CHECKS_STATUS, "OSError: status 500"), (UNKNOWN_TEMPLATE, "KeyError")]:
             with self.subTest(edits):
-                self.assertNotIn("warning", self.rehearse(edits, *BOTH, "--deny-warnings", old=edits, status=0))
                 self.assertRegex(self.rehearse(edits, *BOTH, status=0), f"warning: the task .*{exception}")
                 self.assertRegex(self.rehearse(edits, status=0), f"warning: the task .*{exception}")
 
@@ -181,7 +184,7 @@ class Python(Rehearsals):
     def test_a_timeout_counts_only_against_the_deploy_that_causes_it(self):
         hurried = {**SLEEPS, "attempts=2": "attempts=2, timeout=30"}
         self.assertIn("not in the old code: no result within", self.rehearse(hurried, *OLD, old=SLEEPS, status=1))
-        self.rehearse(hurried, *OLD, "--deny-warnings", old=hurried, status=0)
+        self.rehearse(hurried, *OLD, *ACCEPTS_MAIL, old=hurried, status=0)
 
     def test_a_task_is_broken_although_it_shares_a_failure_with_the_old_code(self):
         said = self.rehearse({**CHECKS_STATUS, 'answer["id"]': 'answer["ID"]'}, *OLD, old=CHECKS_STATUS, status=1)
@@ -220,7 +223,7 @@ class Python(Rehearsals):
         welcomes = {**UNKNOWN_TEMPLATE, '"receipt":': '"welcome":'}
         said = self.rehearse(welcomes, *OLD, "--rollback", status=0, seeds="6")
         self.assertRegex(said, "warning: a rollback breaks the task mail: KeyError")
-        self.rehearse({}, *OLD, "--rollback", "--deny-warnings", old={'"dunning":': '"reminder":'}, status=0, seeds="6")
+        self.rehearse({}, *OLD, "--rollback", *ACCEPTS_MAIL, old={'"dunning":': '"reminder":'}, status=0, seeds="6")
 
     def test_a_broken_task_fails_its_replay_until_it_is_mended(self):
         broken = {'"dunning":': '"reminder":'}
@@ -261,6 +264,8 @@ class Rust(Rehearsals):
                 said = self.rehearse("billing-renamed", options, 1)
                 self.assertRegex(said, "warning: .*lines has data in cents.*upgrade_item")
                 self.assertIn("warning: a stored Account has data in cents", said)
+                self.assertIn("--accept renamed-field:Account.lines.cents", said)
+                self.rehearse("billing-renamed", [*options, "--accept=renamed-field:Account"], 0)
                 self.assertRegex(self.rehearse("billing-broken", options, 1), f"{verdict}: .*template")
                 self.assertRegex(self.rehearse("billing-slow", options, 1), f"{verdict}: .*no result within")
 

@@ -110,6 +110,14 @@ impl App {
         self
     }
 
+    /// Accepts a warning of `chatroom test`, so that `--deny-warnings` lets it pass. The report
+    /// prints what to pass here, such as `"renamed-field:Order.total"`. A type in place of the field
+    /// covers all its fields, and a name alone covers all subjects. An unknown name fails the test.
+    pub fn accept_warning(mut self, warning: &str) -> Self {
+        self.simulation.accepted.push(warning.to_owned());
+        self
+    }
+
     /// Replaces the calls that are generated from the types. `step` adds one call or a few, and is
     /// repeated until the simulation has enough.
     ///

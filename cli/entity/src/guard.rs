@@ -73,7 +73,14 @@ impl Guard<'_> {
 pub(crate) fn warnings() -> Vec<String> {
     let warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
     let sentence = |(handler, topic): &(String, &str)| {
-        format!("{handler} has logged a warning above, on the topic {topic:?}")
+        let name = match *topic {
+            "values" => "value-replaced",
+            "deletion" => "discarded-change",
+            _ => "other",
+        };
+        format!(
+            "{handler} has logged a warning on the topic {topic:?}, which -s shows [{name}:{handler}]"
+        )
     };
     warned.iter().map(sentence).collect()
 }

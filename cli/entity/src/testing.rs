@@ -54,7 +54,7 @@ pub fn simulate(executable: impl AsRef<Path>, seeds: u64) {
 ///   can't see that a deploy has changed an idempotency key. Where both versions must get the same
 ///   answer, compute it from the request alone.
 /// - An `at_rest` invariant that fails after it has read `world.memory` is *set aside*: it is no
-///   violation, and the summary notes it. Keep such checks in invariants of their own.
+///   violation, and the summary warns of it. Keep such checks in invariants of their own.
 /// - `world.calls` leaves out the calls that the enum can't read. If one of them has succeeded at
 ///   the other version, an invariant that has read that type's calls is set aside in the same way.
 ///
@@ -93,7 +93,8 @@ impl Rehearsal {
             .with(format!("{}ms", time.as_millis()))
     }
 
-    /// Makes a warning fail the test, as `--deny-warnings` does.
+    /// Makes a warning fail the test, as `--deny-warnings` does, unless the application
+    /// [accepts](crate::App::accept_warning) it.
     pub fn deny_warnings(self) -> Self {
         self.with("--deny-warnings")
     }

@@ -49,7 +49,7 @@ pub use servers::EntityServers;
 #[doc(hidden)]
 pub use user::PrivateFiles;
 pub use user::{
-    ApplicationTest, Backup, Counterexample, Coverage, Finding, Limit, Summary, Totals,
+    Acceptance, ApplicationTest, Backup, Counterexample, Coverage, Finding, Limit, Summary, Totals,
 };
 
 use chatroom_sim::observer::Violation;

@@ -17,6 +17,7 @@ mod story;
 mod summary;
 mod survey;
 mod tasks;
+mod warning;
 mod worker;
 mod workload;
 mod world;
@@ -27,6 +28,7 @@ pub use console::PrivateFiles;
 pub use coverage::Coverage;
 pub use limits::Limit;
 pub use summary::Summary;
+pub use warning::Acceptance;
 
 use crate::directive::Fault;
 use crate::endless::DROPPED_TIMER;
@@ -314,7 +316,7 @@ impl ApplicationTest {
             if let Some(longer) = self.fails_later(&plan, &outcome)? {
                 return self.examine(longer);
             }
-            self.note_gaps(&outcome);
+            self.warn_of_gaps(&outcome);
             // The rest of a sample can come to rest without an entity that has too much work.
             let rest = crate::past::without(&first, &outcome.history.past.oversized());
             return if rest == first {
@@ -374,10 +376,6 @@ impl ApplicationTest {
         self.summary.coverage.as_ref()
     }
 
-    fn note(&mut self, note: String) {
-        self.worker.notes.insert(note);
-    }
-
     fn run(&mut self, plan: &Plan) -> io::Result<Outcome> {
         self.run_as(plan, false)
     }
@@ -395,6 +393,7 @@ impl ApplicationTest {
             .map_err(invalid)?;
         self.worker.begin_run(plan.seed)?;
         self.take_output();
+        self.worker.read_acceptances()?;
         self.worker.backup.clone_from(&self.backup);
         self.worker.limits = Limits::new(plan).map_err(invalid)?;
         let first = if is_control {

@@ -95,11 +95,15 @@ impl Search<'_> {
             }
         }
         let mut summary = test.summary();
-        if self
-            .old
-            .is_some_and(|old| old.is_same_as(&self.options.application))
+        if let Some(old) = self.old
+            && old.is_same_as(&self.options.application)
         {
-            summary.note("--old names the same code, so no change was rehearsed: name the version that runs now".into());
+            let text = "--old names the same code, so no change was rehearsed: name the version that runs now";
+            // A file is a deliberate choice, while `HEAD` moves with each commit.
+            match old.export() {
+                Some(_) => summary.warn(format!("{text} [same-code]")),
+                None => summary.note(text.into()),
+            }
         }
         if let Some(backup) = &self.backup {
             backup.add_findings(seeds.clone(), &mut summary);

@@ -65,7 +65,7 @@ impl Renames {
                 let item = versions.read(map, key, item);
                 let Ok((known, item)) = item.and_then(|item| Ok((round_trip(&item)?, item))) else {
                     warnings.insert(format!(
-                        "the code can't read a stored item of {entity_type}.{map}: a call that needs it would wait"
+                        "the code can't read a stored item of {entity_type}.{map}: a call that needs it would wait [unreadable-item:{entity_type}.{map}]"
                     ));
                     continue;
                 };
@@ -74,7 +74,7 @@ impl Renames {
                     &known.to_value(),
                     &mut |field, missing| {
                         warnings.insert(format!(
-                        "an item of {entity_type}.{map} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, raise the map's version in `ITEM_VERSIONS` and write an `upgrade_item`"
+                        "an item of {entity_type}.{map} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, raise the map's version in `ITEM_VERSIONS` and write an `upgrade_item` [renamed-field:{entity_type}.{map}.{field}]"
                     ));
                     },
                 );
@@ -92,7 +92,7 @@ pub(super) fn in_state(entity_type: &str, state: &Original) -> BTreeSet<String> 
         let known = Json::Object(state.known.clone()).to_value();
         compare(&stored, &known, &mut |field, missing| {
             warnings.insert(format!(
-                "a stored {entity_type} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, move its data in `upgrade`"
+                "a stored {entity_type} has data in {field}, which the code does not know, and lacks {missing}: if the field was renamed, move its data in `upgrade` [renamed-field:{entity_type}.{field}]"
             ));
         });
     }

@@ -117,6 +117,8 @@ pub(crate) struct Simulation {
     workload: Option<Step>,
     pub(crate) sessions: Sessions,
     warning: Option<&'static str>,
+    /// The warnings that the application accepts.
+    pub(crate) accepted: Vec<String>,
     pub(crate) mocks: Mocks,
     renames: Renames,
     /// The verdict on the first failure of a handler in this run. No client sees that of a timer or
@@ -154,7 +156,9 @@ impl Simulation {
 
     pub(crate) fn set_workload(&mut self, step: impl Fn(&mut Workload, &mut Random) + 'static) {
         if self.workload.replace(Box::new(step)).is_some() {
-            self.warning = Some("`App::workload` was called again, and only the last one is used");
+            self.warning = Some(
+                "`App::workload` was called again, and only the last one is used [unused-declaration:workload]",
+            );
         }
     }
 
@@ -262,7 +266,12 @@ impl Simulation {
             } else {
                 "ok"
             };
-            return Answer::Holds(Some(&json!({ "mocks": mocks }).to_string())).to_string();
+            let report = if self.accepted.is_empty() {
+                json!({ "mocks": mocks })
+            } else {
+                json!({ "mocks": mocks, "accepted": self.accepted })
+            };
+            return Answer::Holds(Some(&report.to_string())).to_string();
         }
         let mut warnings = BTreeSet::new();
         if self.renames.knows(entity_type)
@@ -304,7 +313,7 @@ impl Simulation {
                     invariant.evaluations -= 1;
                     let name = &invariant.name;
                     set_aside.push(format!(
-                        "the invariant {name:?} is set aside, since {excuse}"
+                        "the invariant {name:?} is set aside, since {excuse} [invariant-set-aside:{name}]"
                     ));
                 }
             }

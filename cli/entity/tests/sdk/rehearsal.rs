@@ -76,6 +76,7 @@ fn start() -> Worker {
             0 => Err(Error::failed("no reply")),
             _ => Ok(cents),
         })
+        .accept_warning("invariant-set-aside:nosy")
         .at_rest("nosy", nosy)
         .at_rest("no others", |world| {
             assert!(world.entities::<Other>().is_empty());
@@ -89,6 +90,15 @@ fn start() -> Worker {
 
 fn report(answer: &str) -> Value {
     serde_json::from_str(answer.strip_prefix("holds|").expect(answer)).unwrap()
+}
+
+#[test]
+fn the_simulator_learns_which_warnings_are_accepted() {
+    let answer = start().ask("check|-|-|{}");
+    assert_eq!(
+        report(&answer)["accepted"],
+        json!(["invariant-set-aside:nosy"])
+    );
 }
 
 #[test]
@@ -153,7 +163,7 @@ fn an_invariant_is_set_aside_only_if_it_could_not_know_better() {
             Ok(reason) => {
                 let report = report(&answer);
                 assert_eq!(report["invariants"], json!([["nosy", 0], ["no others", 1]]));
-                assert_contains(&report["set_aside"][0], "nosy");
+                assert_contains(&report["set_aside"][0], "[invariant-set-aside:nosy]");
                 assert_contains(&report["set_aside"][0], reason);
                 // The next invariant has no share in the excuse.
                 rest["entities"]["Other"]["bob"] = json!({"euros": 0});

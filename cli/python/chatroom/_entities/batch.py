@@ -17,6 +17,7 @@ from .host import Host
 from .maps import Range
 from .protocol import Task
 from .read_ahead import AccessPattern
+from .warning import NamedWarning
 
 # The most further reads that one read may cost, to learn whether the keys that earlier calls have changed are new.
 _MAX_PROBES = 16
@@ -97,7 +98,7 @@ class _Batch(Host):
     def report(self, task: Task, error: BaseException) -> None:
         self._host.report(task, error)
 
-    def warn(self, task: Task, warning: str, *, fails_test: bool) -> None:
+    def warn(self, task: Task, warning: NamedWarning, *, fails_test: bool) -> None:
         self._host.warn(task, warning, fails_test=fails_test)
 
     def emit(self, task: Task, event: str) -> None:

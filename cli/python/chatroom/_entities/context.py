@@ -14,6 +14,7 @@ from .definition import E, EntityType, type_of
 from .events import EntityEvent
 from .proxy import Invocation, Sender
 from .scope import Scope
+from .warning import NamedWarning
 
 if TYPE_CHECKING:
     # Type checkers have this module even if it is not installed.
@@ -133,7 +134,8 @@ class Context:
             served = types.get(meant.name, meant)
             if served is not meant and not served.stands_for(meant):
                 written, reached = (f"{kind.cls.__module__}.{kind.cls.__qualname__}" for kind in (meant, served))
-                warning = f"a send to {written} reaches {reached}: rename one, unless they are the same entity type"
+                text = f"a send to {written} reaches {reached}: rename one, unless they are the same entity type"
+                warning = NamedWarning("ambiguous-type", meant.name, text)
                 self._scope.host.warn(self._scope.task, warning, fails_test=served.is_unrelated_to(meant))
 
         def send(call: Invocation) -> None:

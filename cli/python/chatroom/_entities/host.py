@@ -10,6 +10,7 @@ from .definition import EntityType
 from .logs import escape
 from .protocol import Task
 from .read_ahead import AccessPattern
+from .warning import NamedWarning
 
 if TYPE_CHECKING:
     from .background_tasks import TaskFunction
@@ -36,7 +37,7 @@ class Host(ABC):
 
     def __init__(self, code: Code) -> None:
         self.code = code
-        self._warned: set[str] = set()
+        self._warned: set[NamedWarning] = set()
 
     @abstractmethod
     def report(self, task: Task, error: BaseException) -> None:
@@ -50,14 +51,15 @@ class Host(ABC):
         if is_mistake or not self.is_test:
             self.report(task, error)
 
-    def warn(self, task: Task, warning: str, *, fails_test: bool) -> None:
+    def warn(self, task: Task, warning: NamedWarning, *, fails_test: bool) -> None:
         """Logs once what may be a mistake or be meant. With `fails_test`, `chatroom test` refuses the application."""
         if warning not in self._warned:
             self._warned.add(warning)
             # Most workers never need this module, and should start quickly.
             import logging
 
-            logging.getLogger("chatroom").warning("warning in %s.%s: %s", task.type, task.handler, escape(warning))
+            text = escape(warning.text)
+            logging.getLogger("chatroom").warning("warning in %s.%s: %s", task.type, task.handler, text)
 
     @abstractmethod
     def read(self, task: Task, request: Sequence[str]) -> list[str]:

@@ -15,6 +15,8 @@ from collections.abc import Collection, Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any
 
+from .warning import NamedWarning
+
 # A value with more parts is a table to look things up in, which would be too slow to inspect.
 _MAX_PARTS = 1000
 _MODULES_OF_VALUES = ("builtins", "datetime", "decimal", "uuid")
@@ -31,19 +33,20 @@ class Snapshot:
             if type(value) is type(declared) and (digest := _digest(value)) is not None:
                 self._digests.append((cls, name, digest))
 
-    def warnings(self, arguments: Collection[object]) -> Iterator[tuple[str, bool]]:
+    def warnings(self, arguments: Collection[object]) -> Iterator[tuple[NamedWarning, bool]]:
         """Yields a warning for each attribute that has changed since, and whether `chatroom test` refuses it."""
         for cls, name, before in self._digests:
             value = _value(cls, name)
             if _digest(value) in (before, None):
                 continue
-            warning = (
+            text = (
                 f"{cls.__name__}.{name} has changed in a call, but all keys share it and no server stores it: "
                 "use an annotated field of `self` for state, or annotate it as a ClassVar to share it"
             )
             # A collection that keeps what callers pass serves as state. A cache has that only in its keys.
             kept = list(value.values()) if type(value) is dict else value
             items = tuple(kept) if isinstance(kept, (list, set, deque)) and not name.startswith("_") else ()
+            warning = NamedWarning("shared-attribute", f"{cls.__name__}.{name}", text)
             yield warning, any(item is argument for item in items for argument in arguments)
 
 

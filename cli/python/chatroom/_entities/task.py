@@ -21,6 +21,7 @@ from .results import Result, Retry
 from .run import Answer, Run, again, failure
 from .scope import Scope
 from .tracing import TRACER, Span
+from .warning import NamedWarning
 from .wire import Mismatch
 
 # For how many turns of the event loop a test lets a handler's tasks outlive it.
@@ -134,11 +135,12 @@ def _result(host: Host, codec: Codec, task: Task) -> Result[Any]:
         raise error.within("result") from None
     for _, extra in unknown.values() if unknown and host.is_test else ():
         if extra.missing and (dropped := [name for name, data in extra.items() if data]):
-            warning = (
+            text = (
                 f"the result for {task.type}.{task.handler} has data in {dropped[0]}, which the code does not know, "
                 f"and lacks {' and '.join(extra.missing)}: if the field was renamed, keep both names for one deploy"
             )
-            host.warn(task, warning, fails_test=False)
+            subject = f"{task.type}.{task.handler}.{dropped[0]}"
+            host.warn(task, NamedWarning("renamed-field", subject, text), fails_test=False)
     return Result(value)
 
 

@@ -61,8 +61,20 @@ exists, is loaded again for it. Other state is common, so also test without `--o
 
 from ._command import Violation, simulate
 from ._session import Session
-from ._suite import at_rest, invariant, mock, workload
+from ._suite import accept, at_rest, invariant, mock, workload
 from ._workload import Client
 from ._world import Call, World
 
-__all__ = ["Call", "Client", "Session", "Violation", "World", "at_rest", "invariant", "mock", "simulate", "workload"]
+__all__ = [
+    "Call",
+    "Client",
+    "Session",
+    "Violation",
+    "World",
+    "accept",
+    "at_rest",
+    "invariant",
+    "mock",
+    "simulate",
+    "workload",
+]

@@ -54,7 +54,8 @@ def simulate(
     `grid` is a grid file with the agents that the entities ask. `old` is the file or the git revision from which to
     simulate a deploy, and `backup` is the option `--from`. A time is seconds, a `timedelta`, or a text such as
     "30d". `limit` lowers limits, as in `{"state": "2KiB", "quota": 10_000}`. With `deny_warnings`, a warning is a
-    `Violation`. The report has what the application prints in the failing run, or with `capture=False` in every seed.
+    `Violation`, unless the tests `accept` it. The report has what the application prints in the failing run, or with
+    `capture=False` in every seed.
 
     `simulate` adds the declarations of the calling file, and of the other modules that the test runner has
     imported, such as `conftest.py`. It leaves out those for another application, and those in a file with its own

@@ -16,7 +16,7 @@ from ._suite import SUITE
 # `simulate` sets this variable to a JSON array with the places of the declarations that the worker must have.
 # Names that begin with CHATROOM_ belong to the command, which rejects those that it does not know.
 EXPECTED = "_ENTITY_TEST_DECLARATIONS"
-_DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock)\b(?!\.)")
+_DECLARATION = re.compile(r"(?:\btesting\.|@(?:\w+\.)?)(?:invariant|at_rest|workload|mock|accept)\b(?!\.)")
 _ENTITY = re.compile(r"@(?:\w+\.)?entity\b")
 _IMPORT = re.compile(r"^\s*(?:from|import) (.*)", re.MULTILINE)
 _SIMULATE = re.compile(r"\bsimulate\(")

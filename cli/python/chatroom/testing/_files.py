@@ -46,6 +46,9 @@ _REFUSAL = (
     'that writes, with @chatroom.testing.mock("MODULE.FUNCTION")'
 )
 
+# The paths to which a write was refused since this was cleared.
+REFUSED: set[str] = set()
+
 
 def watch_files() -> None:
     """Records or refuses writes for the rest of the process's life, if the program has asked for either."""
@@ -88,6 +91,7 @@ def _refuse_outside(folder: str) -> None:
             # These fail by themselves, with errors that callers expect.
             if event == ("os.mkdir" if _find(path) else "os.remove"):
                 continue
+            REFUSED.add(path)
             raise PermissionError(errno.EACCES, _REFUSAL, path)
 
     sys.addaudithook(refuse)

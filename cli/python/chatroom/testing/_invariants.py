@@ -13,6 +13,7 @@ from typing import Any
 from .._entities import wire
 from .._entities.codec import Unknown, changes, marks
 from .._entities.definition import EntityType
+from .._entities.warning import NamedWarning
 from ._explain import explain
 from ._isolation import NetworkUse
 from ._outside import Outside
@@ -21,6 +22,7 @@ from ._services import TRAFFIC
 from ._session import SESSIONS
 from ._suite import Function
 from ._versions import Version
+from ._warnings import Warnings
 from ._world import Reads, World, read_state
 
 # The type in a `check` that asks only how the last task has gone.
@@ -32,7 +34,7 @@ _POSITION = r"\[.*?]"
 class Invariants:
     """Evaluates the invariants of one run, and counts how often."""
 
-    def __init__(self, outside: Outside, warnings: list[str], old: Version | None) -> None:
+    def __init__(self, outside: Outside, warnings: Warnings, old: Version | None) -> None:
         self._outside = outside
         self._warnings = warnings
         self._old = old
@@ -44,7 +46,7 @@ class Invariants:
         version = Version.active
         kind = version.code.types.get(type_name)
         if kind is None:
-            return TRAFFIC.attempt.report() if type_name == _NO_TYPE else "holds"
+            return TRAFFIC.attempt.report(version.suite.accepted) if type_name == _NO_TYPE else "holds"
         unknown: Unknown = {}
         try:
             instance = read_state(kind, state, unknown)
@@ -63,7 +65,9 @@ class Invariants:
                     return violated(function.__name__, problem)
                 # An invariant may have changed it.
                 instance = None
-        return "holds\t" + json.dumps(warnings) if warnings else "holds"
+        if version is not self._old:
+            warnings += self._warnings.take_unsent()
+        return "holds\t" + json.dumps([warning.encode() for warning in warnings]) if warnings else "holds"
 
     def _is_switching(self, type_name: str) -> bool:
         earlier = None if self._old is None else self._old.code.types.get(type_name)
@@ -82,14 +86,15 @@ class Invariants:
             if problem is None:
                 self._evaluations[function] += 1
             elif excuse := self._excuse(rest, reads):
-                set_aside.append(f"the invariant {function.__name__} failed and was set aside, since {excuse}")
+                why = f"the invariant {function.__name__} failed and was set aside, since {excuse}"
+                set_aside.append(NamedWarning("invariant-set-aside", function.__name__, why).encode())
             else:
                 return violated(function.__name__, problem)
         declared = dict.fromkeys([*(function for _, function, _ in version.suite.invariants), *version.suite.at_rest])
         handlers = [f"{name}.{handler}" for name, kind in version.code.types.items() for handler in kind.handlers]
         summary = {
             "invariants": [(function.__name__, self._evaluations[function]) for function in declared],
-            "warnings": self._warnings + SESSIONS.warnings(),
+            "warnings": [warning.encode() for warning in self._warnings.all() + SESSIONS.warnings()],
             "set_aside": set_aside,
             "handlers": [*handlers, *(f"task {name}" for name in version.code.tasks)],
             "mocks": self._outside.usage(),
@@ -121,14 +126,17 @@ def violated(name: str, reason: str) -> str:
     return f"violated\t{name}\t{wire.reason(reason)}"
 
 
-def _unvalidated(kind: EntityType, instance: object) -> list[str]:
+def _unvalidated(kind: EntityType, instance: object) -> list[NamedWarning]:
     """Returns what the default mode would do to a state, and no longer does after this deploy."""
     change = f'with validate="input" for {kind.name}, validation no longer'
     try:
         _, places = contextvars.Context().run(changes.collect, kind.validate, instance)
     except wire.Mismatch as error:
-        return [f"{change} refuses a wrong {re.sub(_POSITION, '', error.path).lstrip('.') or 'value'}"]
-    return [f"{change} updates {place}: if the code relies on that, assign it in the handler" for place in places]
+        path = re.sub(_POSITION, "", error.path)
+        text = f"{change} refuses a wrong {path.lstrip('.') or 'value'}"
+        return [NamedWarning("validation-dropped", kind.name + path, text)]
+    advice = "if the code relies on that, assign it in the handler"
+    return [NamedWarning("validation-dropped", place, f"{change} updates {place}: {advice}") for place in places]
 
 
 def _evaluate(invariant: Function, *arguments: object) -> str | None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from .._entities.background_tasks import is_task
 from .._entities.definition import is_entity
+from .._entities.warning import NamedWarning
 from ._modules import file_of, is_library, is_users, loaded_from
 from ._suite import Function
 
@@ -43,7 +44,7 @@ class Mocks:
         self._places: list[tuple[object, str, Function]] = []
         self._borrowed: list[tuple[object, str, Function]] = []
         self._caches: list[Any] = []
-        self.warnings: list[str] = []
+        self.warnings: list[NamedWarning] = []
         functions: dict[types.FunctionType, Function] = {}
         for owner, name, mock in named:
             real = getattr(owner, name)
@@ -192,7 +193,9 @@ def _cached_function(real: Any) -> types.FunctionType | None:
     return inner if getattr(sys.modules.get(inner.__module__), inner.__name__, None) is real else None
 
 
-def _holders(real: object, target: str, mock: Function, named: Sequence[tuple[object, str, Function]]) -> list[str]:
+def _holders(
+    real: object, target: str, mock: Function, named: Sequence[tuple[object, str, Function]]
+) -> list[NamedWarning]:
     """Warns of each global through which the real thing can still be called."""
     mocked = {id(getattr(owner, name)) for owner, name, _ in named}
 
@@ -202,8 +205,11 @@ def _holders(real: object, target: str, mock: Function, named: Sequence[tuple[ob
         return any(holds(part, depth - 1) for part in itertools.islice(_parts(value), _MAX_ITEMS))
 
     return [
-        f"{module.__name__}.{name} holds the real {target}, which its mock does not replace there: "
-        f"mock this name too, or look {target} up at each call"
+        _bypassed(
+            f"{module.__name__}.{name}",
+            f"holds the real {target}, which its mock does not replace there: "
+            f"mock this name too, or look {target} up at each call",
+        )
         for module in _served_by(mock)
         for name, value in vars(module).items()
         if not name.startswith("__") and value is not real and holds(value, _MAX_DEPTH)
@@ -227,14 +233,21 @@ def _parts(value: Any) -> Iterable[object]:
     return list(object.__getattribute__(value, "__dict__").values()) if has_attributes else ()
 
 
-def _instances(real: object, named: Sequence[tuple[object, str, Function]]) -> list[str]:
+def _instances(real: object, named: Sequence[tuple[object, str, Function]]) -> list[NamedWarning]:
     """Warns of each global that was made from a class before its mock took effect."""
     return [
-        f"{module.__name__}.{name} is a real {type(value).__name__}, made before the mock of its class: mock this name"
+        _bypassed(
+            f"{module.__name__}.{name}",
+            f"is a real {type(value).__name__}, made before the mock of its class: mock this name",
+        )
         for module in filter(is_users, _modules())
         for name, value in vars(module).items()
         if type(value) is real and not any(owner is module and mocked == name for owner, mocked, _ in named)
     ]
+
+
+def _bypassed(variable: str, problem: str) -> NamedWarning:
+    return NamedWarning("mock-bypassed", variable, f"{variable} {problem}")
 
 
 def _has_handlers(module: types.ModuleType) -> bool:

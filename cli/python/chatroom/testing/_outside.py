@@ -11,6 +11,7 @@ from typing import Any
 
 from .._entities.codec import default_of
 from .._entities.hints import of_function, signature_of
+from .._entities.warning import NamedWarning
 from ._converter import Converter, fields_of
 from ._mocks import Mocks, Place, resolve
 from ._modules import is_users
@@ -23,7 +24,7 @@ class Outside:
 
     def __init__(self, new: Version, old: Version | None) -> None:
         self._new = new
-        self.warnings: list[str] = []
+        self.warnings: list[NamedWarning] = []
         TRAFFIC.has_two_versions = old is not None
         new.activate()
         places = {target: resolve(target) for target in new.suite.mocks}
@@ -118,10 +119,11 @@ class Outside:
                 if own_mock is not None:
                     kept.add(own_mock)
                 else:
-                    self.warnings.append(
+                    text = (
                         f"{target} has changed its signature, and the old version has no mock of its own: "
                         "let the mock serve both versions"
                     )
+                    self.warnings.append(NamedWarning("mock-signature", target, text))
         shared = [(place, mock) for place, mock, own_mock in offers if own_mock not in kept]
         for _, mock, own_mock in offers:
             if own_mock is not None and own_mock not in kept:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from .._entities.codec import Extra, Unknown
 from .._entities.definition import EntityType
+from .._entities.warning import NamedWarning
 from ._isolation import NetworkUse
 from ._versions import Version
 from ._world import read_state
@@ -19,9 +20,9 @@ class Renames:
         self._old = old
         self._seen: set[tuple[object, ...]] = set()
 
-    def warnings(self, kind: EntityType, state: str, instance: object, unknown: Unknown) -> list[str]:
+    def warnings(self, kind: EntityType, state: str, instance: object, unknown: Unknown) -> list[NamedWarning]:
         """Returns the warnings that are new in this run, for a state that was read into `instance` and `unknown`."""
-        warnings: list[str] = []
+        warnings: list[NamedWarning] = []
         if Version.active is self._old:
             return warnings
         for owner, extra in _objects(kind, instance, unknown):
@@ -32,10 +33,11 @@ class Renames:
                 if extra.missing and field not in self._unknown_to_old(kind.name, state):
                     prefix = "" if type(owner) in (dict, kind.cls) else f"{type(owner).__name__}."
                     missing = " and ".join(prefix + name for name in extra.missing)
-                    warnings.append(
+                    text = (
                         f"a stored {kind.name} has data in {prefix}{field}, which the code does not know, and lacks "
                         f"{missing}: if the field was renamed, {_remedy(owner, unknown)}"
                     )
+                    warnings.append(NamedWarning("renamed-field", f"{kind.name}.{prefix}{field}", text))
         return warnings
 
     def _unknown_to_old(self, type_name: str, state: str) -> set[str]:

@@ -60,10 +60,10 @@ class Attempt:
         self._place = place_of(error)
         return any(each is error or each is error.__cause__ for each in self.injected)
 
-    def report(self) -> str:
+    def report(self, accepted: list[str]) -> str:
         """Returns the answer to a `check` of no type."""
         mocks = "failed" if self.has_mock_failed else "ok"
-        return "holds\t" + json.dumps({"mocks": mocks, "place": self._place})
+        return "holds\t" + json.dumps({"mocks": mocks, "place": self._place, "accepted": accepted})
 
 
 class Traffic:

@@ -20,7 +20,8 @@ from .._entities.host import Types
 from .._entities.protocol import MAX_PAGE, OK
 from .._entities.proxy import AsyncRef, Invocation
 from .._entities.results import error_for
-from ._explain import explain
+from .._entities.warning import NamedWarning
+from ._explain import explain, place_of
 from ._isolation import CLOCK, seed
 from ._workload import describe_call, random_call, sessions_by_name
 
@@ -44,8 +45,8 @@ class Session:
     A saved failure has only each session's name and seed, so a replay runs your workload again, with the results of
     the present code. A session is stopped after 100 calls and sleeps, with a warning, and shrinking may stop it
     earlier. Under `--old`, a session runs the workload of the version in charge when it begins. Its exceptions
-    don't count before the deploy, or once the other version has run a handler. With `--from`, it keeps its own
-    keys.
+    are only warnings before the deploy, once the other version has run a handler, and on the entities of a backup.
+    With `--from`, it keeps its own keys.
     """
 
     def __init__(self, types: Types, sessions: Sessions) -> None:
@@ -111,6 +112,7 @@ class Sessions:
         # The errors that servers have sent. Any other is a mistake of the workload.
         self._errors: list[BaseException] = []
         self._verdict: str | None = None
+        self._warnings: list[NamedWarning] = []
 
     def begin(self, types: Types, workloads: Sequence[Callable[..., Any]], name: str, own_seed: str, date: str) -> str:
         workload = sessions_by_name(workloads).get(name)
@@ -120,7 +122,7 @@ class Sessions:
             # Importing asyncio would double the start-up time of an application that does not need it.
             from ._steps import StepLoop
 
-            self._loop = StepLoop(self._take, self._adopt)
+            self._loop = StepLoop(self._take, self._adopt, self._note_callback)
         self._seeds = (f"session {own_seed} {turn}" for turn in itertools.count())
         session = self._supervise(len(self._sessions), name, workload, Session(types, self))
         self._sessions.append((name, self._loop.create_task(session)))
@@ -140,13 +142,20 @@ class Sessions:
             raise self._errors[-1]
         return text
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[NamedWarning]:
         """Names the sessions that nothing can wake. One that waits for another's step may still be woken."""
         stuck = [] if self._waiting else [name for name, task in self._sessions if not task.done()]
-        return [
-            f"a session of {name} waits for something that no call or sleep will end, so the rest of it never ran"
-            for name in dict.fromkeys(stuck)
+        problem = "waits for something that no call or sleep will end, so the rest of it never ran"
+        return self._warnings + [
+            NamedWarning("workload-unfinished", name, f"a session of {name} {problem}") for name in dict.fromkeys(stuck)
         ]
+
+    def _note_callback(self, variables: contextvars.Context, error: BaseException) -> None:
+        """Warns of an exception in a callback of the event loop, which no session receives."""
+        if (owner := variables.get(_OWNER)) is not None and not self._has_ended:
+            name = self._sessions[owner][0]
+            text = f"a callback of the session {name} raised {type(error).__name__} at {place_of(error)}, unnoticed"
+            self._warnings.append(NamedWarning("workload-set-aside", name, text))
 
     def _adopt(self, task: asyncio.Task[Any]) -> None:
         if (owner := _OWNER.get(None)) is not None:

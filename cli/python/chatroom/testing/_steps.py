@@ -33,10 +33,13 @@ class StepLoop(asyncio.SelectorEventLoop):
     """`run_forever` returns once every task waits. Each timer is a step, which `take` has the simulator take."""
 
     def __init__(
-        self, take: Callable[[dict[str, Any]], asyncio.Future[Any]], adopt: Callable[[asyncio.Task[Any]], None]
+        self,
+        take: Callable[[dict[str, Any]], asyncio.Future[Any]],
+        adopt: Callable[[asyncio.Task[Any]], None],
+        note_callback: Callable[[Context, BaseException], None],
     ) -> None:
         super().__init__(_Selector())
-        self._take, self._adopt = take, adopt
+        self._take, self._adopt, self._note_callback = take, adopt, note_callback
         unbind_from_loop()
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
@@ -47,6 +50,7 @@ class StepLoop(asyncio.SelectorEventLoop):
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         # The exceptions of tasks are checked when their session ends.
         if "handle" in context:
+            self._note_callback(context["handle"]._context, context["exception"])
             super().default_exception_handler(context)
 
     def call_at(

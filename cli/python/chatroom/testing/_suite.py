@@ -1,4 +1,4 @@
-"""The decorators that declare invariants, workloads and mocks, and the registry that they fill."""
+"""The decorators that declare invariants, workloads and mocks, `accept`, and the registry that they fill."""
 
 from __future__ import annotations
 
@@ -39,6 +39,8 @@ class Suite:
     mocks: dict[str, Function] = field(default_factory=dict)
     # What a mock raises now and then, if its declaration says so. Empty if it never fails.
     failures: dict[Function, tuple[Failure, ...]] = field(default_factory=dict)
+    # The warnings that don't count.
+    accepted: list[str] = field(default_factory=list)
     declarations: list[Declaration] = field(default_factory=list)
 
 
@@ -130,7 +132,7 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
     tests only if the new tests have none for that function, or if the function's parameters or annotations have
     changed. The new mock still serves it after a parameter was added at the end, if the mock has a default for
     that. A mock that is not shared misses some requests, so an `at_rest` invariant that reads it and fails gets
-    only a note.
+    only a warning.
     """
     if not isinstance(target, str) or "." not in target:
         raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.post")')
@@ -150,6 +152,19 @@ def mock(target: str, *, fails: Failure | tuple[Failure, ...] | Literal[False] |
         return replacement
 
     return declare
+
+
+def accept(warning: str) -> None:
+    """Accepts a warning of `chatroom test`, so that `--deny-warnings` lets it pass. Call it at the top level.
+
+    The report prints what to pass, such as `"renamed-field:Order.total"`. A type in place of the field covers all
+    its fields, and a name alone covers all subjects. An unknown name is an error, and an acceptance that matches no
+    warning gets a note. In a deploy, only the new version's tests can accept warnings.
+    """
+    if not isinstance(warning, str):
+        raise TypeError(f'accept of {_name(warning)}: expected a text, as in accept("renamed-field:Order.total")')
+    SUITE.accepted.append(warning)
+    _record(accept)
 
 
 def make_failure(failure: Failure, message: str) -> Exception:

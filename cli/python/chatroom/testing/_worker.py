@@ -22,12 +22,13 @@ from .._entities.codec import changes, marks
 from .._entities.host import Code, Host
 from .._entities.manifest import manifest
 from .._entities.process import exit_if_forked, exit_now
+from .._entities.warning import NamedWarning
 from .._startup import restore_path
 from ._deadline import DEADLINE, Killed
 from ._debugger import DEBUGGER, NoDebugger
 from ._discovery import EXPECTED, load_tests, obstacle, overlooked
 from ._explain import explain
-from ._files import watch_files
+from ._files import REFUSED, watch_files
 from ._forks import FORKS
 from ._invariants import Invariants, violated
 from ._isolation import CLOCK, NetworkUse, block_programs, isolate, seed
@@ -38,6 +39,7 @@ from ._session import SESSIONS
 from ._sqlite import CONNECTIONS
 from ._threads import HANDLERS, name_threads, stay_on_importing_thread
 from ._versions import Version
+from ._warnings import Warnings
 from ._workload import add_generated, as_sent, make_calls
 
 # The most bytes that are read at once, and the most answers that wait for those to further `check` messages.
@@ -149,13 +151,7 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
     outside = Outside(new, old)
     new.activate()
     _check_declarations(new)
-    warnings = list(dict.fromkeys(outside.warnings))
-    warnings += [
-        f"{os.path.relpath(file)} has declarations, and was not loaded: import it in the tests, or name it with --tests"
-        f"{obstacle(file)}"
-        for file in overlooked(new.file, new.code.types)
-        if old is None or not old.has_loaded(file)
-    ]
+    warnings = Warnings([*outside.warnings, *_unloaded_files(new, old)])
     current = _Run(new, old, simulator, "0", outside, warnings)
     suites = [new.suite] if old is None else [new.suite, old.suite]
     CONNECTIONS.are_shared = any(suite.declarations for suite in suites)
@@ -182,6 +178,14 @@ def _answer_all(new: Version, simulator: _Simulator) -> None:
         else:
             simulator.send(current.answer(message))
         simulator.flush()
+
+
+def _unloaded_files(new: Version, old: Version | None) -> Iterator[NamedWarning]:
+    for file in overlooked(new.file, new.code.types):
+        if old is None or not old.has_loaded(file):
+            path = os.path.relpath(file)
+            text = f"{path} has declarations, and was not loaded: import it in the tests, or name it with --tests"
+            yield NamedWarning("unused-declaration", path, text + obstacle(file))
 
 
 def _configure(line: str) -> bool:
@@ -244,7 +248,7 @@ class _Run(Host):
         simulator: _Simulator,
         run_seed: str,
         outside: Outside,
-        warnings: list[str],
+        warnings: Warnings,
     ) -> None:
         super().__init__(new.code)
         self._new = new
@@ -253,7 +257,7 @@ class _Run(Host):
         self._version = new
         self._simulator = simulator
         self._seed = run_seed
-        self._warnings = list(warnings)
+        self._warnings = warnings
         self._invariants = Invariants(outside, self._warnings, old)
         # How often each call was given up, by its id, and the types and names of the handlers that no longer are.
         self._lapses: collections.Counter[str] = collections.Counter()
@@ -263,7 +267,7 @@ class _Run(Host):
         self._violation: str | None = None
         # Why no further run begins. Class attributes are not reset, so a shrunk story could not be trusted.
         self.refusal: str | None = None
-        changes.warn = self._warn_of_value
+        changes.report = self._warn_of_value
         SESSIONS.reset()
         seed(run_seed)
         CLOCK.reset()
@@ -297,7 +301,7 @@ class _Run(Host):
             seed(f"workload {fields[0]}")
             calls = author.run(make_calls, author.code.types, author.suite.workloads, int(fields[1]))
             if author is not self._version:
-                calls = self._version.run(add_generated, calls, self.code.types, author.code.types)
+                calls = self._version.run(add_generated, calls, self.code.types, author.code.types, self._warnings.add)
             return "calls\t" + marks.spell(calls)
         if _configure(line):
             return "ready"
@@ -323,6 +327,7 @@ class _Run(Host):
         # As on real servers, a repeated call reads a later time, even in whole seconds.
         CLOCK.elapsed = int(task.time) / 1000 + self._attempts[call] + random.random()
         CLOCK.programs.clear()
+        REFUSED.clear()
         if task.date:
             CLOCK.epoch = (int(task.date) - int(task.time)) / 1000
         rng = random.Random(f"luck {attempt}")
@@ -332,12 +337,14 @@ class _Run(Host):
             answer = self._finish(host, task)
             if DEADLINE.has_overslept and task.origin != protocol.BACKGROUND_TASK:
                 self._note_lapse(task)
+        if REFUSED:
+            self._warnings.add(_refused_write(task))
         if (name := TRAFFIC.attempt.imported_connection) and self._version is self._new:
             problem = f"{name} is an sqlite3 connection of the importing thread, where servers run no handler or task"
             problem += ": expected one that the call opens"
             # A mock may have put it there, or have returned the code that uses it.
             if TRAFFIC.attempt.has_used_mocks:
-                self.warn(task, problem, fails_test=False)
+                self.warn(task, NamedWarning("shared-connection", name, problem), fails_test=False)
             else:
                 self.report(task, wire.Mismatch(problem))
         if self._version is self._old and answer.startswith("again\t"):
@@ -352,10 +359,12 @@ class _Run(Host):
         self._lapses[task.id] += 1
         if self._lapses[task.id] == _MAX_LAPSES and DEADLINE.call_timeout is None and self._old is None:
             self._slow_handlers.add((task.type, task.handler))
-            self._warnings.append(
-                f"{task.type}.{task.handler} keeps sleeping past the default call timeout of "
+            name = f"{task.type}.{task.handler}"
+            text = (
+                f"{name} keeps sleeping past the default call timeout of "
                 f"{protocol.CALL_TIMEOUT} s, so such servers never finish it: name yours with --call-timeout"
             )
+            self._warnings.add(NamedWarning("slow-handler", name, text))
 
     def _finish(self, host: Host, task: protocol.Task) -> str:
         timeout = _Timeout(task.timeout) if task.origin == protocol.BACKGROUND_TASK else None
@@ -379,16 +388,16 @@ class _Run(Host):
         self._simulator.send(protocol.emit(task, event))
         self._simulator.flush()
 
-    def warn(self, task: protocol.Task, warning: str, *, fails_test: bool) -> None:
+    def warn(self, task: protocol.Task, warning: NamedWarning, *, fails_test: bool) -> None:
         if fails_test and self._version is self._new:
-            self.refusal = f"{task.type}.{task.handler}: {warning}"
-            self.report(task, wire.Mismatch(warning))
-        elif warning not in self._warnings:
-            self._warnings.append(warning)
+            self.refusal = f"{task.type}.{task.handler}: {warning.text}"
+            self.report(task, wire.Mismatch(warning.text))
+        else:
+            self._warnings.add(warning)
 
-    def _warn_of_value(self, warning: str) -> None:
-        if Version.active is self._new and warning not in self._warnings:
-            self._warnings.append(warning)
+    def _warn_of_value(self, warning: NamedWarning) -> None:
+        if Version.active is self._new:
+            self._warnings.add(warning)
 
     def report_attempt(self, task: protocol.Task, error: BaseException, *, is_mistake: bool) -> None:
         is_injected = TRAFFIC.attempt.end_with(error)
@@ -403,6 +412,13 @@ class _Run(Host):
         else:
             name = "no-network" if isinstance(error, NetworkUse) else "no-exception"
             self._violation = violated(name, f"{_place(task)}: {explain(error)}")
+
+
+def _refused_write(task: protocol.Task) -> NamedWarning:
+    """The code may have caught the error, and so have skipped what servers would run."""
+    name = task.handler if task.origin == protocol.BACKGROUND_TASK else f"{task.type}.{task.handler}"
+    text = f"{name} was not allowed to write a real file, so it did not run as on servers: mock that write"
+    return NamedWarning("write-refused", name, text)
 
 
 def _place(task: protocol.Task) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import inspect
 import random
 from collections.abc import Callable, Sequence
@@ -11,9 +10,10 @@ from typing import Any
 
 from .._entities import protocol, wire
 from .._entities.codec import marks
-from .._entities.definition import E, Handler, type_of
+from .._entities.definition import E, EntityType, Handler, type_of
 from .._entities.host import Types
 from .._entities.proxy import Invocation, Sender
+from .._entities.warning import NamedWarning
 from ._values import NAMES, generate
 
 # How often a workload may make no call, or a dataclass reject generated data, before that is an error.
@@ -82,15 +82,23 @@ def make_calls(types: Types, workloads: Sequence[Callable[..., object]], count: 
     return client._steps
 
 
-def add_generated(steps: list[dict[str, Any]], types: Types, known: Types) -> list[dict[str, Any]]:
+def add_generated(
+    steps: list[dict[str, Any]], types: Types, known: Types, warn: Callable[[NamedWarning], None]
+) -> list[dict[str, Any]]:
     """Mixes calls to the other `types` into the steps of workloads that know only some."""
-    others = [kind.cls for name, kind in types.items() if name not in known]
+    others = [kind for name, kind in types.items() if name not in known]
+    public = _public_handlers(others)
     client = Client(types)
     for step in steps:
-        if "wait" not in step and random.random() < len(others) / len(types):
-            # Nobody can add a workload to an old version whose handlers are internal, or take unusual arguments.
-            with contextlib.suppress(TypeError, ValueError):
-                client.generate(*others)
+        if "wait" not in step and random.random() < len(others) / len(types) and public:
+            kind, handler = random.choice(public)
+            try:
+                client._record(_call_of(kind, handler), "")
+            except (TypeError, ValueError):
+                # Nobody can add a workload to the old version any more.
+                place = f"{kind.name}.{handler.name}"
+                text = f"no workload calls the old code's {place}, and its arguments can't be generated"
+                warn(NamedWarning("old-code-not-called", place, text))
         client._steps.append(step)
     return client._steps
 
@@ -109,10 +117,17 @@ def sessions_by_name(workloads: Sequence[Callable[..., object]]) -> dict[str, Ca
 def random_call(types: Types, entities: Sequence[type[Any]]) -> Invocation:
     """Returns a call to one of `entities`, or to any type, with arguments that fit the annotations."""
     kinds = [type_of(entity) for entity in entities] or list(types.values())
-    public = [(kind, handler) for kind in kinds for handler in kind.handlers.values() if not handler.is_internal]
+    public = _public_handlers(kinds)
     if not public:
         raise TypeError(f"{', '.join(kind.name for kind in kinds)}: expected a handler that clients can call")
-    kind, handler = random.choice(public)
+    return _call_of(*random.choice(public))
+
+
+def _public_handlers(kinds: Sequence[EntityType]) -> list[tuple[EntityType, Handler]]:
+    return [(kind, handler) for kind in kinds for handler in kind.handlers.values() if not handler.is_internal]
+
+
+def _call_of(kind: EntityType, handler: Handler) -> Invocation:
     return Invocation(kind.name, random.choice(NAMES), handler.name, _arguments(handler), handler)
 
 

@@ -108,8 +108,7 @@ class World(Snapshot):
         ```
 
         In a run from a backup, an invariant that fails without a look at `start` is no violation if it has read
-        calls, events, a mock or several types. It gets a warning, or a note with `--old`, where the seeds that
-        begin empty check it.
+        calls, events, a mock or several types. It gets a warning instead.
         """
         self._reads.has_start = True
         return Snapshot(self._data.get("start") or {}, self._reads)
@@ -118,7 +117,7 @@ class World(Snapshot):
         """Returns the clients' calls to a type, or to one of its handlers. They may have run in another order.
 
         In a deploy, this leaves out the calls that one of the versions does not understand. If one of those has
-        succeeded, an invariant that reads that type's calls and fails gets only a note. A run from a backup
+        succeeded, an invariant that reads that type's calls and fails gets only a warning. A run from a backup
         includes the clients' calls that waited in a mailbox.
         """
         kind = type_of(entity)

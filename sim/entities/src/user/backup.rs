@@ -4,6 +4,7 @@ use super::samples::Samples;
 use super::shapes::Outline;
 use super::summary::DryRuns;
 use super::survey::{Findings, Surveyor, Suspect};
+use super::warning::{Name, Warning};
 use super::{ApplicationTest, Summary};
 use crate::message::Address;
 use chatroom_agents::backup::Manifest;
@@ -132,7 +133,11 @@ impl Backup {
         }
         if let Some(survey) = self.surveyed() {
             survey.findings.add_to(summary, self.count);
-            summary.notes.extend(survey.samples.shortfall(seeds));
+            if let Some(text) = survey.samples.shortfall(seeds) {
+                summary
+                    .warnings
+                    .add(Warning::new(Name::ShapesLeftOut, "", text));
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Which declarations a test has used, so that a pass without any does not look like a proof.
 
+use super::warning::{Name, Warning};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Coverage {
     /// The name of each declared invariant, and how often it was evaluated.
     pub invariants: Vec<(String, u64)>,
-    /// Sentences about declarations that the test does not use.
+    /// Sentences about what may be wrong, each of which may end in its name in brackets.
     pub warnings: Vec<String>,
     /// Sentences about invariants that have failed, and could not know better.
-    pub(super) set_aside: BTreeSet<String>,
+    set_aside: BTreeSet<String>,
     /// All handlers and tasks, if the worker names them.
     pub(super) handlers: Option<Vec<String>>,
     /// How often each mock that may fail was called, and how often it failed.
@@ -22,11 +23,13 @@ pub struct Coverage {
 }
 
 /// Reads the warnings in the field after `holds`, when that answers a `check`.
-pub(super) fn state_warnings(report: &str) -> Vec<String> {
+pub(super) fn state_warnings(report: &str) -> Vec<Warning> {
     if report.is_empty() {
         return Vec::new();
     }
-    serde_json::from_str(report).unwrap_or_default()
+    let sentences: Vec<String> = serde_json::from_str(report).unwrap_or_default();
+    let parse = |sentence: &String| Warning::parse(sentence, Name::Other);
+    sentences.iter().map(parse).collect()
 }
 
 impl Coverage {
@@ -64,6 +67,13 @@ impl Coverage {
         self.warnings.extend(other.warnings);
         self.warnings.sort_unstable();
         self.warnings.dedup();
+    }
+
+    pub(super) fn named_warnings(&self) -> impl Iterator<Item = Warning> {
+        let others = self.warnings.iter().map(|text| (text, Name::Other));
+        let set_aside = self.set_aside.iter();
+        let all = others.chain(set_aside.map(|text| (text, Name::InvariantSetAside)));
+        all.map(|(sentence, fallback)| Warning::parse(sentence, fallback))
     }
 
     fn count_mock(&mut self, name: String, (calls, failures): (u64, u64)) {

@@ -6,6 +6,7 @@
 //! *control* fails in the same way, the deploy is not to blame, and the plan is checked with the new
 //! code alone.
 
+use super::warning::Name;
 use super::worker::{INVARIANT, NO_EXCEPTION, NO_NETWORK, SERVABLE};
 use super::{ApplicationTest, Counterexample};
 use crate::directive::Directive;
@@ -96,7 +97,7 @@ pub(super) fn without_overlaps(plan: &Plan, earliest: u64) -> Plan {
 }
 
 impl ApplicationTest {
-    /// Returns whether the old version fails in that way without the deploy, and then notes that.
+    /// Returns whether the old version fails in that way without the deploy, and then warns.
     pub(super) fn is_old_fault(&mut self, found: &Counterexample) -> io::Result<bool> {
         let Counterexample { plan, property, .. } = found;
         if !Rollout::new(plan).has_old || [SERVABLE, NO_NETWORK].contains(&&**property) {
@@ -123,10 +124,12 @@ impl ApplicationTest {
                     .filter(|own| violation.property != INVARIANT || own != NO_EXCEPTION)
             }
         };
-        if let Some(own) = &own {
-            self.note(format!(
-                "the old code violates {own} by itself, so the runs in which it does could not judge the deploy"
-            ));
+        // An exception has a warning for its handler, which can be accepted more narrowly.
+        if let Some(own) = own.as_ref().filter(|own| *own != NO_EXCEPTION) {
+            let text = format!(
+                "the old code violates {own} by itself, so the runs in which it does say nothing of the deploy"
+            );
+            self.worker.warn(Name::OldCodeFails, own, text);
         }
         Ok(own.is_some())
     }

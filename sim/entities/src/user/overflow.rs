@@ -6,10 +6,12 @@
 //! if a deploy introduces it does it get a run with a small limit.
 
 mod collection;
+mod edit;
 mod probe;
 mod sandbox;
 
 use super::limits::{INDEX, Limit, STATE_LIMIT};
+use super::warning::{Name, Warning};
 use super::{ApplicationTest, Counterexample, Finding, PROTOCOL, Summary};
 use crate::MS;
 use crate::directive::{ClientCall, Directive};
@@ -20,6 +22,7 @@ use crate::rollout::Code;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use probe::{Candidate, Overflow, Verdict};
+use sandbox::Aborted;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -147,13 +150,21 @@ impl ApplicationTest {
         {
             return Ok(None);
         }
-        let indexes = self.find_indexes(Code::New, &summary.growth);
+        let (indexes, unmeasured) = self.find_indexes(Code::New, &summary.growth);
+        for (kind, field) in unmeasured {
+            let name = format!("{kind}.{field}");
+            let text = format!(
+                "{name} grows, and the search for its bound was given up, since the worker failed or the calls took too long"
+            );
+            summary
+                .warnings
+                .add(Warning::new(Name::GrowthNotMeasured, &name, text));
+        }
         let mut old = BTreeMap::new();
         if self.worker.has_old() && !indexes.is_empty() {
-            old = self.find_indexes(Code::Old, &summary.growth);
+            old = self.find_indexes(Code::Old, &summary.growth).0;
         }
         let may_be_renamed = old.keys().any(|field| !indexes.contains_key(field));
-        let warnings = &mut summary.warnings;
         for (field, index) in &indexes {
             if old.contains_key(field) || may_be_renamed {
                 summary
@@ -168,7 +179,9 @@ impl ApplicationTest {
                 );
                 return Ok(Some(found));
             } else {
-                warnings.insert(index.advice());
+                let warning =
+                    Warning::new(Name::UnboundedCollection, &index.name(), index.advice());
+                summary.warnings.add(warning);
             }
         }
         Ok(None)
@@ -188,7 +201,8 @@ impl ApplicationTest {
             }
         }
         let samples = Samples::from([(plan.seed, calls)]);
-        let Some(index) = self.find_index(Code::New, &(kind.into(), field.into()), &samples) else {
+        let Ok(Some(index)) = self.find_index(Code::New, &(kind.into(), field.into()), &samples)
+        else {
             return self.replay(&with_real_limit(plan));
         };
         let mut found = self.examine(plan.clone())?.map(|finding| finding.found);
@@ -198,35 +212,56 @@ impl ApplicationTest {
         Ok(found)
     }
 
-    fn find_indexes(&mut self, code: Code, growth: &Growth) -> BTreeMap<Field, Index> {
-        let fields = growth.by_field().into_iter();
-        let found = fields.filter_map(|(field, samples)| {
-            Some((field.clone(), self.find_index(code, field, &samples)?))
-        });
-        found.collect()
+    /// Returns the indexes without a bound, and the collections whose probes were aborted.
+    fn find_indexes(
+        &mut self,
+        code: Code,
+        growth: &Growth,
+    ) -> (BTreeMap<Field, Index>, Vec<Field>) {
+        let mut indexes = BTreeMap::new();
+        let mut unmeasured = Vec::new();
+        for (field, samples) in growth.by_field() {
+            match self.find_index(code, field, &samples) {
+                Ok(index) => indexes.extend(index.map(|index| (field.clone(), index))),
+                Err(Aborted) => unmeasured.push(field.clone()),
+            }
+        }
+        (indexes, unmeasured)
     }
 
-    fn find_index(&mut self, code: Code, field: &Field, samples: &Samples) -> Option<Index> {
+    fn find_index(
+        &mut self,
+        code: Code,
+        field: &Field,
+        samples: &Samples,
+    ) -> Result<Option<Index>, Aborted> {
+        let mut otherwise = Ok(None);
         for (&seed, calls) in samples {
-            for candidate in probe::candidates(&mut self.worker, code, seed, calls) {
+            let Ok(candidates) = probe::candidates(&mut self.worker, code, seed, calls) else {
+                otherwise = Err(Aborted);
+                continue;
+            };
+            for candidate in candidates {
                 let is_exempt = candidate.is_history && code == Code::New;
                 if is_exempt || (&candidate.index.kind, candidate.field()) != (&field.0, &field.1) {
                     continue;
                 }
                 match candidate.probe(&mut self.worker, code, seed) {
                     Verdict::Unclear => {}
-                    Verdict::Bounded | Verdict::Aborted => return None,
+                    Verdict::Bounded => return Ok(None),
+                    Verdict::Aborted { has_grown: true } => return Err(Aborted),
+                    Verdict::Aborted { has_grown: false } => otherwise = Err(Aborted),
                     Verdict::Overflows(overflow) => {
-                        return Some(Index {
+                        return Ok(Some(Index {
                             seed,
                             candidate,
                             overflow,
-                        });
+                        }));
                     }
                 }
             }
         }
-        None
+        otherwise
     }
 
     /// Runs the index with a small limit, and returns a violation that is due to that.

@@ -16,6 +16,7 @@
 mod export;
 
 use super::story::Story;
+use super::warning::Name;
 use super::{ApplicationTest, Backup, Counterexample, Finding, PROTOCOL};
 use crate::directive::Directive;
 use crate::generate::sparse_faults;
@@ -287,24 +288,37 @@ impl ApplicationTest {
         few.flatten().cloned().collect()
     }
 
-    /// Notes if a run has passed without its entities being checked at rest.
-    pub(super) fn note_gaps(&mut self, Outcome { history, .. }: &Outcome) {
+    /// Warns if a run has passed without its entities being checked at rest.
+    pub(super) fn warn_of_gaps(&mut self, Outcome { history, .. }: &Outcome) {
         let past = &history.past;
-        let reason = if past.entities.values().any(|saved| saved.is_incomplete) {
-            "an entity waits for an agent, or has more work or data than they have taken"
-        } else if past.missed.is_empty() {
-            if !past.is_from_backup() || history.unanswered().next().is_none() {
-                return;
-            }
-            "a client still waits for a deferred reply"
-        } else if self.backup.is_none() {
-            "they reach entities that the saved failure lacks: add --from"
-        } else {
-            "they reach entities that are stuck, too large or too many"
+        let mut warn = |entity: &Address, reason: &str| {
+            let text =
+                format!("some runs were not checked at rest, since {reason}, such as {entity}");
+            self.worker.warn(Name::NotCheckedAtRest, &entity.kind, text);
         };
-        self.note(format!(
-            "some runs were not checked at rest, since {reason}"
-        ));
+        for (entity, _) in past
+            .entities
+            .iter()
+            .filter(|(_, saved)| saved.is_incomplete)
+        {
+            warn(
+                entity,
+                "they have entities that wait for an agent, or whose work or data does not fit",
+            );
+        }
+        let reason = match self.backup {
+            Some(_) => "they reach entities that are stuck, too large or too many",
+            None => "they reach entities that the saved failure lacks without --from",
+        };
+        for entity in &past.missed {
+            warn(entity, reason);
+        }
+        if past.is_whole() && past.is_from_backup() {
+            for request in history.unanswered() {
+                let reason = "they have entities that still owe a client a deferred reply";
+                warn(&request.made.call.target.entity, reason);
+            }
+        }
     }
 }
 

@@ -19,8 +19,8 @@
 //!   has ended, so run its session until it waits again. `TEXT` is a call's value, an error's
 //!   reason, all keys of a `find` as fields, or empty.
 //! - `check TYPE KEY STATE`, answered with `holds` or `violated NAME REASON`: Read one entity's
-//!   state, and check its invariants. `holds` may be followed by a JSON array of warnings, each
-//!   once after a `reset`. `NAME` is `servable` if the code can't read it. This leaves no trace on
+//!   state, and check its invariants. `holds` may be followed by a JSON array of warnings, which
+//!   need not be repeated. `NAME` is `servable` if the code can't read it. This leaves no trace on
 //!   the mocks, and many such messages may be sent before the first answer is read. Here and in
 //!   `rest`, a state has each of its maps as an object, and a type that the code lacks is ignored.
 //! - `rest JSON`, answered with the same: Check the invariants over all entities, once no call is
@@ -46,7 +46,12 @@
 //! After an attempt of a background task has failed or timed out, the simulator sends `check - -
 //! {}`. The answer may be `holds JSON`, an object whose `mocks` is `failed` if a mock has failed in
 //! that attempt, or else `ok`, and whose optional `place` is that of the exception. Without it, the
-//! failure counts as a mock's.
+//! failure counts as a mock's. The same message follows the `reset` of the first run, for the
+//! object's `accepted`: an array with the `NAME` or `NAME:SUBJECT` of each warning that the tests
+//! accept.
+//!
+//! A warning is a sentence that ends in `[NAME:SUBJECT]` or `[NAME]`, so that an earlier simulator
+//! can print it too. One without a known name counts as `other`.
 //!
 //! The answer to `rest` may be `holds JSON`, from which the summary is made. The object has
 //! `invariants`, an array with `[NAME, COUNT]` for each declared invariant and its evaluations

@@ -1,10 +1,13 @@
 //! What the runs of a test have covered and what not, so that a pass can be judged.
 //!
-//! A *warning* says that something may be wrong, and the user can end it. What a correct program
-//! can't avoid, or a deploy does not change, is a *note*.
+//! Whatever they could not judge, or have found doubtful, is a [warning](super::warning). A *note*
+//! is only worth knowing.
+
+mod verdict;
 
 use super::columns::wrap;
 use super::overflow::Growth;
+use super::warning::{Acceptance, Warnings};
 use super::{ApplicationTest, Backup, Coverage, Totals};
 use crate::effect::{Answer, Effect};
 use crate::endless::DROPPED_TIMER;
@@ -37,9 +40,8 @@ pub struct Summary {
     /// The backup and the horizon, and the entities of it with which runs have begun.
     backup: Option<(Arc<Backup>, Duration)>,
     sampled: BTreeSet<Address>,
-    pub(super) warnings: BTreeSet<String>,
-    /// One warning for each function and place at which tasks have failed.
-    task_warnings: BTreeMap<(String, String), String>,
+    pub(super) warnings: Warnings,
+    acceptances: BTreeSet<Acceptance>,
     pub(super) notes: BTreeSet<String>,
     pub(super) growth: Growth,
 }
@@ -108,10 +110,9 @@ impl ApplicationTest {
     pub fn summary(&self) -> Summary {
         let mut summary = self.summary.clone();
         summary.declared = declared(&self.worker.greeting(Code::New).manifest);
-        summary
-            .warnings
-            .extend(self.worker.warnings.iter().cloned());
-        summary.notes.extend(self.worker.notes.iter().cloned());
+        summary.warnings.merge(self.worker.warnings.clone());
+        let accepted = self.worker.acceptances.iter().flatten();
+        summary.acceptances.extend(accepted.cloned());
         for (name, endings) in self
             .backup
             .iter()
@@ -205,91 +206,11 @@ impl Summary {
         self.declared = other.declared;
         self.backup = other.backup;
         self.sampled.extend(other.sampled);
-        self.warnings.extend(other.warnings);
-        for (place, warning) in other.task_warnings {
-            self.warn_of_task(place, warning);
-        }
+        self.warnings.merge(other.warnings);
+        self.acceptances.extend(other.acceptances);
         self.notes.extend(other.notes);
         self.growth.merge(other.growth);
         self.cover(other.coverage);
-    }
-
-    /// Adds a sentence to the [warnings](Self::warnings).
-    pub fn warn(&mut self, warning: String) {
-        self.warnings.insert(warning);
-    }
-
-    /// Keeps the first warning in the alphabet, which does not depend on the order of the seeds.
-    pub(super) fn warn_of_task(&mut self, place: (String, String), warning: String) {
-        if self
-            .task_warnings
-            .get(&place)
-            .is_none_or(|known| warning < *known)
-        {
-            self.task_warnings.insert(place, warning);
-        }
-    }
-
-    /// Adds a sentence to the [notes](Self::notes).
-    pub fn note(&mut self, note: String) {
-        self.notes.insert(note);
-    }
-
-    /// Returns sentences about what the runs have not judged, through no fault of the new code.
-    #[must_use]
-    pub fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        if let Some(coverage) = &self.coverage {
-            if coverage.invariants.is_empty() {
-                notes.push(
-                    "found no invariant, so only the built-in properties were checked".into(),
-                );
-            }
-            // In a deploy, some seeds begin empty or have only the new code, and judge them.
-            if self.old_runs.is_some() {
-                notes.extend(coverage.set_aside.iter().cloned());
-            }
-        }
-        notes.extend(self.notes.iter().cloned());
-        notes
-    }
-
-    /// Returns sentences about what the runs have not judged, or what may be wrong. They include
-    /// the [notes](Self::notes).
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        [self.notes(), self.warnings_without_notes()].concat()
-    }
-
-    /// Returns sentences about what may be wrong, and is up to the user.
-    #[must_use]
-    pub fn warnings_without_notes(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if let Some(coverage) = &self.coverage {
-            // In a rehearsal it may also have been set aside, which has a sentence of its own.
-            let is_rehearsal = self.old_runs.is_some() || !self.sampled.is_empty();
-            let why = if is_rehearsal {
-                ""
-            } else {
-                ": no entity of its type stored a state"
-            };
-            for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
-                warnings.push(format!("the invariant {name} was never evaluated{why}"));
-            }
-            warnings.extend_from_slice(&coverage.warnings);
-            if self.old_runs.is_none() {
-                warnings.extend(coverage.set_aside.iter().cloned());
-            }
-        }
-        if self.has_rested == Some(false) {
-            warnings.push(format!(
-                "no run was checked at rest{}, so no invariant over all entities was evaluated",
-                self.place()
-            ));
-        }
-        warnings.extend(self.warnings.iter().cloned());
-        warnings.extend(self.task_warnings.values().cloned());
-        warnings
     }
 
     /// Returns how many runs the old and the new version have had, with those of the survey.
@@ -345,16 +266,7 @@ impl Summary {
                 .iter()
                 .map(|fact| wrap("  ", fact, columns)),
         );
-        lines.extend(
-            self.notes()
-                .iter()
-                .map(|text| wrap("note: ", text, columns)),
-        );
-        lines.extend(
-            self.warnings_without_notes()
-                .iter()
-                .map(|text| wrap("warning: ", text, columns)),
-        );
+        lines.extend(self.verdict_lines(is_python, columns));
         lines.join("\n")
     }
 

@@ -3,7 +3,7 @@
 //! The new code reads each state and checks its invariants, and each piece of pending work gets a
 //! [dry run](dry_run). That yields the [shapes](super::shapes) from which seeds are sampled, and a
 //! few *suspects*. A dry run is only a guess at what will happen, so a simulation confirms them.
-//! What the old code can't do either is no fault of the deploy, and gets a note.
+//! What the old code can't do either can't be held against the deploy, and gets a warning.
 
 mod dry_run;
 mod findings;

@@ -4,9 +4,11 @@
 //! purpose. So a failure alone says nothing. After a run that passes, each task that has failed is
 //! tried again by itself. It is *broken* if it never gets through, although the old code gets it
 //! through. The plan then runs again, and that task's exception or timeout is a violation. Any
-//! other failure that neither a mock nor the old code accounts for gets a warning.
+//! other failure gets a warning, unless a mock accounts for it, or the old code has it too and the
+//! task can get through.
 
 use super::ApplicationTest;
+use super::warning::{Name, Warning};
 use super::worker::{CHECK_NOTHING, INVARIANT, NO_EXCEPTION, Worker};
 use crate::effect::{Effect, RequestKind};
 use crate::history::{Attempt, History};
@@ -101,6 +103,8 @@ pub(super) struct FailedAttempt {
     cause: Cause,
     /// Whether the same version gets it through at a later attempt.
     has_recovered: bool,
+    /// Whether the new version had not run yet.
+    is_before_deploy: bool,
 }
 
 /// How a task has ended when it was tried by itself.
@@ -125,7 +129,7 @@ pub(super) fn has_failed(reply: &Reply) -> bool {
 }
 
 impl Worker {
-    /// Notes an attempt that has failed since the deploy. Fails if its task is known to be broken.
+    /// Notes an attempt that has failed. Fails if its task is known to be broken.
     pub(super) fn note_attempt(&mut self, attempt: &Attempt, date: u64) -> Checked {
         let Some(reply) = &attempt.answer else {
             return Ok(());
@@ -135,10 +139,15 @@ impl Worker {
         if let Some(failed) = self.run.failed_attempts.get_mut(&(code, call.clone())) {
             failed.has_recovered |= reply.is_ok();
         }
-        if !has_failed(reply) || !self.run.have_run.contains(&Code::New) {
+        if !has_failed(reply) || self.run.is_control {
             return Ok(());
         }
-        let cause = self.ask_for_cause(code, reply)?;
+        let is_before_deploy = !self.run.have_run.contains(&Code::New);
+        let cause = match self.ask_for_cause(code, reply) {
+            // An executable repeats the verdict of which `note_failure` has already warned.
+            Err(_) if is_before_deploy => return Ok(()),
+            cause => cause?,
+        };
         let usual = self.broken_tasks.get(&call).filter(|_| code == Code::New);
         if cause.is_own() && usual.is_some_and(|usual| !usual.contains(&reply.value)) {
             let TaskCall {
@@ -165,6 +174,7 @@ impl Worker {
                 reply: reply.clone(),
                 cause,
                 has_recovered: false,
+                is_before_deploy,
             };
             failed.insert(key, attempt);
         }
@@ -216,6 +226,19 @@ impl ApplicationTest {
     /// whether it has found a further one broken.
     pub(super) fn check_tasks(&mut self, plan: &Plan, history: &History) -> io::Result<bool> {
         let mut failed = std::mem::take(&mut self.worker.run.failed_attempts);
+        for ((_, call), failed) in &failed {
+            if failed.is_before_deploy
+                && failed.cause.is_own()
+                && !failed.has_recovered
+                && !self.gets_through(Code::Old, failed, history, plan.seed)?
+            {
+                let text = format!(
+                    "the task {} never gets through in the old code, so what follows from its result was not rehearsed: {}",
+                    call.function, failed.cause.exception
+                );
+                self.worker.warn(Name::OldCodeFails, &call.function, text);
+            }
+        }
         failed.retain(|(code, call), failed| {
             let attempts = history.attempts_with(&failed.task.id);
             let mut answers = attempts.filter_map(|attempt| attempt.answer.as_ref());
@@ -229,6 +252,7 @@ impl ApplicationTest {
                 Kind::Mock => self.worker.has_old() && !answers.any(has_passed),
             };
             is_doubtful
+                && !failed.is_before_deploy
                 && (*code == Code::New || self.rolls_back)
                 && !self.worker.broken_tasks.contains_key(call)
         });
@@ -242,11 +266,13 @@ impl ApplicationTest {
                 None
             } else if self.worker.has_old() {
                 failed.has_recovered =
-                    failed.has_recovered || self.passes_later(&failed, history, plan.seed)?;
+                    failed.has_recovered || self.passes_later(code, &failed, history, plan.seed)?;
                 self.compare_with_old(&call, &failed, &control, plan.seed)?
             } else {
                 // Nothing tells whether it has ever worked, or can work on this computer.
-                if failed.cause.is_exception() || !self.gets_through(&failed, history, plan.seed)? {
+                if failed.cause.is_exception()
+                    || !self.gets_through(code, &failed, history, plan.seed)?
+                {
                     self.warn_of_task(&call, &failed.cause);
                 }
                 None
@@ -261,18 +287,20 @@ impl ApplicationTest {
 
     fn gets_through(
         &mut self,
+        code: Code,
         failed: &FailedAttempt,
         history: &History,
         seed: u64,
     ) -> io::Result<bool> {
-        Ok(self.worker.try_alone(Code::New, failed, seed)?.has_passed
-            || self.passes_later(failed, history, seed)?)
+        Ok(self.worker.try_alone(code, failed, seed)?.has_passed
+            || self.passes_later(code, failed, history, seed)?)
     }
 
     /// Returns whether a later attempt would get through, which the task has not had in the run, as
     /// when it was cancelled.
     fn passes_later(
         &mut self,
+        code: Code,
         failed: &FailedAttempt,
         history: &History,
         seed: u64,
@@ -289,7 +317,7 @@ impl ApplicationTest {
         let last = policy.attempts.min(failed.number + TRIES as u64);
         let mut later = failed.clone();
         later.task.show(Task::ATTEMPT, &last.to_string());
-        Ok(last > failed.number && self.worker.try_alone(Code::New, &later, seed)?.has_passed)
+        Ok(last > failed.number && self.worker.try_alone(code, &later, seed)?.has_passed)
     }
 
     /// Returns the old code's failures if the new code has broken a task, or else warns if it may
@@ -306,16 +334,19 @@ impl ApplicationTest {
             attempt.task.call.target.handler == call.function
                 && attempt.answer.as_ref() == Some(&failed.reply)
         };
+        let never_passes =
+            !failed.has_recovered && !self.worker.try_alone(Code::New, failed, seed)?.has_passed;
         // All timeouts look alike, so one of the old code excuses none.
         if failed.cause.kind != Kind::Timeout
             && control
                 .iter()
                 .any(|attempt| is_same_call(attempt) && fails_alike(attempt))
         {
+            if never_passes {
+                self.warn_of_hidden_code(call, &failed.cause);
+            }
             return Ok(None);
         }
-        let new = self.worker.try_alone(Code::New, failed, seed)?;
-        let never_passes = !new.has_passed && !failed.has_recovered;
         if !never_passes && !failed.cause.is_exception() {
             return Ok(None);
         }
@@ -347,6 +378,8 @@ impl ApplicationTest {
         };
         if is_worse || is_new {
             self.warn_of_task(call, &failed.cause);
+        } else if never_passes {
+            self.warn_of_hidden_code(call, &failed.cause);
         }
         Ok((is_worse && failed.cause.is_own() && !is_usual).then_some(old.failures))
     }
@@ -373,26 +406,43 @@ impl ApplicationTest {
             && self.worker.try_alone(Code::New, failed, seed)?.has_passed
             && !self.worker.try_alone(Code::Old, failed, seed)?.has_passed
         {
-            let Cause {
-                exception, place, ..
-            } = &failed.cause;
-            let warning = format!("a rollback breaks the task {function}: {exception}");
-            self.summary
-                .warn_of_task((function.clone(), place.clone()), warning);
+            let cause = &failed.cause;
+            let text = format!("a rollback breaks the task {function}: {}", cause.exception);
+            self.warn_at(
+                cause,
+                Warning::new(Name::RollbackBreaksTask, function, text),
+            );
         }
         Ok(())
     }
 
     fn warn_of_task(&mut self, TaskCall { function, .. }: &TaskCall, cause: &Cause) {
         let exception = &cause.exception;
-        let warning = if cause.is_own() {
+        let text = if cause.is_own() {
             format!(
                 "the task {function} failed although no mock did: {exception}; if that is meant, let it refuse or ask for a retry"
             )
         } else {
             format!("the task {function} never gets through, unlike in the old code: {exception}")
         };
+        self.warn_at(cause, Warning::new(Name::TaskFails, function, text));
+    }
+
+    /// Warns of a task that fails in both versions. Its failure may hide one that the deploy adds.
+    fn warn_of_hidden_code(&mut self, TaskCall { function, .. }: &TaskCall, cause: &Cause) {
+        if cause.is_own() {
+            let text = format!(
+                "the task {function} never gets through, and fails in the old code too: {}",
+                cause.exception
+            );
+            self.warn_at(cause, Warning::new(Name::TaskNeverSucceeds, function, text));
+        }
+    }
+
+    /// Keeps one warning for each place at which a task has failed.
+    fn warn_at(&mut self, cause: &Cause, warning: Warning) {
         self.summary
-            .warn_of_task((function.clone(), cause.place.clone()), warning);
+            .warnings
+            .add_example(cause.place.clone(), warning);
     }
 }

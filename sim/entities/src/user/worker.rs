@@ -4,8 +4,9 @@
 use super::console::{Breakpoints, Debugger, Snapshot};
 use super::coverage::state_warnings;
 use super::limits::Limits;
-use super::process::{Greeting, Process, Spawn, unexpected};
+use super::process::{Greeting, Process, SETUP_TIMEOUT, Spawn, setup_error, unexpected};
 use super::tasks::{FailedAttempt, TaskCall, has_raised};
+use super::warning::{Acceptance, Name, Warning, Warnings};
 use super::workload::{Begun, MAX_STEPS, generate};
 use super::{Backup, Coverage};
 use crate::application::{Application, Steps};
@@ -17,6 +18,7 @@ use crate::read;
 use crate::rollout::Code;
 use crate::{Checked, violated};
 use chatroom_sim::observer::Violation;
+use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -54,7 +56,7 @@ pub(super) struct Run {
     /// The version whose invariants hold, or `None` before the deploy.
     pub(super) checked_version: Option<Code>,
     /// Whether the old version runs throughout, to show what it does by itself.
-    is_control: bool,
+    pub(super) is_control: bool,
     /// Whether the new version has checked it at rest.
     pub(super) has_rested: bool,
     /// The version of the last handler or task, and all that have had one.
@@ -82,9 +84,10 @@ pub(super) struct Worker {
     setup: Vec<(String, String)>,
     /// What the worker has said of this run's invariants.
     pub(super) coverage: Option<Coverage>,
-    /// The sentences for the [summary](super::Summary).
-    pub(super) warnings: BTreeSet<String>,
-    pub(super) notes: BTreeSet<String>,
+    /// The warnings of all runs so far.
+    pub(super) warnings: Warnings,
+    /// What the new version's tests accept, once the worker has been asked.
+    pub(super) acceptances: Option<Vec<Acceptance>>,
     /// The tasks whose failure is a violation in the runs of the current plan, unless it is one of
     /// these that the old code has too.
     pub(super) broken_tasks: BTreeMap<TaskCall, BTreeSet<String>>,
@@ -112,8 +115,8 @@ impl Worker {
             old_has_sessions: true,
             setup: Vec::new(),
             coverage: None,
-            warnings: BTreeSet::new(),
-            notes: BTreeSet::new(),
+            warnings: Warnings::default(),
+            acceptances: None,
             broken_tasks: BTreeMap::new(),
             serving: Code::New,
             declarations: Vec::new(),
@@ -272,6 +275,33 @@ impl Worker {
         Ok(())
     }
 
+    /// Asks once, after a reset, which warnings the new version's tests accept.
+    pub(super) fn read_acceptances(&mut self) -> io::Result<()> {
+        if self.acceptances.is_some() {
+            return Ok(());
+        }
+        let answer = self
+            .process(Code::New)
+            .exchange(CHECK_NOTHING, SETUP_TIMEOUT, "listing accepted warnings")
+            .map_err(setup_error)?;
+        let [_, report] = fields(&answer);
+        let report: Value = serde_json::from_str(report).unwrap_or_default();
+        let texts = report["accepted"].as_array().into_iter().flatten();
+        let parsed = texts.map(|text| {
+            let acceptance = text.as_str().unwrap_or_default().parse::<Acceptance>();
+            acceptance
+                .map_err(|error| io::Error::other(format!("the tests accept {text}: {error}")))
+        });
+        self.acceptances = Some(parsed.collect::<io::Result<_>>()?);
+        Ok(())
+    }
+
+    /// Warns with one example for each name and subject.
+    pub(super) fn warn(&mut self, name: Name, subject: &str, text: String) {
+        let warning = Warning::new(name, subject, text);
+        self.warnings.add_example(String::new(), warning);
+    }
+
     /// Sets the version with which the run begins. In a control, it stays.
     pub(super) fn begin_with(&mut self, code: Code, is_control: bool) {
         self.run = Run {
@@ -354,14 +384,24 @@ impl Worker {
             && (reply.code == "failed" || is_background_task && has_raised(reply))
         {
             let name = format!("{}.{handler}", entity.kind);
-            if self.may_fail()
-                && let Some(violation) = self.explain_exception()
-            {
-                if violation.text.starts_with(NO_NETWORK) {
-                    return Err(violation);
+            let is_old_codes = self.limits.failure.is_none();
+            if self.may_fail() {
+                let violation = self.explain_exception();
+                let reason = match &violation {
+                    Some(violation) if violation.text.starts_with(NO_NETWORK) => {
+                        return Err(violation.clone());
+                    }
+                    Some(violation) => Some(fields::<2>(&violation.text)[1]),
+                    // A task's other exceptions are judged after the run.
+                    None => (is_old_codes && !is_background_task).then_some(&*reply.value),
+                };
+                if let Some(reason) = reason {
+                    let subject = if is_background_task { handler } else { &name };
+                    let text = format!(
+                        "the old code raises an exception by itself, so what follows from {subject} was not rehearsed: {reason}"
+                    );
+                    self.warn(Name::OldCodeFails, subject, text);
                 }
-                let note = format!("the old code raises an exception by itself, in {name}");
-                self.notes.insert(note);
             }
             self.run.failures.push((self.run.running, name));
         }
@@ -608,9 +648,10 @@ impl Application for Worker {
 
     fn stop_session(&mut self, Session { name, steps, .. }: &Session) {
         if *steps == MAX_STEPS {
-            self.warnings.insert(format!(
+            let text = format!(
                 "a session of {name} was stopped after {steps} steps, so the rest of it did not run: let it end earlier"
-            ));
+            );
+            self.warn(Name::WorkloadUnfinished, name, text);
         }
     }
 
@@ -652,6 +693,10 @@ impl Application for Worker {
         let items = version.maps.values().map(BTreeMap::len).sum::<usize>();
         let is_huge = self.backup.is_some() && items > MAX_CHECKED_ITEMS;
         if is_huge && !self.run.huge.insert((code, entity.clone())) {
+            let text = format!(
+                "{entity} has over {MAX_CHECKED_ITEMS} items, so its invariants were checked once in a run, and not after each call"
+            );
+            self.warn(Name::LargeEntity, kind, text);
             return Ok(());
         }
         self.check(code, &self.check_request(code, kind, key, version))

@@ -1,6 +1,7 @@
 //! What a worker's workloads ask for: the calls of a plan, and the steps of its sessions.
 
 use super::process::{Process, SETUP_TIMEOUT, setup_error, unexpected};
+use super::warning::{Name, Warning};
 use super::worker::{INVARIANT, Worker};
 use crate::application::Steps;
 use crate::directive::{ClientCall, Directive, MAX_SPAN, Session, Span};
@@ -23,9 +24,10 @@ pub(super) const UNKNOWN_WORKLOAD: &str = "workload";
 pub(super) struct Begun {
     /// The version whose workload it runs.
     code: Code,
-    /// Whether it can't check its results, since the other version has run a handler meanwhile, or
-    /// the entities have a past.
+    /// Whether the other version has run a handler meanwhile.
     is_mixed: bool,
+    /// Whether the entities are from a backup, so that it can't know their states.
+    has_past: bool,
 }
 
 impl Begun {
@@ -46,8 +48,11 @@ impl Worker {
             }
             let answer = self.ask_session(code, &message)?;
             if answer != "unknown" {
-                let is_mixed = !history.past.entities.is_empty();
-                self.run.sessions.push(Begun { code, is_mixed });
+                self.run.sessions.push(Begun {
+                    code,
+                    is_mixed: false,
+                    has_past: !history.past.entities.is_empty(),
+                });
                 return self.read_steps(self.run.sessions.len() - 1, &answer);
             }
         }
@@ -76,16 +81,29 @@ impl Worker {
     }
 
     fn read_steps(&mut self, session: usize, answer: &str) -> Checked<Steps> {
-        let Begun { code, is_mixed } = self.run.sessions[session];
+        let Begun {
+            code,
+            is_mixed,
+            has_past,
+        } = self.run.sessions[session];
+        let can_judge = !is_mixed && !has_past && self.run.checked_version == Some(code);
         match (fields(answer), parse_steps(answer)) {
             (_, Some(steps)) => Ok(steps),
-            (["violated", name, _], _) if is_mixed || self.run.checked_version != Some(code) => {
-                // In a deploy, some seeds begin empty and check it.
-                if !self.has_old() {
-                    self.warnings.insert(format!(
-                        "the session {name} failed and was set aside, since the backup's entities have a past: also test without --from"
-                    ));
-                }
+            // A control only explains a failure of another run.
+            (["violated", _, _], _) if self.run.is_control => Ok(Vec::new()),
+            (["violated", name, reason], _) if !can_judge => {
+                let excuse = if has_past {
+                    "the backup's entities have a past"
+                } else if self.is_before_deploy() {
+                    "the deploy may be its fix"
+                } else {
+                    "both versions took part, and it may not know the other one"
+                };
+                let text = format!(
+                    "the session {name} failed and was set aside, since {excuse}: {reason}"
+                );
+                let warning = Warning::new(Name::WorkloadSetAside, name, text);
+                self.warnings.add_example(excuse.into(), warning);
                 Ok(Vec::new())
             }
             (["violated", name, reason], _) => violated(INVARIANT, format!("{name}\t{reason}")),

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
+from ..warning import NamedWarning
 from ..wire import Mismatch, expected
 from .base import Convert, Unknown
 from .parts import COLLECTIONS, Difference, differences, layout_of
@@ -22,15 +23,20 @@ _REPLACED: ContextVar[list[str] | None] = ContextVar("chatroom.replaced", defaul
 
 
 @functools.lru_cache(maxsize=1024)
-def log_once(warning: str) -> None:
+def log_once(warning: NamedWarning) -> None:
     # Most workers never need this module, and should start quickly.
     import logging
 
-    logging.getLogger("chatroom").warning("warning: %s", warning)
+    logging.getLogger("chatroom").warning("warning: %s", warning.text)
 
 
 # `chatroom test` replaces this, to list the warnings in its report.
-warn: Callable[[str], None] = log_once
+report: Callable[[NamedWarning], None] = log_once
+
+
+def warn(name: str, place: str, text: str) -> None:
+    """Warns about the value of a field or parameter."""
+    report(NamedWarning(name, place, text))
 
 
 def replaced(place: str) -> None:
@@ -38,7 +44,8 @@ def replaced(place: str) -> None:
     if (places := _REPLACED.get()) is not None:
         places.append(place)
     else:
-        warn(f'validation replaced the value of {place}: it leaves alone what validate="input" has stored ({_GUIDE})')
+        text = f'validation replaced the value of {place}: it leaves alone what validate="input" has stored ({_GUIDE})'
+        warn("value-replaced", place, text)
 
 
 def collect(function: Callable[..., T], *arguments: Any) -> tuple[T, list[str]]:

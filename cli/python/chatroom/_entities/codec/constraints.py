@@ -160,7 +160,8 @@ class Passed(Codec):
                 raise
             # The constraints may be about the input, such as euros, and not about the value, such as cents.
             if self._place:
-                changes.warn(f"{self._place} was passed a value that would be invalid as input: {error}")
+                text = f"{self._place} was passed a value that would be invalid as input: {error}"
+                changes.warn("invalid-argument", self._place, text)
             return data
         if is_converted or not difference(value, valid):
             return data

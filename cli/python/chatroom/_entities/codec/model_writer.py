@@ -101,7 +101,7 @@ class ModelWriter:
         if not names:
             if not is_retyped(value, read):
                 raise loss(found)
-            _warn_of_type(f"an extra field of {title_of(self._hint)}")
+            _warn_of_type(title_of(self._hint), "an extra field of ")
             return data
         if self._is_envelope(value, data, read, names):
             for name in names:
@@ -214,7 +214,8 @@ class ModelWriter:
             if not is_stable(parsed):
                 raise Mismatch("expected validators that accept what its serializer writes", f".{name}")
         elif difference(direct, parsed):
-            changes.warn(f"{self._place(name)} is stored without its serializer, which would lose part of its value")
+            text = f"{self._place(name)} is stored without its serializer, which would lose part of its value"
+            changes.warn("serializer-skipped", self._place(name), text)
             return None
         changes.replaced(self._place(name))
         vars(meant)[name] = parsed
@@ -368,7 +369,8 @@ class ModelWriter:
         names = [name for name in names if name not in unstable or (name not in assigned and only_follows(name))]
         for name in [] if history.of(value) is not None else self._hooks.validated.intersection(names):
             if not guesses.is_tidied(getattr(meant, name), getattr(read, name)):
-                changes.warn(f"{self._place(name)} is stored as it is, although its validators would change it")
+                text = f"{self._place(name)} is stored as it is, although its validators would change it"
+                changes.warn("validator-skipped", self._place(name), text)
                 names.remove(name)
         return names
 
@@ -388,6 +390,7 @@ def _field_adapter(model: Any, name: str) -> Any:
     return adapter_for(model.model_fields[name].annotation)
 
 
-def _warn_of_type(place: str) -> None:
+def _warn_of_type(place: str, part: str = "") -> None:
     """Only warns, since the readers may well expect JSON data."""
-    changes.warn(f"{place} holds a value that is read as another type, such as a date as text: annotate its exact type")
+    text = f"{part}{place} holds a value that is read as another type, such as a date as text: annotate its exact type"
+    changes.warn("value-retyped", place, text)

@@ -60,7 +60,8 @@ def overrules(error: Any) -> bool:
     check = last.tb_frame.f_code, last.tb_lineno
     if current() is not WRITTEN and not isinstance(error, (ValueError, AssertionError)):
         place = f"{check[0].co_filename}:{check[1]}"
-        changes.warn(f"data was read although its validation raised {type(error).__name__} at {place}")
+        text = f"data was read although its validation raised {type(error).__name__} at {place}"
+        changes.warn("validator-raised", check[0].co_name, text)
     return _is_overruled(check)
 
 

@@ -35,18 +35,10 @@ pub(super) fn filter(collection: &Value, keep: impl Fn(&str, &Value) -> bool) ->
 }
 
 /// Returns the items that mention `key`.
-pub(super) fn mentions(collection: &Value, key: &str) -> Value {
+fn mentions(collection: &Value, key: &str) -> Value {
     filter(collection, |name, value| {
         name.contains(key) || value.to_string().contains(key)
     })
-}
-
-pub(super) fn extend(collection: &mut Value, more: Value) {
-    match (collection, more) {
-        (Value::Object(members), Value::Object(more)) => members.extend(more),
-        (Value::Array(items), Value::Array(more)) => items.extend(more),
-        (collection, more) => *collection = more,
-    }
 }
 
 /// Returns the collections that have grown by an item which mentions `key`.
@@ -65,15 +57,4 @@ pub(super) fn gains(before: &Value, after: &Value, key: &str) -> Vec<String> {
         pointers.extend(inner.map(|inner| format!("{pointer}{inner}")));
     }
     pointers
-}
-
-/// Repeats the change of each integer since `before` so many `times`.
-pub(super) fn extrapolate(before: &Value, value: &mut Value, times: u32) {
-    if let (Some(old), Some(new)) = (before.as_i64(), value.as_i64()) {
-        let change = new.saturating_sub(old).saturating_mul(times.into());
-        *value = new.saturating_add(change).into();
-    }
-    for (name, member) in value.as_object_mut().into_iter().flatten() {
-        extrapolate(&before[name], member, times);
-    }
 }

@@ -17,7 +17,8 @@
 //! growth inside one value of a map, and calls that depend on an agent's reply or on an earlier
 //! result.
 
-use super::collection::{self, extend, extrapolate, filter, gains, len, len_at, mentions, parse};
+use super::collection::{self, filter, gains, len, len_at, parse};
+use super::edit::{Items, extrapolate, span};
 use super::sandbox::{Aborted, MAX_STOPS, Sandbox, Step};
 use crate::directive::ClientCall;
 use crate::message::{Address, Origin};
@@ -66,15 +67,17 @@ pub(super) enum Verdict {
     /// The calls don't repeat their growth. Others may.
     Unclear,
     Bounded,
-    /// The collection grew until the probe was aborted, so it may or may not have a bound.
-    Aborted,
+    /// It may or may not have a bound. If it has grown far, other calls would be aborted likewise.
+    Aborted {
+        has_grown: bool,
+    },
     Overflows(Overflow),
 }
 
 impl Verdict {
     /// Returns the verdict on a collection that has got no further than `pile`.
-    fn stopped_at(pile: &Value) -> Self {
-        if len(pile) > MAX_IDLE_ROUNDS {
+    fn stopped_at(pile: &Items) -> Self {
+        if pile.len() > MAX_IDLE_ROUNDS {
             Self::Bounded
         } else {
             Self::Unclear
@@ -95,10 +98,8 @@ pub(super) fn candidates(
     code: Code,
     seed: u64,
     calls: &[ClientCall],
-) -> Vec<Candidate> {
-    let sandbox = Sandbox::new(worker, code, seed);
-    let steps = sandbox.and_then(|mut sandbox| sandbox.play(calls, LONG_TIME, MAX_STOPS));
-    let steps = steps.unwrap_or_default();
+) -> Result<Vec<Candidate>, Aborted> {
+    let steps = Sandbox::new(worker, code, seed)?.play(calls, LONG_TIME, MAX_STOPS)?;
     let mut candidates: Vec<Candidate> = Vec::new();
     for step in steps
         .iter()
@@ -137,7 +138,7 @@ pub(super) fn candidates(
             }
         }
     }
-    candidates
+    Ok(candidates)
 }
 
 impl Candidate {
@@ -225,23 +226,23 @@ impl Candidate {
     }
 
     pub(super) fn probe(&self, worker: &mut Worker, code: Code, seed: u64) -> Verdict {
-        let mut pile = Value::Null;
+        let mut pile = Items::default();
         let sandbox = Sandbox::new(worker, code, seed);
         match sandbox.and_then(|mut sandbox| self.fill(&mut sandbox, &mut pile)) {
             Ok(verdict) => verdict,
-            // The calls did repeat their growth if they got far, so others would probably fail likewise.
-            Err(Aborted) if len(&pile) > MAX_IDLE_ROUNDS => Verdict::Aborted,
-            Err(Aborted) => Verdict::Unclear,
+            Err(Aborted) => Verdict::Aborted {
+                has_grown: pile.len() > MAX_IDLE_ROUNDS,
+            },
         }
     }
 
-    fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Value) -> Result<Verdict, Aborted> {
+    fn fill(&self, sandbox: &mut Sandbox<'_>, pile: &mut Items) -> Result<Verdict, Aborted> {
         let mut bytes = 0;
         let mut small_limit = None;
         let mut handlers = BTreeSet::new();
         let mut stops = MAX_STOPS;
         loop {
-            let Some(added) = self.next_addition(sandbox, len(pile), stops)? else {
+            let Some(added) = self.next_addition(sandbox, pile.len(), stops)? else {
                 return Ok(Verdict::stopped_at(pile));
             };
             // The first round has shown that what comes later does not remove the item.
@@ -254,7 +255,7 @@ impl Candidate {
             let known = handlers.len();
             let calls = added.steps.iter().map(|step| &step.task.call);
             handlers.extend(calls.map(|call| call.target.handler.clone()));
-            let count = len(pile);
+            let count = pile.len();
             let is_full = largest + bytes >= FULL;
             let may_be_bound = is_full || is_near_bound(count) || handlers.len() > known;
             if count > 0 && may_be_bound && !self.adds_to(sandbox, pile, &added.steps)? {
@@ -266,9 +267,9 @@ impl Candidate {
                     small_limit,
                 }));
             }
-            extend(pile, added.item);
+            pile.extend(added.item);
             bytes += text.len() - 1;
-            if len(pile) == count {
+            if pile.len() == count {
                 return Ok(Verdict::stopped_at(pile));
             }
             let skips_from = if added.changed.is_empty() {
@@ -283,22 +284,19 @@ impl Candidate {
                 return Ok(Verdict::stopped_at(pile));
             };
             let mut skipped = 0;
-            for size in len(pile).. {
+            for size in pile.len().. {
                 if is_near_bound(size) || is_near_bound(size + 1) || largest + bytes >= FULL {
                     break;
                 }
                 let key = format!("{stem}{}", 60_000 + size);
-                extend(pile, parse(&text.replace(&added.key, &key)));
+                pile.extend(Items::of(&text.replace(&added.key, &key)));
                 bytes += text.len() - 1;
                 skipped += 1;
             }
             sandbox.round += u64::from(skipped);
             for (address, before) in added.changed {
-                let mut fields = parse(sandbox.state(&address));
-                if fields.is_object() {
-                    extrapolate(&parse(&before), &mut fields, skipped);
-                    sandbox.set_state(&address, &fields.to_string());
-                }
+                let state = extrapolate(&parse(&before), sandbox.state(&address), skipped);
+                sandbox.set_state(&address, &state);
             }
         }
     }
@@ -307,20 +305,19 @@ impl Candidate {
     fn adds_to(
         &self,
         sandbox: &mut Sandbox<'_>,
-        pile: &Value,
+        pile: &Items,
         steps: &[Step],
     ) -> Result<bool, Aborted> {
-        let mut state = parse(&steps[0].task.state);
-        let Some(collection) = state.pointer_mut(&self.pointer) else {
+        let mut state = steps[0].task.state.clone();
+        let Some(collection) = span(&state, &self.pointer) else {
             return Ok(false);
         };
-        *collection = pile.clone();
-        let mut state = state.to_string();
+        state.replace_range(collection, &pile.to_string());
         for step in steps {
             let answer = sandbox.repeat(step, &state, LONG_TIME.times(2))?;
             state = answer.state_after(&state).into();
         }
-        Ok(len_at(&state, &self.pointer) > len(pile))
+        Ok(len_at(&state, &self.pointer) > pile.len())
     }
 
     /// Plays rounds until one adds an item for a new source, and takes all items out of the state.
@@ -333,15 +330,18 @@ impl Candidate {
         let mut own = Vec::new();
         for _ in 0..(IDLE_ROUNDS + count).min(MAX_IDLE_ROUNDS) {
             if sandbox.work > MAX_WORK {
-                break;
+                return Err(Aborted);
             }
             let steps = sandbox.play(&self.round(sandbox.round), self.round_length, stops)?;
-            let mut state = parse(sandbox.state(&self.index));
-            let Some(collection) = state.pointer_mut(&self.pointer) else {
+            let mut state = sandbox.state(&self.index).to_owned();
+            let Some(collection) = span(&state, &self.pointer) else {
                 continue;
             };
-            let items = std::mem::replace(collection, filter(collection, |_, _| false));
-            sandbox.set_state(&self.index, &state.to_string());
+            let items = Items::of(&state[collection.clone()]);
+            if !items.is_empty() {
+                state.replace_range(collection, &items.filter(|_| false).to_string());
+                sandbox.set_state(&self.index, &state);
+            }
             let is_new = |entity: &Address| sandbox.born[entity] == sandbox.round;
             let is_own = |step: &Step| *step.task.entity() == self.index;
             let mut starts = BTreeMap::new();
@@ -362,8 +362,8 @@ impl Candidate {
             let added = additions
                 .flat_map(|step| step.chain.iter().map(|source| (source, step.stops)))
                 .filter(|(source, _)| source.kind == self.source.kind && is_new(source))
-                .map(|(source, stops)| (source.key.clone(), mentions(&items, &source.key), stops))
-                .find(|(_, item, _)| len(item) > 0);
+                .map(|(source, stops)| (source.key.clone(), items.mentions(&source.key), stops))
+                .find(|(_, item, _)| !item.is_empty());
             own.extend(steps.into_iter().filter(is_own));
             if let Some((key, item, stops)) = added {
                 return Ok(Some(Addition {
@@ -385,7 +385,7 @@ struct Addition {
     steps: Vec<Step>,
     /// The key of the new source, and a collection with what the index has kept of it.
     key: String,
-    item: Value,
+    item: Items,
     /// How often the clock had stopped by then.
     stops: usize,
     /// The earlier states of the entities that were there before the round, and have changed in it.

@@ -308,8 +308,9 @@ impl Surveyor<'_> {
         };
         shape.add(at.on("has failed").on(&failure.property));
         match (is_old, trial.delay > self.horizon) {
-            (true, _) => {}
-            (false, true) => {
+            // With that feature the entity is sampled, and its run warns of the old code's failure.
+            (true, false) => {}
+            (_, true) => {
                 self.findings
                     .note(owner, Concern::FailsLater(handler.into()), &failure.reason)
             }

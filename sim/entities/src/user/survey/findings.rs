@@ -5,6 +5,7 @@ use crate::message::{Address, excerpt};
 use crate::user::past::address;
 use crate::user::samples::FeatureCounts;
 use crate::user::summary::{DryRuns, Summary};
+use crate::user::warning::{Name, Warning};
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::limits::MAX_PAYLOAD;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +104,8 @@ pub(super) enum Concern {
     OldFails(String),
     /// The old code postpones this handler too.
     OldPostpones(String),
+    /// Both versions fail at a client's call of this handler.
+    BothFail(String),
     /// The new code fails at this handler, which runs only after the horizon.
     FailsLater(String),
     /// `is_old` says that the old code lacks it too.
@@ -136,7 +139,9 @@ pub(in crate::user) struct Findings {
     /// By the type, and what is the matter.
     concerns: BTreeMap<(String, Concern), Tally>,
     /// The worker's own warnings about states.
-    pub(super) reported: BTreeSet<String>,
+    pub(super) reported: BTreeSet<Warning>,
+    /// Whether some of the workload's calls were not tried on some representatives.
+    pub(super) has_untried_calls: bool,
     /// The keys that would fail without the deploy, by type.
     excused: BTreeMap<String, BTreeSet<Box<str>>>,
     convictions: usize,
@@ -262,20 +267,30 @@ impl Findings {
     }
 
     pub(in crate::user) fn add_to(&self, summary: &mut Summary, total: usize) {
-        for ((_, concern), tally) in &self.concerns {
-            if concern.may_come_from_deploy() {
-                summary.warn(concern.tell(tally));
-            } else {
-                summary.note(concern.tell(tally));
+        for ((kind, concern), tally) in &self.concerns {
+            let text = concern.tell(tally);
+            match concern.warning(kind) {
+                Some((name, subject)) => summary.warnings.add(Warning::new(name, &subject, text)),
+                None => summary.note(text),
             }
         }
         summary.warnings.extend(self.reported.iter().cloned());
-        if self.surveyed < total {
-            let surveyed = self.surveyed;
-            summary.warn(format!(
-                "only {surveyed} of the backup's {total} entities were looked at, since too many had failed"
-            ));
-        }
+        let surveyed = self.surveyed;
+        let (subject, text) = if surveyed < total {
+            (
+                "states",
+                format!(
+                    "only {surveyed} of the backup's {total} entities were looked at, since too many had failed"
+                ),
+            )
+        } else if self.has_untried_calls {
+            ("calls", "the survey ended before it had tried the workloads' calls on each shape of the backup's data".into())
+        } else {
+            return;
+        };
+        summary
+            .warnings
+            .add(Warning::new(Name::SurveyIncomplete, subject, text));
     }
 }
 
@@ -288,11 +303,19 @@ impl Group {
 }
 
 impl Concern {
-    const fn may_come_from_deploy(&self) -> bool {
+    /// Returns the name and subject of its warning, or `None` if a note is enough.
+    fn warning(&self, kind: &str) -> Option<(Name, String)> {
+        let part = |name: &str| format!("{kind}.{name}");
         match self {
-            Self::Stuck | Self::OldFails(_) | Self::OldPostpones(_) | Self::Large => false,
-            Self::UnknownType { is_old } | Self::UnknownMap { is_old, .. } => !*is_old,
-            Self::FailsLater(_) | Self::Renamed(..) => true,
+            Self::Stuck | Self::OldFails(_) | Self::OldPostpones(_) => {
+                Some((Name::EntitiesLeftOut, kind.into()))
+            }
+            Self::BothFail(handler) => Some((Name::OldCodeFails, part(handler))),
+            Self::FailsLater(handler) => Some((Name::FailsAfterHorizon, part(handler))),
+            Self::UnknownType { is_old } => (!is_old).then(|| (Name::UnknownType, kind.into())),
+            Self::UnknownMap { name, is_old } => (!is_old).then(|| (Name::UnknownMap, part(name))),
+            Self::Renamed(field, _) => Some((Name::RenamedField, part(field))),
+            Self::Large => None,
         }
     }
 
@@ -312,6 +335,9 @@ impl Concern {
                 format!(
                     "left out {who}, whose pending {handler} the old code can't run either: {detail}"
                 )
+            }
+            Self::BothFail(handler) => {
+                format!("a call of {handler} fails for {who}, in the old code too: {detail}")
             }
             Self::FailsLater(handler) => {
                 format!("{handler} of {who} is due after the horizon, and may fail then: {detail}")

@@ -10,6 +10,7 @@ use crate::rollout::Code;
 use crate::user::ApplicationTest;
 use crate::user::deploy::without_rollouts;
 use crate::user::samples::Samples;
+use crate::user::warning::Name;
 use chatroom_agents::backup::saved::SavedEntity;
 use chatroom_entity_protocol::testing::has_data;
 use chatroom_entity_protocol::{Invocation, Lineage, Origin};
@@ -33,7 +34,8 @@ const MAX_TRIALS: usize = 8_000;
 /// The calls to one type, and the fields that each version writes into a new entity.
 #[derive(Default)]
 struct Calls {
-    calls: Vec<ClientCall>,
+    /// Each with whether it fails at an entity that nothing has prepared for it.
+    calls: Vec<(ClientCall, bool)>,
     new_fields: BTreeSet<String>,
     old_fields: BTreeSet<String>,
 }
@@ -120,11 +122,11 @@ impl Surveyor<'_> {
         let by_type = self.gather_calls(calls)?;
         let entities = samples.representatives().iter();
         let entities = entities.filter_map(|address| self.backup.get(address));
-        let trials = entities.flat_map(|entity| {
+        let mut trials = entities.flat_map(|entity| {
             let own = by_type.get(entity.kind).into_iter();
             own.flat_map(move |own| own.calls.iter().map(move |call| (entity, own, call)))
         });
-        for (entity, own, call) in trials.take(MAX_TRIALS) {
+        for (entity, own, (call, needs_state)) in trials.by_ref().take(MAX_TRIALS) {
             if self.findings.is_conclusive() {
                 break;
             }
@@ -132,17 +134,23 @@ impl Surveyor<'_> {
             call.call.target.entity.key = entity.key.into();
             let ending = self.dry_run(Code::New, trial(&call), Some(entity))?;
             self.compare_fields(entity, own, &ending);
-            if let Ending::Failed(failure) = &ending
-                && !(self.worker.has_old()
-                    && self
-                        .dry_run(Code::Old, trial(&call), Some(entity))?
-                        .is_like(&ending))
-            {
-                let handler = call.call.target.handler.clone();
+            let Ending::Failed(failure) = &ending else {
+                continue;
+            };
+            let handler = call.call.target.handler.clone();
+            let is_old = self.worker.has_old()
+                && self
+                    .dry_run(Code::Old, trial(&call), Some(entity))?
+                    .is_like(&ending);
+            if !is_old {
                 self.findings
                     .suspect(entity, Some(&handler), Some(call), failure.clone());
+            } else if !needs_state {
+                self.findings
+                    .note(entity, Concern::BothFail(handler), &failure.reason);
             }
         }
+        self.findings.has_untried_calls = trials.next().is_some() || self.findings.is_conclusive();
         std::mem::swap(&mut self.findings, findings);
         Ok(())
     }
@@ -169,7 +177,7 @@ impl Surveyor<'_> {
             let new = self.dry_run(Code::New, trial(&made), None)?;
             own.new_fields.extend(members(new.state()).keys().cloned());
             if !matches!(&new, Ending::Failed(failure) if failure.ends_worker || !needs_state) {
-                own.calls.push(made);
+                own.calls.push((made, needs_state));
             }
         }
         Ok(by_type)
@@ -179,7 +187,8 @@ impl Surveyor<'_> {
     /// sign is a field that a call leaves in a stored state, and does not write into a new one.
     fn compare_fields(&mut self, entity: SavedEntity<'_>, own: &Calls, ending: &Ending) {
         // Workers tell by themselves, and at any depth, except for executables of 0.1.1 or before.
-        if !self.findings.reported.is_empty() {
+        let mut reported = self.findings.reported.iter();
+        if reported.any(|warning| matches!(warning.name(), Name::RenamedField | Name::Other)) {
             return;
         }
         let is_added = |field: &&String| {

@@ -1,0 +1,135 @@
+//! Gathers a summary's warnings and notes, and sets apart the warnings that the user has accepted.
+
+use super::Summary;
+use crate::user::columns::wrap;
+use crate::user::warning::{Acceptance, Name, Warning};
+use std::collections::BTreeSet;
+
+impl Summary {
+    /// Adds a sentence to the [warnings](Self::warnings). It may end in its name, as `[NAME]` or
+    /// `[NAME:SUBJECT]`.
+    pub fn warn(&mut self, warning: String) {
+        self.warnings.add(Warning::parse(&warning, Name::Other));
+    }
+
+    /// Adds a sentence to the [notes](Self::notes).
+    pub fn note(&mut self, note: String) {
+        self.notes.insert(note);
+    }
+
+    /// Leaves some warnings out, in addition to those that the application's tests accept.
+    pub fn accept(&mut self, acceptance: Acceptance) {
+        self.acceptances.insert(acceptance);
+    }
+
+    /// Returns sentences that are worth knowing, and leave the verdict as it is.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        let coverage = self.coverage.as_ref();
+        if coverage.is_some_and(|coverage| coverage.invariants.is_empty()) {
+            notes.push("found no invariant, so only the built-in properties were checked".into());
+        }
+        notes.extend(self.notes.iter().cloned());
+        // Other seeds or options may still need it, so this is no warning.
+        let warnings = self.all_warnings();
+        for acceptance in &self.acceptances {
+            if self.has_seeds && !warnings.iter().any(|warning| acceptance.covers(warning)) {
+                notes.push(format!(
+                    "{acceptance} is accepted, but did not occur: check its spelling, or remove it if no other test needs it"
+                ));
+            }
+        }
+        notes
+    }
+
+    /// Returns the [notes](Self::notes), and then the [warnings](Self::warnings_without_notes).
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        [self.notes(), self.warnings_without_notes()].concat()
+    }
+
+    /// Returns sentences about what the runs have not judged, or what may be wrong, unless the user
+    /// has accepted it.
+    #[must_use]
+    pub fn warnings_without_notes(&self) -> Vec<String> {
+        let warnings = self.all_warnings();
+        let open = warnings.iter().filter(|warning| !self.accepts(warning));
+        open.map(Warning::to_string).collect()
+    }
+
+    fn accepts(&self, warning: &Warning) -> bool {
+        let mut acceptances = self.acceptances.iter();
+        acceptances.any(|acceptance| acceptance.covers(warning))
+    }
+
+    fn all_warnings(&self) -> BTreeSet<Warning> {
+        let mut warnings: BTreeSet<_> = self.warnings.iter().cloned().collect();
+        if let Some(coverage) = &self.coverage {
+            // In a rehearsal it may also have been set aside, which has a sentence of its own.
+            let is_rehearsal = self.old_runs.is_some() || !self.sampled.is_empty();
+            let why = if is_rehearsal {
+                ""
+            } else {
+                ": no entity of its type stored a state"
+            };
+            for (name, _) in coverage.invariants.iter().filter(|(_, count)| *count == 0) {
+                let text = format!("the invariant {name} was never evaluated{why}");
+                warnings.insert(Warning::new(Name::InvariantNotEvaluated, name, text));
+            }
+            warnings.extend(coverage.named_warnings());
+        }
+        if self.has_seeds && self.old_runs.is_some() && self.runs().1 == 0 {
+            let text = "no handler or task of the new code ran: run more seeds";
+            warnings.insert(Warning::new(Name::NewCodeNotRun, "", text));
+        }
+        if self.has_rested == Some(false) {
+            let text = format!(
+                "no run was checked at rest{}, so no invariant over all entities was evaluated",
+                self.place()
+            );
+            warnings.insert(Warning::new(Name::InvariantNotEvaluated, "at_rest", text));
+        }
+        warnings
+    }
+
+    /// Returns the lines of a report that follow the facts.
+    pub(super) fn verdict_lines(&self, is_python: bool, columns: usize) -> Vec<String> {
+        let warnings = self.all_warnings();
+        let (accepted, open): (Vec<_>, Vec<_>) =
+            warnings.iter().partition(|warning| self.accepts(warning));
+        let mut lines = Vec::new();
+        if !accepted.is_empty() {
+            let mut ids: Vec<_> = accepted.iter().map(|each| each.id.to_string()).collect();
+            ids.dedup();
+            lines.push(wrap("  accepted: ", &ids.join(", "), columns));
+        }
+        for note in self.notes() {
+            lines.push(wrap("note: ", &note, columns));
+        }
+        for warning in &open {
+            lines.push(wrap("warning: ", &warning.sentence(), columns));
+            let id = shell_word(&warning.id.to_string());
+            lines.push(format!("  to accept it: --accept {id}"));
+        }
+        if let Some(first) = open.first() {
+            let id = first.id.to_string();
+            let call = if is_python {
+                format!("testing.accept({id:?})")
+            } else {
+                format!("App::accept_warning({id:?})")
+            };
+            let hint = format!("the tests can do the same, as with {call}");
+            lines.push(wrap("hint: ", &hint, columns));
+        }
+        lines
+    }
+}
+
+fn shell_word(text: &str) -> String {
+    if text.contains(|c: char| !c.is_alphanumeric() && !"-_.:/".contains(c)) {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    } else {
+        text.into()
+    }
+}

@@ -1,0 +1,202 @@
+"""What `chatroom test` could not judge is a warning, and each warning has a name by which a user can accept it."""
+
+import re
+import shlex
+import subprocess
+import tempfile
+import textwrap
+import unittest
+from importlib.util import find_spec
+from pathlib import Path
+
+from tests.support import ENVIRONMENT, ROOT, program
+from tests.support.entities import TIMEOUT, App
+
+LAMP = """\
+import asyncio, os, pathlib, chatroom
+from chatroom import testing
+
+@chatroom.task(attempts=2)
+def bill(task) -> int:
+    return 1
+
+@chatroom.entity
+class Lamp:
+    uses: int = 0
+    is_on: bool = False
+
+    def light(self, ctx) -> None:
+        self.uses += 1
+        self.is_on = True
+        ctx.start(bill, delay=60)()
+        ctx.after(600, name="off").dim()
+
+    def keep(self, ctx) -> None:
+        if not self.is_on:
+            raise chatroom.Refused("too late")
+        ctx.cancel("off")
+
+    @chatroom.internal
+    def dim(self, ctx) -> None:
+        self.is_on = False
+
+    @chatroom.query
+    def shines(self, ctx) -> bool:
+        return self.is_on
+"""
+STAYS_ON = """
+@testing.workload
+async def reader(client):
+    lamp = client.get(Lamp, os.urandom(8).hex())
+    await lamp.light()
+    await client.sleep(30)
+    await lamp.keep()
+    await client.sleep(3600)
+    assert await lamp.shines(), "it went dark"
+"""
+CARD = """\
+import chatroom, pydantic
+from chatroom import testing
+
+class Cart(pydantic.BaseModel):
+    count: int = 0
+    total: int = 0
+
+    @pydantic.model_validator(mode="after")
+    def add_up(self):
+        self.total = 3 * self.count
+        return self
+
+@chatroom.entity
+class Shopper:
+    cart: Cart = Cart()
+
+    def add(self, ctx) -> None:
+        self.cart.count += 1
+"""
+INDEX = """\
+import os, chatroom
+
+@chatroom.entity
+class Order:
+    def place(self, ctx) -> None:
+        ctx.send(Listing, "all").add(ctx.key)
+
+@chatroom.entity
+class Listing:
+    rows: list[str] = []
+
+    @chatroom.internal
+    def add(self, ctx, order: str) -> None:
+        self.rows.append(order)
+        if len(self.rows) > 60:
+            os._exit(3)
+"""
+
+
+class Warnings(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = Path(folder.name)
+
+    def run_test(self, new: str, *options: str, status: int, old: str = "", seeds: int = 3) -> str:
+        (self.folder / "app.py").write_text(new)
+        if old:
+            (self.folder / "old").mkdir(exist_ok=True)
+            (self.folder / "old/app.py").write_text(old)
+            options = ("--old=old/app.py", *options)
+        done = subprocess.run(
+            [program(), "test", "app.py", f"--seeds={seeds}", "--jobs=1", "--deny-warnings", *options], cwd=self.folder,
+            env={**ENVIRONMENT, "COLUMNS": "1000"}, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            timeout=3 * TIMEOUT, check=False)
+        self.assertEqual(done.returncode, status, done.stdout)
+        return done.stdout
+
+    def expect(self, accepted: list[str], new: str, *options: str, old: str = "", seeds: int = 3) -> str:
+        """Checks that exactly these acceptances are offered, and that the test passes with them."""
+        said = self.run_test(new, *options, old=old, seeds=seeds, status=1)
+        offered = {shlex.split(words)[0] for words in re.findall("to accept it: --accept (.*)", said)}
+        self.assertEqual(offered, set(accepted), said)
+        declared = "".join(f"\nimport chatroom.testing; chatroom.testing.accept({each!r})" for each in accepted)
+        self.assertNotIn("warning", self.run_test(new + declared, *options, old=old, seeds=seeds, status=0))
+        return said
+
+    def test_a_workload_that_fails_only_across_a_deploy(self) -> None:
+        old = LAMP + STAYS_ON
+        said = self.expect(["workload-set-aside:reader"], old.replace('"off"', '"timeout"'), old=old, seeds=10)
+        self.assertRegex(said, "warning: not judged: the session reader failed .*both versions.*it went dark")
+
+    def test_a_workload_whose_callback_fails(self) -> None:
+        workload = """
+            @testing.workload
+            async def caller(client):
+                asyncio.get_running_loop().call_soon(lambda: 1 / 0)
+                await client.get(Lamp, "a").light()
+        """
+        self.expect(["workload-set-aside:caller"], LAMP + textwrap.dedent(workload), seeds=1)
+
+    def test_a_deploy_that_repairs_the_old_code(self) -> None:
+        for before, after, subject in [("self.uses += 1", "1 / 0", "Lamp.light"), ("return 1", "raise OSError", "bill")]:
+            with self.subTest(subject):
+                said = self.expect([f"old-code-fails:{subject}"], LAMP, old=LAMP.replace(before, after), seeds=6)
+                self.assertRegex(said, "warning: not judged: .*old code.*Error")
+
+    def test_old_code_that_nothing_can_call(self) -> None:
+        gone = """
+            import dataclasses
+            @dataclasses.dataclass
+            class Code:
+                text: str
+                def __post_init__(self): raise ValueError("no valid code")
+            @chatroom.entity
+            class Safe:
+                def open(self, ctx, code: Code) -> None: ...
+        """
+        workload = '\ntesting.workload(lambda client: client.get(Lamp, "a").keep())'
+        self.expect(["old-code-not-called:Safe.open"], LAMP + workload, old=LAMP + textwrap.dedent(gone))
+
+    def test_seeds_in_which_the_new_code_never_runs(self) -> None:
+        self.expect(["new-code-not-run"], LAMP + '\ntesting.workload(lambda client: client.get(Lamp, "a").keep())', old=LAMP, seeds=1)
+
+    def test_a_search_for_a_bound_that_is_given_up(self) -> None:
+        self.expect(["growth-not-measured:Listing.rows"], INDEX, seeds=1)
+
+    def test_a_call_that_fails_on_real_data_in_both_versions(self) -> None:
+        app = App(self, LAMP.replace("uses += 1", "uses += 999"))
+        app.chatroom("entity", "call", "Lamp", "hall", "light").check_returncode()
+        app.chatroom("backup", self.folder / "app.backup").check_returncode()
+        app.stop()
+        worn = LAMP.replace("return self.is_on", "assert self.uses < 999; return self.is_on")
+        # The runs without a deploy would find that the new code fails by itself.
+        worn += '\ntesting.workload(lambda client: client.get(Lamp, "a").shines())'
+        said = self.run_test(worn, "--from=app.backup", old=worn, seeds=1, status=1)
+        self.assertRegex(said, "not judged: a call of shines fails .* old code too.*\n.*old-code-fails:Lamp.shines")
+
+    @unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
+    def test_a_switch_to_validating_only_input(self) -> None:
+        new = CARD.replace("@chatroom.entity", '@chatroom.entity(validate="input")')
+        self.expect(["value-replaced:Cart.total"], CARD, seeds=1)
+        self.expect(["validation-dropped:Cart.total"], new, old=CARD)
+
+    def test_an_acceptance_is_for_one_subject_and_a_useless_one_is_reported(self) -> None:
+        new = LAMP.replace("uses", "hours")
+        said = self.run_test(new, "--accept=renamed-field:Lamp.use", old=LAMP, status=1)
+        self.assertIn("note: renamed-field:Lamp.use is accepted, but did not occur", said)
+        said = self.run_test(new, "--accept=renamed-field:Lamp", old=LAMP, status=0)
+        self.assertIn("accepted: renamed-field:Lamp.uses", said)
+        self.run_test(new, old=LAMP + 'testing.accept("renamed-field")', status=1)
+        said = self.run_test(LAMP + 'testing.accept("renamed:Lamp")', status=2)
+        self.assertRegex(said, 'the tests accept "renamed:Lamp": expected NAME .* renamed-field')
+
+    def test_the_reference_has_every_name_and_the_libraries_use_no_other(self) -> None:
+        said = self.run_test(LAMP, "--accept=unheard-of", status=2)
+        names = re.findall("[a-z-]+", said.partition("these names:")[2].partition("\n")[0])
+        self.assertEqual(re.findall(r"(?m)^\| `([a-z-]+)`", (ROOT / "docs/reference/warnings.md").read_text()), names)
+        for folder, files, pattern in [
+            ("cli/python/chatroom", "*.py", r'(?:NamedWarning|warn)\("([a-z-]+)"'),
+            ("cli/entity/src", "*.rs", r' \[([a-z]+-[a-z-]+):\S+\]"'),
+        ]:
+            used = {name for file in (ROOT / folder).rglob(files) for name in re.findall(pattern, file.read_text())}
+            self.assertIn("renamed-field", used)
+            self.assertEqual(used - set(names), set())
