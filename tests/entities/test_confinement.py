@@ -406,6 +406,23 @@ class Confinement(unittest.TestCase):
             with self.subTest(mode):
                 self.assertEqual(self.runs(change, at_import.format(mode))[1], 1)
 
+    def test_runs_share_no_mapping_and_no_nameless_file(self):
+        database = """
+            import sqlite3
+            DATABASE = sqlite3.connect("own.db", check_same_thread=False)
+            DATABASE.executescript("pragma journal_mode = wal; create table own (amount)")
+            def is_empty(): return not DATABASE.execute("select * from own").fetchall()
+            def write(): DATABASE.executescript("insert into own values (1)")
+        """
+        nameless = """
+            SPOOL = tempfile.TemporaryFile(buffering=0)
+            def is_empty(): return not os.fstat(SPOOL.fileno()).st_size
+            def write(): SPOOL.write(b"more")
+        """
+        for at_import in (database, nameless):
+            with self.subTest(at_import):
+                self.runs("assert os.path.exists('made') or is_empty(); write(); Path('made').touch()", at_import)
+
     def test_a_worker_that_cannot_begin_anew_is_replaced(self):
         thread = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
         for change, at_import, is_replaced in [

@@ -41,7 +41,7 @@ class Forks:
 
         That is `message` at first, and then what `answer_restart` returns in the parent.
         """
-        if not _IS_WANTED or not _is_alone():
+        if not _IS_WANTED or _shares_data() or not _is_alone():
             return message
         restarts = self._restarts = mmap.mmap(-1, 1)
         prctl = ctypes.CDLL(None).prctl
@@ -72,6 +72,18 @@ class Forks:
 
 
 FORKS = Forks()
+
+
+def _shares_data() -> bool:
+    """Whether the import has left data that all forks would share, and that restoring the files would miss.
+
+    Writing to a shared mapping, such as the index of SQLite's WAL, need not change a file's times. A file from
+    `tempfile.TemporaryFile` has no name.
+    """
+    with open("/proc/self/maps", "rb") as mappings:
+        if any(line.split()[1] in (b"rw-s", b"rwxs") for line in mappings):
+            return True
+    return any(os.fstat(descriptor).st_nlink == 0 for descriptor in _offsets())
 
 
 def _is_alone() -> bool:
@@ -109,6 +121,8 @@ def _offsets() -> dict[int, int]:
     offsets = {}
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with contextlib.suppress(OSError):
-            if descriptor > 2 and stat.S_ISREG(os.fstat(descriptor).st_mode):
+            file = os.fstat(descriptor)
+            # The application may have duplicated a standard stream.
+            if stat.S_ISREG(file.st_mode) and not any(os.path.sameopenfile(descriptor, own) for own in range(3)):
                 offsets[descriptor] = os.lseek(descriptor, 0, os.SEEK_CUR)
     return offsets
