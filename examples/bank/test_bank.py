@@ -13,14 +13,14 @@ NAMES = ["ann", "bob", "cat"]
 
 @testing.mock("bank.post")
 class ApprovalService:
-    """Decides once for each idempotency key, sometimes loses its reply, and is too slow for some transfers."""
+    """Decides once for each idempotency key, sometimes loses its reply, and is often too slow for some transfers."""
 
     def __init__(self) -> None:
         self.decisions: dict[str, tuple[object, bool]] = {}
 
     def __call__(self, idempotency_key: str, transfer: dict[str, object]) -> bool:
         _, approved = self.decisions.setdefault(idempotency_key, (transfer["transfer"], random.random() < 0.8))
-        if transfer["amount"] == 3:
+        if transfer["amount"] == 3 and random.random() < 0.6:
             time.sleep(10)
         if random.random() < 0.2:
             raise TimeoutError("no reply")
@@ -48,18 +48,25 @@ def no_overdraft(account: Account) -> None:
 def money_is_conserved(world: testing.World) -> None:
     deposited = sum(call.arguments["amount"] for call in world.calls(Account, "deposit") if call.ok)
     held = sum(account.balance for account in world.states(Account).values())
-    assert held == deposited
+    before = sum(account.balance for account in world.start.states(Account).values())
+    # The money of a backup's transfers may have been in neither account.
+    under_way = sum(transfer.amount for transfer in world.start.states(Transfer).values())
+    assert before + deposited <= held <= before + deposited + under_way
 
 
 @testing.at_rest
 def replies_are_true(world: testing.World) -> None:
     done = [call.arguments for call in world.calls(Transfer, "start") if call.value == "done"]
     deposits = [call for call in world.calls(Account, "deposit") if call.ok]
+    earlier = world.start.states(Transfer).values()
     for name, account in world.states(Account).items():
+        if any(name in (transfer.source, transfer.target) for transfer in earlier):
+            continue
+        before = world.start.states(Account).get(name, Account())
         deposited = sum(call.arguments["amount"] for call in deposits if call.key == name)
         received = sum(transfer["amount"] for transfer in done if transfer["target"] == name)
         sent = sum(transfer["amount"] for transfer in done if transfer["source"] == name)
-        assert account.balance == deposited + received - sent
+        assert account.balance == before.balance + deposited + received - sent
 
 
 @testing.at_rest

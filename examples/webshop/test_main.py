@@ -63,16 +63,29 @@ def paid_orders_are_charged_once(world: testing.World) -> None:
 
 @testing.at_rest
 def only_paid_orders_keep_their_item(world: testing.World) -> None:
-    for item, stock in world.states(Stock).items():
-        sold = sum(order.item == item and order.status == "paid" for order in world.states(Order).values())
-        assert stock.count + sold == Stock.count
+    for item in PRICES:
+        before, after = (
+            moment.states(Stock).get(item, Stock()).count
+            + sum(order.item == item and order.status == "paid" for order in moment.states(Order).values())
+            for moment in (world.start, world)
+        )
+        # A backup's order may have taken its item, and not yet have paid for it or put it back.
+        unpaid = sum(order.item == item and order.status != "paid" for order in world.start.states(Order).values())
+        assert before <= after <= before + unpaid
 
 
 @testing.at_rest
 def each_sale_is_reported_once(world: testing.World) -> None:
-    paid = sum(order.total for order in world.states(Order).values() if order.status == "paid")
-    sales = world.states(Sales).values()
-    assert sum((sum(each.by_day.values(), each.unreported) for each in sales), Decimal(0)) == paid
+    paid_before, paid = (
+        sum((order.total for order in moment.states(Order).values() if order.status == "paid"), Decimal(0))
+        for moment in (world.start, world)
+    )
+    reported_before, reported = (
+        sum((sum(each.by_day.values(), each.unreported) for each in moment.states(Sales).values()), Decimal(0))
+        for moment in (world.start, world)
+    )
+    # The sales of a backup's paid orders may still have been on their way.
+    assert paid - paid_before <= reported - reported_before <= paid
 
 
 def test_webshop() -> None:

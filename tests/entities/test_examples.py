@@ -104,6 +104,25 @@ class Examples(unittest.TestCase):
                 self.assertRegex(done.stdout, r"(?m)^no violation in 5 seeds")
                 self.assertNotIn("accepted", done.stdout)
 
+    def test_they_are_rehearsed_on_a_backup_without_any_warning(self):
+        transfer = {"source": "ann", "target": "bob", "amount": 3}
+        for name, calls in [
+            ("bank/bank.py", [("Account", "ann", "deposit", {"amount": 9}), ("Transfer", "t1", "start", transfer)]),
+            ("jobs/jobs.py", [("Queue", "q", "push", {"file": "f"})]),
+            ("webshop/main.py", [("Order", f"ann/{item}", "place", {"item": item}) for item in ("chair", "piano")]),
+        ]:
+            with self.subTest(name):
+                file = EXAMPLES / name
+                app = App(self, file)
+                for *target, arguments in calls:
+                    self.entity(app, "call", "--no-wait", "--caller=ann", *target, json.dumps(arguments))
+                app.chatroom("backup", "app.backup").check_returncode()
+                app.stop()
+                done = subprocess.run(
+                    [program(), "test", file, "--old", file, "--from=app.backup", "--horizon=4d", "--seeds=5", "--deny-warnings"],
+                    cwd=app.folder, env=ENVIRONMENT, text=True, capture_output=True, timeout=5 * TIMEOUT, check=False)
+                self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
     def test_an_order_waits_three_days_and_a_sale_is_reported_at_nine(self):
         from webshop import main as shop
 
