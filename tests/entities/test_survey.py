@@ -143,6 +143,17 @@ class Survey(unittest.TestCase):
         dies = NO_DEBTS.replace("assert account.points >= 0", "account.points >= 0 or os._exit(3)")
         self.assertRegex(self.rehearse(f"import os\n{SHOP}{dies}", status=1), r"(?s)violates no-crash.*a77")
 
+    def test_a_survey_that_ends_early_gets_a_warning(self):
+        dies = "account.mail in ('user1@shop.org', 'user2@shop.org') and os._exit(3)"
+        code = f"import os\n{SHOP}" + NO_DEBTS.replace("assert account.points >= 0", dies)
+        report = self.rehearse(code, old=code, status=0)
+        self.assertRegex(report, r"not judged: only \d+ of the backup's 643 .*\n.*survey-incomplete:states")
+
+    def test_a_failure_that_no_run_confirms_gets_a_warning(self):
+        rarely = SHOP.replace("self.parts = 0", "assert self.parts != 23 or next(LUCK), 'bad luck'")
+        report = self.rehearse(rarely + "import itertools\nLUCK = itertools.count()\n", status=0)
+        self.assertRegex(report, r"not judged: .*o22.*bad luck.*\n.*failure-not-confirmed:Order.settle")
+
     def test_every_pending_call_is_tried(self):
         report = self.rehearse(SHOP.replace("self.parts = 0", "self.parts //= self.parts - 23"), status=1)
         self.assertRegex(report, r"(?s)ZeroDivisionError.*o22")

@@ -173,6 +173,27 @@ class Warnings(unittest.TestCase):
         said = self.run_test(worn, "--from=app.backup", old=worn, seeds=1, status=1)
         self.assertRegex(said, "not judged: a call of shines fails .* old code too.*\n.*old-code-fails:Lamp.shines")
 
+    def test_an_entity_that_is_too_large_to_check_after_each_call(self) -> None:
+        shelf = textwrap.dedent("""
+            import chatroom.testing
+            @chatroom.entity
+            class Shelf:
+                books: chatroom.Map[int] = chatroom.Map()
+                visits: int = 0
+                def fill(self, ctx, row: int) -> None:
+                    for number in range(501):
+                        self.books[f"{row}/{number}"] = number
+                def visit(self, ctx) -> None:
+                    self.visits += 1
+            chatroom.testing.workload(lambda client: client.get(Shelf, "all").visit())
+        """)
+        app = App(self, shelf)
+        for row in range(10):
+            app.chatroom("entity", "call", "Shelf", "all", "fill", f'{{"row": {row}}}').check_returncode()
+        app.chatroom("backup", self.folder / "app.backup").check_returncode()
+        app.stop()
+        self.expect(["large-entity:Shelf"], shelf, "--from=app.backup", seeds=1)
+
     @unittest.skipUnless(find_spec("pydantic"), "pydantic is not installed")
     def test_a_switch_to_validating_only_input(self) -> None:
         new = CARD.replace("@chatroom.entity", '@chatroom.entity(validate="input")')

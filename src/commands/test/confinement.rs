@@ -71,7 +71,8 @@ impl Confinement {
         })
     }
 
-    /// Returns what the user must know before the application runs.
+    /// Returns what the user must know before the application runs. It does not bear on the verdict,
+    /// so it is not called a warning.
     pub(super) fn notice(&self) -> Option<String> {
         match self {
             Self::Copy => None,
@@ -80,7 +81,7 @@ impl Confinement {
                  write only in $TMPDIR: mock other writes, or allow user namespaces; {MANUAL}\n"
             )),
             Self::Unavailable { why } => Some(format!(
-                "warning: this system cannot confine the application ({why}). Python's own \
+                "caution: this system cannot confine the application ({why}). Python's own \
                  functions write only in $TMPDIR, but an executable or a C library can change real \
                  files and reach real services: mock them; {MANUAL}\n"
             )),

@@ -82,8 +82,13 @@ impl ApplicationTest {
         plan.notes
             .extend(suspect.extent().map(|extent| (EXTENT.into(), extent)));
         let finding = self.examine(plan.clone())?;
-        if finding.is_some() || !suspect.is_certain {
+        if finding.is_some() {
             return Ok(finding);
+        }
+        if !suspect.is_certain {
+            let warnings = &mut self.summary.warnings;
+            warnings.add_example(String::new(), suspect.unconfirmed());
+            return Ok(None);
         }
         plan.notes.insert(SURVEYED.into(), suspect.property.clone());
         let mut story = Story::default();

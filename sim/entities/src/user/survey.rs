@@ -2,7 +2,8 @@
 //!
 //! The new code reads each state and checks its invariants, and each piece of pending work gets a
 //! [dry run](dry_run). That yields the [shapes](super::shapes) from which seeds are sampled, and a
-//! few *suspects*. A dry run is only a guess at what will happen, so a simulation confirms them.
+//! few *suspects*. A dry run is only a guess at what will happen, so a simulation confirms them,
+//! or else they get a warning.
 //! What the old code can't do either can't be held against the deploy, and gets a warning.
 
 mod dry_run;

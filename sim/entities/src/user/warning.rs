@@ -53,6 +53,7 @@ names! {
         EntitiesLeftOut = "entities-left-out",
         ShapesLeftOut = "shapes-left-out",
         SurveyIncomplete = "survey-incomplete",
+        FailureNotConfirmed = "failure-not-confirmed",
         FailsAfterHorizon = "fails-after-horizon",
         GrowthNotMeasured = "growth-not-measured",
     }
@@ -169,6 +170,10 @@ impl Warning {
 
     pub(super) const fn name(&self) -> Name {
         self.id.name
+    }
+
+    pub(super) fn subject(&self) -> &str {
+        &self.id.subject
     }
 
     /// Returns what it says, without its name.

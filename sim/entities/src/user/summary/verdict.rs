@@ -5,6 +5,9 @@ use crate::user::columns::wrap;
 use crate::user::warning::{Acceptance, Name, Warning};
 use std::collections::BTreeSet;
 
+/// The warnings that tell of a failure of their subject in a simulated run.
+const CONFIRMATIONS: [Name; 3] = [Name::OldCodeFails, Name::TaskNeverSucceeds, Name::TaskFails];
+
 impl Summary {
     /// Adds a sentence to the [warnings](Self::warnings). It may end in its name, as `[NAME]` or
     /// `[NAME:SUBJECT]`.
@@ -64,7 +67,18 @@ impl Summary {
     }
 
     fn all_warnings(&self) -> BTreeSet<Warning> {
-        let mut warnings: BTreeSet<_> = self.warnings.iter().cloned().collect();
+        // A run may confirm a failure with a warning instead of a violation.
+        let is_confirmed = |warning: &Warning| {
+            warning.name() == Name::FailureNotConfirmed
+                && self.warnings.iter().any(|other| {
+                    CONFIRMATIONS.contains(&other.name()) && other.subject() == warning.subject()
+                })
+        };
+        let own = self
+            .warnings
+            .iter()
+            .filter(|warning| !is_confirmed(warning));
+        let mut warnings: BTreeSet<_> = own.cloned().collect();
         if let Some(coverage) = &self.coverage {
             // In a rehearsal it may also have been set aside, which has a sentence of its own.
             let is_rehearsal = self.old_runs.is_some() || !self.sampled.is_empty();

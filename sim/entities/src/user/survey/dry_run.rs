@@ -41,6 +41,18 @@ pub(super) struct Trial<'a> {
     pub(super) delay: Duration,
 }
 
+impl Trial<'_> {
+    /// Returns how a warning names its handler or task.
+    pub(super) fn subject(&self) -> String {
+        let handler = self.invocation.handler;
+        if matches!(self.origin, Origin::Job(_)) {
+            handler.into()
+        } else {
+            format!("{}.{handler}", self.kind)
+        }
+    }
+}
+
 pub(super) enum Ending {
     Done(Answer),
     /// A background task's function has raised this exception, although no mock has failed.
@@ -314,7 +326,9 @@ impl Surveyor<'_> {
                 self.findings
                     .note(owner, Concern::FailsLater(handler.into()), &failure.reason)
             }
-            (false, false) => self.findings.suspect(owner, Some(handler), None, failure),
+            (false, false) => self
+                .findings
+                .suspect(owner, Some(&trial.subject()), None, failure),
         }
         Ok(new)
     }

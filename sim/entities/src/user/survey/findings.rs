@@ -40,6 +40,8 @@ impl Failure {
 #[derive(Clone)]
 pub(crate) struct Suspect {
     pub(crate) entity: Address,
+    /// What has failed, as a warning names it: a `Type.handler`, a task, or else the type.
+    subject: String,
     /// The name of an invariant or of a built-in property.
     pub(crate) property: String,
     pub(crate) reason: String,
@@ -53,6 +55,21 @@ pub(crate) struct Suspect {
 }
 
 impl Suspect {
+    /// Returns the warning for a suspect whose simulated run has passed. The failure may depend on
+    /// luck or on timing, and most others of its group get no run at all.
+    pub(in crate::user) fn unconfirmed(&self) -> Warning {
+        let Self {
+            entity, subject, ..
+        } = self;
+        let extent = self.extent().map(|extent| format!("; {extent}"));
+        let text = format!(
+            "{subject} failed for {entity} in the survey of the backup, but not in a simulated run: {}{}",
+            self.reason,
+            extent.unwrap_or_default()
+        );
+        Warning::new(Name::FailureNotConfirmed, subject, text)
+    }
+
     /// Returns a sentence about the other entities that fail in the same way.
     pub(crate) fn extent(&self) -> Option<String> {
         let bound = if self.is_exact { "" } else { "at least " };
@@ -167,7 +184,7 @@ impl Findings {
         self.suspect(entity, None, None, failure);
     }
 
-    /// Records a failure at the dry run of a handler.
+    /// Records a failure at the dry run of `handler`, which is a `Type.handler` or a task.
     pub(super) fn suspect(
         &mut self,
         entity: SavedEntity<'_>,
@@ -185,6 +202,7 @@ impl Findings {
         };
         let suspect = Suspect {
             entity: address(entity.kind, entity.key),
+            subject: handler.unwrap_or(entity.kind).into(),
             property: failure.property,
             reason: failure.reason,
             is_certain: handler.is_none() && !failure.ends_worker,

@@ -143,8 +143,9 @@ impl Surveyor<'_> {
                     .dry_run(Code::Old, trial(&call), Some(entity))?
                     .is_like(&ending);
             if !is_old {
+                let subject = trial(&call).subject();
                 self.findings
-                    .suspect(entity, Some(&handler), Some(call), failure.clone());
+                    .suspect(entity, Some(&subject), Some(call), failure.clone());
             } else if !needs_state {
                 self.findings
                     .note(entity, Concern::BothFail(handler), &failure.reason);
