@@ -110,7 +110,7 @@ pub(crate) struct Journal {
     /// The positions of the chunks of each unfinished checkpoint.
     chunks: BTreeMap<Owner, Vec<u64>>,
     /// The positions of the chunks whose checkpoint will never end, until the driver is told.
-    pub(crate) abandoned: Vec<u64>,
+    abandoned: Vec<u64>,
 }
 
 /// A group's last checkpoint and its later records, as read from the journal at startup.
@@ -309,6 +309,15 @@ impl Journal {
     pub(crate) fn end_recovery(&mut self) {
         let chunks = core::mem::take(&mut self.chunks);
         self.abandoned.extend(chunks.into_values().flatten());
+    }
+
+    /// Returns the chunks that the driver may now replace with a [`LOG_BARRIER`]. There are none while
+    /// the server could still be rolled back to a release that can't read a barrier.
+    pub(crate) fn take_abandoned(&mut self) -> Vec<u64> {
+        if self.format < Format::V4 {
+            self.abandoned.clear();
+        }
+        core::mem::take(&mut self.abandoned)
     }
 
     /// Notes what the record at `position` does to its owner's unfinished checkpoint.
@@ -622,7 +631,7 @@ mod tests {
                 records.len() as u64 - 1
             });
         }
-        assert_eq!(journal.abandoned, [2, 8]);
+        assert_eq!(journal.take_abandoned(), [2, 8]);
 
         let mut restarted = Journal::new(1 << 20);
         let mut recovery = Recovery::default();
@@ -631,6 +640,19 @@ mod tests {
         }
         restarted.end_recovery();
         assert_eq!(restarted.abandoned, [2, 8, 10]);
+    }
+
+    #[test]
+    fn no_chunk_becomes_a_barrier_in_the_log_of_an_earlier_format() {
+        for (format, expected) in [(Format::V3, &[][..]), (Format::V4, &[1])] {
+            let mut journal = Journal::new(1 << 20);
+            journal.format = format;
+            let chunk = ToStore::Chunk(alloc::vec![7]);
+            for what in [ToStore::Begin, chunk, ToStore::Abandon] {
+                store(&mut journal, 2, what);
+            }
+            assert_eq!(journal.take_abandoned(), expected);
+        }
     }
 
     #[test]

@@ -167,7 +167,7 @@ impl Storage {
             self.logged_at_table = self.journal.logged;
             self.store_table(cx, table);
         }
-        for position in core::mem::take(&mut self.journal.abandoned) {
+        for position in self.journal.take_abandoned() {
             cx.abandon(LOG, position);
         }
         if !groups.garbage.is_empty() || self.permits != groups.transfers.in_use() {
