@@ -23,7 +23,7 @@ pub(crate) enum Format {
     V2,
     V3,
     V4,
-    /// Adds only the import of entities.
+    /// Adds only the import of entities, and reports of disk space.
     V5,
 }
 

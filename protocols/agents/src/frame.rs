@@ -74,9 +74,19 @@ pub(crate) enum Item<'a> {
     Tunnel(Packet<'a>),
     /// Asks for the scrub with this id, or whether it is done. Needs format 4.
     Scrub(u64),
-    /// The sender has done that scrub. With an id that is derived from it, a report of the disk space
-    /// that the scrub waits for, which earlier releases ignore.
+    /// The sender has done that scrub.
     Scrubbed(u64),
+    /// The space on the sender's disk. The receiver must support format 5.
+    Space(Space),
+}
+
+/// The space on a server's disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    /// The free bytes.
+    pub(crate) free: u64,
+    /// How many more MiB must be free for a rewrite of files, or 0 if none waits.
+    pub(crate) missing_mib: u64,
 }
 
 /// What one end of the tunnel `id` sends to the other. A *tunnel* carries the session of two
@@ -244,6 +254,11 @@ impl<'a> Item<'a> {
                 out.push(81);
                 out.number(*id);
             }
+            Self::Space(space) => {
+                out.push(82);
+                out.number(space.free);
+                out.number(space.missing_mib);
+            }
             Self::Follows(group) => {
                 out.push(4);
                 out.number(*group);
@@ -330,6 +345,10 @@ impl<'a> Item<'a> {
             71 => Self::Tunnel(Packet::read(from)?),
             80 => Self::Scrub(from.number()?),
             81 => Self::Scrubbed(from.number()?),
+            82 => Self::Space(Space {
+                free: from.number()?,
+                missing_mib: from.number()?,
+            }),
             40 => Self::Listed(from.small()?),
             41 => Self::Offer {
                 group: from.number()?,

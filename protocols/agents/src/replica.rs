@@ -583,8 +583,11 @@ impl Replica {
         self.request_confirmations(env, outputs);
         if let Log::Decided(consensus) = &mut self.log {
             if self.is_stored {
-                consensus.set_disk(disk);
-                self.disk_is_full = disk.is_full;
+                self.disk_is_full = disk.is_full || self.downloads.must_spare_disk(env.room);
+                consensus.set_disk(Disk {
+                    is_full: self.disk_is_full,
+                    ..disk
+                });
             }
             consensus.handle_tick(env.now);
             self.record(env, outputs);

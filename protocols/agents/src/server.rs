@@ -499,6 +499,7 @@ impl Protocol for Agents {
         if self.groups.timers.take_tick(now) {
             self.tick(cx);
         }
+        self.peers.reviews_space_at.take_if(|at| *at <= now);
         if self.balancer.due.take_if(|at| *at <= now).is_some() {
             self.balancer.make_offers(cx, &self.groups, &mut self.peers);
         }
@@ -529,6 +530,7 @@ impl Protocol for Agents {
             .into_iter()
             .chain(self.balancer.due)
             .chain(self.peers.next_timeout())
+            .chain(self.peers.reviews_space_at)
             .chain(self.denials.asks_at)
             .chain(self.scrubber.next_timeout())
             .chain(self.entities.next_timeout())

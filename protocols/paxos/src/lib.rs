@@ -558,7 +558,11 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             .usage()
             .and_then(|usage| usage.warning(S::WORD))
             .into_iter()
-            .chain(self.snapshots.lacks_room.then_some(Warning::DiskTooFull))
+            .chain(
+                self.snapshots
+                    .wait_for_room()
+                    .then_some(Warning::DiskTooFull),
+            )
             .collect()
     }
 
@@ -601,7 +605,10 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         if self.crashes.exiting {
             return;
         }
-        self.consensus.set_disk(self.journal.check_disk(cx));
+        self.review_declined(cx);
+        let mut disk = self.journal.check_disk(cx);
+        disk.is_full |= self.must_spare_disk(cx);
+        self.consensus.set_disk(disk);
         self.consensus.update_candidacy(cx.now());
         self.lead_to_crash(cx);
         self.run(cx);

@@ -81,6 +81,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if matches!(message, PaxosMessage::Tip(_)) && self.snapshots.are_awaited_by(to) {
             return;
         }
+        if matches!(message, PaxosMessage::Learn(..)) && self.withhold_request(to) {
+            return;
+        }
         // During a snapshot transfer, request the next chunks instead of slots.
         let fetch = matches!(message, PaxosMessage::Learn(..)).then(|| self.next_fetch());
         let message = fetch.flatten().unwrap_or(Message::Paxos(message));

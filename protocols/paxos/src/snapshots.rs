@@ -35,6 +35,9 @@ use core::ops::Range;
 const CHUNK_DELAY: Duration = Duration::from_millis(1);
 /// The size of a chunk is the snapshot interval, in bytes, divided by this number.
 const CHUNKS_PER_INTERVAL: usize = 16;
+/// A snapshot that did not fit on the disk is requested again after this time, since the peer's
+/// state may have shrunk.
+const ROOM_RETRY: Duration = Duration::from_millis(60_000);
 
 /// The newest snapshot, and those that are being written, stored or received.
 #[derive(Clone, Debug, Hash)]
@@ -50,7 +53,8 @@ pub(crate) struct Snapshots<S> {
     /// The number of bytes of the log applied since the newest snapshot.
     pub(crate) since: usize,
     /// Whether a snapshot is due, but does not fit on the disk.
-    pub(crate) lacks_room: bool,
+    lacks_room: bool,
+    declined: Option<Declined>,
     writing: Option<Writing<S>>,
     saving: Option<Saving>,
     incoming: Option<Incoming>,
@@ -114,6 +118,16 @@ struct Incoming {
     bytes: Vec<u8>,
 }
 
+/// A peer's snapshot that does not fit on the disk.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Declined {
+    size: u64,
+    /// When to request it anyway.
+    retry_at: Instant,
+    /// The peer from which consensus expects an answer to a request that was not sent.
+    unanswered: Option<u32>,
+}
+
 impl<S> Default for Snapshots<S> {
     fn default() -> Self {
         Self {
@@ -123,6 +137,7 @@ impl<S> Default for Snapshots<S> {
             previous: 0,
             since: 0,
             lacks_room: false,
+            declined: None,
             writing: None,
             saving: None,
             incoming: None,
@@ -158,6 +173,11 @@ impl<S> Snapshots<S> {
         self.newest.as_ref().map_or(0, |newest| newest.size)
     }
 
+    /// Returns whether a snapshot of this server or of a peer waits for disk space.
+    pub(crate) const fn wait_for_room(&self) -> bool {
+        self.lacks_room || self.declined.is_some()
+    }
+
     /// Returns whether `peer` waits for a snapshot that is still being serialised.
     pub(crate) fn are_awaited_by(&self, peer: u32) -> bool {
         self.waiting.contains(&peer)
@@ -170,6 +190,41 @@ impl<S> Snapshots<S> {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    fn room(&self, cx: &Cx<'_>) -> Room {
+        Room {
+            free: cx.free_space(),
+            unit: (self.interval / 4) as u64,
+        }
+    }
+
+    /// Returns whether a request to `peer` for slots must wait, because the answer would be a
+    /// snapshot that does not fit on the disk.
+    pub(crate) const fn withhold_request(&mut self, peer: u32) -> bool {
+        if let Some(declined) = &mut self.snapshots.declined {
+            declined.unanswered = Some(peer);
+        }
+        self.snapshots.declined.is_some()
+    }
+
+    /// Lets consensus ask again once the declined snapshot fits. Its own backoff may take minutes.
+    pub(crate) fn review_declined(&mut self, cx: &Cx<'_>) {
+        let room = self.room(cx);
+        let declined = &mut self.snapshots.declined;
+        let ended = declined.take_if(|it| room.fits(it.size) || it.retry_at <= cx.now());
+        if let Some(peer) = ended.and_then(|ended| ended.unanswered) {
+            let status = self.consensus.group().peers()[peer as usize].status;
+            let tip = PaxosMessage::Tip(status.frontier);
+            self.consensus.handle_message(cx.now(), peer, tip);
+        }
+    }
+
+    /// Returns whether the server must stop accepting values. It can't compact them away before it
+    /// has a peer's snapshot, so they would fill the disk.
+    pub(crate) fn must_spare_disk(&self, cx: &Cx<'_>) -> bool {
+        let declined = self.snapshots.declined;
+        declined.is_some_and(|it| !self.room(cx).can_finish(it.size, it.size / 4))
+    }
+
     /// Returns the request for the next chunks of the incoming snapshot.
     pub(crate) fn next_fetch(&self) -> Option<Message<'static>> {
         let incoming = self.snapshots.incoming.as_ref()?;
@@ -205,11 +260,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if !due || self.snapshots.saving.is_some() {
             return;
         }
-        let room = Room {
-            free: cx.free_space(),
-            unit: (self.interval / 4) as u64,
-        };
-        if !room.fits(self.state.machine.size().1) {
+        if !self.room(cx).fits(self.state.machine.size().1) {
             self.snapshots.lacks_room = true;
             return;
         }
@@ -473,6 +524,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.consensus.is_candidate() {
             // No peer promises anything to a server that lacks a snapshot: let another one lead.
             self.consensus.step_down(cx.now());
+        }
+        // Each chunk is checked, because nothing is written until the last one has arrived.
+        if !self.room(cx).fits(length) {
+            self.snapshots.incoming = None;
+            self.snapshots.declined.get_or_insert(Declined {
+                size: length,
+                retry_at: cx.now() + ROOM_RETRY,
+                unanswered: None,
+            });
+            return;
         }
         // Peers may have different history indexes for one slot, and their chunks must not be
         // mixed.

@@ -16,6 +16,7 @@ use crate::state::{Garbage, MAGIC};
 use alloc::sync::Arc;
 use chatroom_consensus::{Attempt, Message};
 use chatroom_machine::{Duration, Instant};
+use chatroom_replica::room::Room;
 use chatroom_replica::transfer::{Cursor, Permit};
 
 const UNREADABLE: &str = "its `restore` can't read a peer's snapshot, so this replica can't catch up: run the same \
@@ -84,6 +85,13 @@ impl Downloads {
     pub(super) fn waiting_size(&self) -> Option<u64> {
         let (size, _) = self.waits_for_room.filter(|_| self.is_queued)?;
         Some(size)
+    }
+
+    /// Returns whether the replica must stop accepting values. It can't compact them away before it
+    /// has the snapshot, so they would fill the disk.
+    pub(super) fn must_spare_disk(&self, room: Room) -> bool {
+        self.waiting_size()
+            .is_some_and(|size| !room.can_finish(size, size / 4))
     }
 
     fn wait_for_room(&mut self, now: Instant, size: u64) {

@@ -239,7 +239,7 @@ impl Backups {
                 Ok(None)
             }
             (None, Request::Begin { manifest, .. }) => {
-                let restore = Restore::begin(cx, server.groups, round, manifest)?;
+                let restore = Restore::begin(cx, server.groups, server.peers, round, manifest)?;
                 *work = Some(Work::Restore(restore));
                 Ok(None)
             }

@@ -218,7 +218,7 @@ impl Agents {
         };
         let next = planner.prepare(&core::mem::take(self.gateway.wants(client)))?;
         self.groups
-            .check_room_for_moves(cx, &next)
+            .check_room_for_moves(cx, &self.peers, &next)
             .map_err(|why| (ErrorCode::Rejected, why))?;
         Ok(next)
     }

@@ -75,6 +75,7 @@ impl Agents {
                 Item::Format(format) => self.adopt_format(cx, format),
                 Item::Scrub(id) => self.scrubber.handle_peer(cx, &mut self.peers, peer, id),
                 Item::Scrubbed(id) => self.scrubber.confirm(peer, id),
+                Item::Space(space) => session.space = Some(space),
                 Item::Listed(servers) => session.listed = Some(servers),
                 Item::Runnable(groups) => self.entities.note_runnable(peer, groups),
                 Item::Reaches { server, hops } => {

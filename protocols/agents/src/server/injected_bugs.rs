@@ -314,6 +314,7 @@ impl Flawed {
                 | Item::Runnable(_)
                 | Item::Scrub(_)
                 | Item::Scrubbed(_)
+                | Item::Space(_)
                 | Item::Done { .. }) => item.write(&mut out),
             }
         }

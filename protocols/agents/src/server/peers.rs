@@ -14,14 +14,18 @@ use super::setup::Setup;
 use crate::backlog::Backlog;
 use crate::directory::Directory;
 use crate::event::Cx;
-use crate::frame::{Hello, Item};
+use crate::format::Format;
+use crate::frame::{Hello, Item, Space};
 use crate::keys::GroupId;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_machine::Instant;
+use chatroom_machine::{Duration, Instant};
 use core::ops::{Index, IndexMut, Range};
 use tunnels::Tunnels;
+
+/// How often an idle server checks whether its last report of disk space is outdated.
+const SPACE_INTERVAL: Duration = Duration::from_millis(2_000);
 
 #[derive(Debug)]
 pub(super) struct Peers {
@@ -33,6 +37,8 @@ pub(super) struct Peers {
     /// By server id, with an entry for this server too.
     sessions: Vec<Peer>,
     tunnels: Tunnels,
+    /// When to check the reports of disk space, even if nothing else happens.
+    pub(super) reviews_space_at: Option<Instant>,
 }
 
 /// This server's session with one peer.
@@ -59,6 +65,10 @@ pub(super) struct Peer {
     pub(super) electing: BTreeSet<GroupId>,
     /// The servers with which the peer has a session, each with the number of links that it crosses.
     reaches: BTreeMap<u32, u32>,
+    /// The space on the peer's disk, if it has reported any.
+    pub(super) space: Option<Space>,
+    /// The space on this server's disk, as last reported to the peer.
+    space_sent: Option<Space>,
     /// The encoded items of the next frame to the peer.
     frame: Vec<u8>,
     pub(super) backlog: Backlog,
@@ -72,6 +82,7 @@ impl Peers {
             listed: 0,
             sessions: (0..servers).map(|_| Peer::default()).collect(),
             tunnels: Tunnels::default(),
+            reviews_space_at: None,
         }
     }
 
@@ -127,6 +138,26 @@ impl Peers {
             ..Peer::default()
         };
         core::mem::replace(&mut self[peer], ended)
+    }
+
+    /// Reports this server's disk space to the peers whose last report is outdated. A copy of some
+    /// state needs an eighth more than its size, which covers an error of a sixteenth.
+    pub(super) fn announce_space(&mut self, cx: &mut Cx<'_>, space: Space) {
+        let is_current = |sent: Space| {
+            sent.missing_mib == space.missing_mib
+                && sent.free.abs_diff(space.free) <= sent.free / 16
+        };
+        for peer in self.ids() {
+            if self[peer].hello.is_none() || self.version_of(cx, peer) < Format::V5 as u32 {
+                continue;
+            }
+            self.reviews_space_at
+                .get_or_insert(cx.now() + SPACE_INTERVAL);
+            if !self[peer].space_sent.is_some_and(is_current) {
+                self[peer].space_sent = Some(space);
+                self.push(cx, peer, &Item::Space(space));
+            }
+        }
     }
 
     /// Sends a hello at once, unless the peer is down.

@@ -8,6 +8,7 @@ use super::clients::NO_ANSWER;
 use super::entities::send_runnable;
 use super::versions::table_needs_ticks;
 use crate::event::Cx;
+use crate::frame::Space;
 use crate::reply::Reply;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -74,6 +75,10 @@ impl Agents {
             self.groups.timers.request_tick(cx.now());
         }
         self.maintain_storage(cx);
+        if let Some(free) = self.storage.room.free {
+            let missing_mib = self.scrubber.missing_mib();
+            self.peers.announce_space(cx, Space { free, missing_mib });
+        }
         for peer in self.peers.ids() {
             self.peers.send(cx, peer);
         }

@@ -22,7 +22,7 @@ use crate::frame::Item;
 use crate::gateway::Gateway;
 use crate::keys::{GroupId, mix};
 use crate::query::QueryResult;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use catch_up::CatchUp;
 use chatroom_core::ProtocolGauge;
 use chatroom_entity_protocol::admin::ScrubProgress;
@@ -32,8 +32,6 @@ use rewrite::{Outcome, Rewrite};
 const INTERVAL: Duration = Duration::from_millis(3_600_000);
 /// How many requests are remembered. One that is forgotten and repeated counts as new.
 const MAX_REQUESTS: usize = 4_096;
-/// The most MiB of missing disk space that a peer reports.
-const MAX_MISSING: u64 = 1 << 24;
 
 #[derive(Debug, Default)]
 pub(super) struct Scrubber {
@@ -70,15 +68,6 @@ struct Request {
     number: u64,
     /// The peers that are known to have done it.
     confirmed: BTreeSet<u32>,
-    /// The MiB of disk space that each of the other peers last lacked for it.
-    missing: BTreeMap<u32, u64>,
-}
-
-/// Returns the id with which a peer confirms that it is at work on a request. It adds the MiB of
-/// disk space that it lacks. Unlike a new kind of item, this needs no new format: earlier releases
-/// ignore the confirmation of an id that they don't know.
-fn report_id(request: u64) -> u64 {
-    mix(request, MAX_MISSING)
 }
 
 /// Returns a number that changes whenever any data may have become obsolete.
@@ -102,7 +91,6 @@ impl Scrubber {
             id,
             number: self.requested,
             confirmed: BTreeSet::new(),
-            missing: BTreeMap::new(),
         });
         self.requests.back().expect("it was just added")
     }
@@ -135,7 +123,7 @@ impl Scrubber {
             let missing = if server == setup.id {
                 own_missing
             } else {
-                *request.missing.get(&server)?
+                peers[server].space?.missing_mib
             };
             (missing > 0).then_some((server, missing))
         });
@@ -143,8 +131,8 @@ impl Scrubber {
         progress
     }
 
-    fn missing_mib(&self) -> u64 {
-        self.missing_space.div_ceil(1 << 20).min(MAX_MISSING)
+    pub(super) const fn missing_mib(&self) -> u64 {
+        self.missing_space.div_ceil(1 << 20)
     }
 
     pub(super) fn gauge(&self) -> ProtocolGauge {
@@ -158,22 +146,12 @@ impl Scrubber {
     pub(super) fn handle_peer(&mut self, cx: &mut Cx<'_>, peers: &mut Peers, peer: u32, id: u64) {
         if self.request(id).number <= self.done {
             peers.push(cx, peer, &Item::Scrubbed(id));
-        } else if cx.free_space().is_some() {
-            let report = report_id(id).wrapping_add(self.missing_mib());
-            peers.push(cx, peer, &Item::Scrubbed(report));
         }
     }
 
     pub(super) fn confirm(&mut self, peer: u32, id: u64) {
-        for request in self.requests.iter_mut().rev() {
-            let missing = id.wrapping_sub(report_id(request.id));
-            if request.id == id {
-                request.confirmed.insert(peer);
-                return;
-            } else if missing <= MAX_MISSING {
-                request.missing.insert(peer, missing);
-                return;
-            }
+        if let Some(request) = self.requests.iter_mut().rfind(|request| request.id == id) {
+            request.confirmed.insert(peer);
         }
     }
 

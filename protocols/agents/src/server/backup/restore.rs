@@ -17,6 +17,7 @@ use crate::message::{Action, Endpoint, Mode, Step};
 use crate::reasons::ALREADY_RESTORED;
 use crate::server::clients::Clients;
 use crate::server::groups::Groups;
+use crate::server::peers::Peers;
 use crate::server::setup::TICK;
 use crate::table::put;
 use crate::types::Store;
@@ -71,6 +72,7 @@ impl Restore {
     pub(super) fn begin(
         cx: &Cx<'_>,
         groups: &Groups,
+        peers: &Peers,
         round: &mut Round,
         manifest: &[u8],
     ) -> Result<Self, Failure> {
@@ -111,7 +113,7 @@ impl Restore {
             agents: BTreeMap::new(),
             groups: BTreeMap::new(),
         };
-        restore.check_groups(cx, groups, round)?;
+        restore.check_groups(cx, groups, peers, round)?;
         Ok(restore)
     }
 
@@ -120,11 +122,12 @@ impl Restore {
         &mut self,
         cx: &Cx<'_>,
         groups: &Groups,
+        peers: &Peers,
         round: &mut Round,
     ) -> Result<(), Failure> {
         self.agents.clear();
         self.groups.clear();
-        let mut local_size = 0_u64;
+        let mut sizes = BTreeMap::<u32, u64>::new();
         for saved in &self.manifest.agents {
             let agent = restored_agent(groups, &saved.name)?;
             check_fit(groups, agent, saved)?;
@@ -132,10 +135,12 @@ impl Restore {
             for (&bucket, used) in &saved.buckets {
                 let agent = entry.id;
                 let home = groups.directory.home_of(BucketAddress { agent, bucket });
-                if home
-                    .is_some_and(|home| groups.is_stored(home) && groups.replicas[home].is_some())
-                {
-                    local_size = local_size.saturating_add(*used);
+                let Some(home) = home.filter(|home| groups.is_stored(*home)) else {
+                    continue;
+                };
+                for server in groups.directory.group(home).hosts() {
+                    let size = sizes.entry(server).or_default();
+                    *size = size.saturating_add(*used);
                 }
             }
             let is_taken = groups
@@ -149,7 +154,7 @@ impl Restore {
                 .extend(entry.groups.iter().map(|group| (group.id, 0)));
         }
         groups
-            .check_room(cx, "this restore", local_size)
+            .check_room(cx, peers, "this restore", &sizes)
             .or_else(rejected)?;
         let table = &groups.directory.table;
         let can_change =
@@ -254,7 +259,9 @@ impl Restore {
                         && self.agents.iter().any(|(saved, own)| saved != own)
                     {
                         // The proposal of an earlier attempt has replaced the groups meanwhile.
-                        return self.check_groups(cx, groups, round).map(|()| None);
+                        return self
+                            .check_groups(cx, groups, clients.peers, round)
+                            .map(|()| None);
                     }
                     self.stage = Stage::Ready;
                     return Ok(Some(b"ok".into()));
@@ -269,7 +276,7 @@ impl Restore {
                 }
             }
             Stage::Adopting { version, .. } if table.version > version => {
-                self.check_groups(cx, groups, round)?
+                self.check_groups(cx, groups, clients.peers, round)?
             }
             Stage::Adopting { deadline, .. } if cx.now() < deadline => {
                 round.earliest_end = cx.now() + TICK

@@ -1,10 +1,12 @@
 //! How much disk space the copies of the local replicas need: for checkpoints, and for the
-//! operator's commands that write a whole state to the log.
+//! operator's commands that write a whole state to the logs of several servers.
 
 use super::Groups;
 use crate::event::Cx;
 use crate::journal::{Journal, Owner};
-use crate::table::Table;
+use crate::server::peers::Peers;
+use crate::table::{Group, Sizes, Table};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use chatroom_replica::room::Room;
@@ -39,28 +41,61 @@ impl Groups {
         missing.max().unwrap_or_default()
     }
 
-    /// Checks that this server can write `size` bytes for the command that `what` names.
-    pub(crate) fn check_room(&self, cx: &Cx<'_>, what: &str, size: u64) -> Result<(), String> {
-        match self.room(cx).missing(size) {
-            missing if missing == 0 || size == 0 => Ok(()),
-            missing => Err(format!(
-                "{what} could fill the disk of server {}: it needs {} MiB more free space",
-                self.setup.id,
-                missing.div_ceil(1 << 20)
-            )),
+    /// Checks that each server can write its number of bytes in `sizes`, for the command that `what`
+    /// names. A server that is down, or reports no free space, passes.
+    pub(in crate::server) fn check_room(
+        &self,
+        cx: &Cx<'_>,
+        peers: &Peers,
+        what: &str,
+        sizes: &BTreeMap<u32, u64>,
+    ) -> Result<(), String> {
+        for (&server, &size) in sizes {
+            let mut room = self.room(cx);
+            if server != self.setup.id {
+                room.free = peers.get(server).and_then(|peer| Some(peer.space?.free));
+            }
+            if size > 0 && !room.fits(size) {
+                return Err(format!(
+                    "{what} could fill the disk of server {server}: it needs {} MiB more free space",
+                    room.missing(size).div_ceil(1 << 20)
+                ));
+            }
         }
+        Ok(())
     }
 
-    /// Checks that the disk has room for the buckets that the table `next` would move. They pass
+    /// Checks that the disks have room for the buckets that the table `next` would move. They pass
     /// through the log of their new shard, and no move can pause without holding up calls.
-    pub(crate) fn check_room_for_moves(&self, cx: &Cx<'_>, next: &Table) -> Result<(), String> {
-        let resharded = self.owners.iter().filter(|(_, group)| {
-            let spec = &self.directory.table_entry(**group).spec;
-            let mut wanted = next.wanted();
-            self.is_stored(**group)
-                && wanted.any(|wanted| wanted.name == spec.name && wanted.shards != spec.shards)
-        });
-        let sizes = resharded.map(|(owner, _)| self.checkpoint_size(*owner));
-        self.check_room(cx, "changing the number of shards", sizes.sum())
+    pub(in crate::server) fn check_room_for_moves(
+        &self,
+        cx: &Cx<'_>,
+        peers: &Peers,
+        next: &Table,
+    ) -> Result<(), String> {
+        let mut sizes = BTreeMap::<u32, u64>::new();
+        for agent in next.agents.iter().filter(|agent| agent.spec.durable) {
+            let wanted = next.wanted().find(|wanted| wanted.name == agent.spec.name);
+            let shards = wanted.and_then(|wanted| wanted.shards);
+            let Some(shards) = shards.filter(|_| shards != agent.spec.shards) else {
+                continue;
+            };
+            let size = agent.groups.iter().map(|group| self.state_size(group));
+            let share = size.fold(0, u64::saturating_add) / u64::from(shards);
+            let kept = agent.groups.iter().take(shards as usize);
+            for server in kept.flat_map(Group::hosts) {
+                let size = sizes.entry(server).or_default();
+                *size = size.saturating_add(share);
+            }
+        }
+        self.check_room(cx, peers, "changing the number of shards", &sizes)
+    }
+
+    /// Returns the size of a group's state, by the local replica or by the leader's announcement.
+    fn state_size(&self, group: &Group) -> u64 {
+        let index = self.directory.find_group(group.id);
+        let replica = index.and_then(|index| self.replicas[index].as_ref());
+        let local = replica.map_or(0, |replica| replica.checkpoint_size());
+        local.max(self.size(group.id))
     }
 }
