@@ -65,6 +65,19 @@ class FullDisk(unittest.TestCase):
         self.assertEqual(app.chatroom("entity", "erase", "Customer", "1").returncode, 0)
         self.assertNotIn("No space left", app.log())
 
+    def test_an_import_stops_before_it_fills_the_disk(self) -> None:
+        self.start(servers=3)
+        app = self.app
+        state = {"kind": "state", "type": "Customer", "value": {"notes": "x" * 100_000}}
+        (app.folder / "new.jsonl").write_text("".join(json.dumps({**state, "key": f"n{n}"}) + "\n" for n in range(100)))
+        self.disks.leave_free(25 * MIB)
+        stopped = app.chatroom("entity", "import", "new.jsonl")
+        self.assertIn("the import could fill the disk", stopped.stderr)
+        self.assertEqual(self.fill(2, 10).returncode, 0)
+        self.disks.make_room()
+        until(lambda: app.chatroom("entity", "import", "new.jsonl").returncode == 0, "the import is complete")
+        self.assertNotIn("No space left", app.log())
+
     def test_a_server_that_filled_its_disk_starts_with_a_little_space(self) -> None:
         self.start(servers=1)
         app = self.app

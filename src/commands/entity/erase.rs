@@ -59,7 +59,7 @@ impl Erase {
         }
         for server in unreachable {
             print(&[&format!(
-                "Server {server} is down or cut off, and completes the erasure when it returns."
+                "Server {server} is down or cut off, and completes the erasure when it returns, if its disk has room."
             )])?;
         }
         if found.contains(&true) {

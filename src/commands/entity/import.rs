@@ -316,7 +316,7 @@ fn request_failure(what: &str, error: &Error) -> Failure {
         ),
         (
             Code::Full,
-            "give the type a higher attrs.quota or more shards, and repeat the command",
+            "free some space if a disk is named, or else raise the type's attrs.quota or shards; then repeat the command",
         ),
         (
             Code::Invalid,
@@ -324,7 +324,7 @@ fn request_failure(what: &str, error: &Error) -> Failure {
         ),
     ];
     let hint = hints.iter().find(|(code, _)| *code == error.code).map_or(
-        "repeat the command; `chatroom status` shows which servers are up, and all need version 0.1.3 or later",
+        "repeat the command; `chatroom status` shows which servers are up, and whether any is older than 0.1.3",
         |(_, hint)| hint,
     );
     Failure::denied(escape_untrusted(&format!("{what}: {error}")), hint)

@@ -53,8 +53,9 @@ impl Entities {
         summaries.iter().zip(&pages).map(exists).collect()
     }
 
-    /// Like [`Self::erase`], with one rewrite of the files for all keys. Calls `explain` once if
-    /// the rewrite waits for disk space. It serves Chatroom's own commands, and is no stable interface.
+    /// Like [`Self::erase`], with one rewrite of the files for all keys. Calls `explain`
+    /// whenever other servers wait for disk space. It serves Chatroom's own commands, and is no
+    /// stable interface.
     #[doc(hidden)]
     pub fn erase_all(
         &self,
@@ -102,7 +103,7 @@ impl Entities {
         }
 
         let id = RandomState::new().hash_one(began);
-        let mut explain = Some(explain);
+        let mut explained = Vec::new();
         loop {
             let reply = ask(Request::scrub(id))?;
             let progress = ScrubProgress::parse(&reply)
@@ -110,8 +111,10 @@ impl Entities {
             if progress.working.is_empty() {
                 return Ok(progress.unreachable);
             }
-            if let Some(explain) = explain.take_if(|_| !progress.short_of_space.is_empty()) {
+            let waiting: Vec<_> = progress.short_of_space.iter().map(|(id, _)| *id).collect();
+            if !waiting.is_empty() && waiting != explained {
                 explain(&progress.describe());
+                explained = waiting;
             }
             wait(progress.describe())?;
         }

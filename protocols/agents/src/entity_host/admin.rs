@@ -46,6 +46,10 @@ impl EntityHost {
                 let Some(agent) = server.directory().find_entity(name) else {
                     return Ok(Some(unknown_type(server.directory(), waiter, name)));
                 };
+                if matches!(command, AdminCommand::Import { .. }) {
+                    let room = server.check_room_for_import(cx, name);
+                    room.map_err(|why| Failure::new(Code::Full, why))?;
+                }
                 let request = EntityRequest {
                     agent,
                     key: command.key(),

@@ -37,6 +37,9 @@ pub(crate) trait Server {
 
     fn directory(&self) -> &Directory;
 
+    /// Checks that the disks of an entity type's servers have room for more of an import.
+    fn check_room_for_import(&self, cx: &Cx<'_>, name: &str) -> Result<(), String>;
+
     /// Returns the group that holds a bucket, as far as the server knows.
     fn group_of(&self, address: BucketAddress) -> Option<usize>;
 

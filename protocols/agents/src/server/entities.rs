@@ -40,6 +40,10 @@ impl Server for Clients<'_> {
         self.groups.is_stopping
     }
 
+    fn check_room_for_import(&self, cx: &Cx<'_>, name: &str) -> Result<(), String> {
+        self.groups.check_room_for_import(cx, self.peers, name)
+    }
+
     fn directory(&self) -> &Directory {
         &self.groups.directory
     }

@@ -11,6 +11,10 @@ use alloc::format;
 use alloc::string::String;
 use chatroom_replica::room::Room;
 
+/// How many [units](Room::unit) of an import may be in flight, or missing from a server's last
+/// report of its free space.
+const IMPORT_AHEAD: u64 = 8;
+
 impl Groups {
     pub(crate) fn room(&self, cx: &Cx<'_>) -> Room {
         Room {
@@ -89,6 +93,22 @@ impl Groups {
             }
         }
         self.check_room(cx, peers, "changing the number of shards", &sizes)
+    }
+
+    /// Checks that an import can go on without taking the space that calls need. Its size is
+    /// unknown, so each part is checked as if some more followed.
+    pub(in crate::server) fn check_room_for_import(
+        &self,
+        cx: &Cx<'_>,
+        peers: &Peers,
+        name: &str,
+    ) -> Result<(), String> {
+        let agents = self.directory.table.agents.iter();
+        let stored = agents.filter(|agent| agent.spec.durable && agent.spec.name == name);
+        let hosts = stored.flat_map(|agent| agent.groups.iter().flat_map(Group::hosts));
+        let size = IMPORT_AHEAD * self.room(cx).unit;
+        let sizes = hosts.map(|server| (server, size)).collect();
+        self.check_room(cx, peers, "the import", &sizes)
     }
 
     /// Returns the size of a group's state, by the local replica or by the leader's announcement.
