@@ -115,7 +115,7 @@ class Sessions(unittest.TestCase):
 
     def test_one_that_nothing_can_wake_is_named(self):
         self.begin("blocked")
-        self.assertRegex(self.worker.summary()["warnings"][0], "^a session of blocked waits")
+        self.assertRegex(self.worker.summary()["warnings"][0], "^the workload blocked waits")
 
     def test_the_failure_of_a_task_counts_unless_it_is_awaited(self):
         self.assertEqual(self.resume(*self.begin("careful")), "steps []")

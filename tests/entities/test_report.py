@@ -136,6 +136,7 @@ class Old(Command):
         for old, label in [("HEAD", "warning: not judged"), ("app.py", "note")]:
             said = self.shell(f"chatroom test app.py --old {old} --seeds 1")
             self.assertIn(f"{label}: --old names the same code", said)
+            self.assertNotIn('accept("same-code")', said)
         self.assertNotIn("old code", self.shell("chatroom test app.py --old HEAD --seeds 2"))
         self.write(REMINDER + "def extra(self, ctx): ...")
         self.assertNotIn("the same code", self.shell("chatroom test app.py --old HEAD --seeds 1"))
@@ -161,13 +162,6 @@ class Backup(Command):
         (self.folder / "post.backup").unlink()
         self.assertIn('Box("k82")', self.shell(hint, 1))
         self.assertIn("is not a backup", self.shell("chatroom test post.py --from post.py", 2))
-
-    def test_a_session_that_cannot_judge_real_entities_gets_a_warning(self):
-        shutil.copytree(ROOT / "tests/released/2b7bf95/entities-backup", self.folder, dirs_exist_ok=True)
-        tests = "from chatroom import testing\n@testing.workload\nasync def wrong(client): assert False"
-        (self.folder / "test_post.py").write_text(tests)
-        said = self.shell("chatroom test post.py --from post.backup --seeds 2 --horizon 1m")
-        self.assertIn("warning: not judged: the session wrong failed and was set aside", said)
 
     def test_the_calls_of_a_session_are_tried_on_real_entities(self):
         shutil.copytree(ROOT / "tests/released/2b7bf95/entities-backup", self.folder, dirs_exist_ok=True)

@@ -124,8 +124,19 @@ class Warnings(unittest.TestCase):
 
     def test_a_workload_that_fails_only_across_a_deploy(self) -> None:
         old = LAMP + STAYS_ON
-        said = self.expect(["workload-set-aside:reader"], old.replace('"off"', '"timeout"'), old=old, seeds=10)
-        self.assertRegex(said, "warning: not judged: the session reader failed .*both versions.*it went dark")
+        said = self.expect(["workload-across-versions:reader"], old.replace('"off"', '"timeout"'), old=old, seeds=10)
+        self.assertRegex(said, "warning: not judged: the workload reader failed in seed [0-9] .*both versions.*it went dark")
+
+    def test_a_workload_that_fails_only_before_a_deploy(self) -> None:
+        tests = """
+            @testing.workload
+            async def early(client):
+                assert IS_FIXED
+                await client.get(Lamp, "a").light()
+        """
+        code = LAMP + textwrap.dedent(tests)
+        said = self.run_test(code + "IS_FIXED = True", old=code + "IS_FIXED = False", status=1)
+        self.assertRegex(said, "early failed .*only the old code.*IS_FIXED.*\n.*old-code-fails:early")
 
     def test_a_workload_whose_callback_fails(self) -> None:
         workload = """
@@ -134,7 +145,7 @@ class Warnings(unittest.TestCase):
                 asyncio.get_running_loop().call_soon(lambda: 1 / 0)
                 await client.get(Lamp, "a").light()
         """
-        self.expect(["workload-set-aside:caller"], LAMP + textwrap.dedent(workload), seeds=1)
+        self.expect(["workload-callback-fails:caller"], LAMP + textwrap.dedent(workload), seeds=1)
 
     def test_a_deploy_that_repairs_the_old_code(self) -> None:
         for before, after, subject in [("self.uses += 1", "1 / 0", "Lamp.light"), ("return 1", "raise OSError", "bill")]:

@@ -192,6 +192,19 @@ impl Effect {
         })
     }
 
+    /// Returns the call that this sends to an entity, and its delay.
+    pub(crate) const fn sent(&self) -> Option<(&Call, u64)> {
+        if let Self::Send { call, .. } = self {
+            Some((call, 0))
+        } else if let Self::PendingRequest(request) = self
+            && matches!(request.kind, RequestKind::Post { .. })
+        {
+            Some((&request.call, request.delay))
+        } else {
+            None
+        }
+    }
+
     /// Returns the name whose earlier holder this cancels.
     pub(crate) fn takes_name(&self) -> Option<&str> {
         let (Self::Timer { name, .. }

@@ -150,6 +150,13 @@ impl Past {
         is_missing
     }
 
+    /// Returns whether the backup has an entity, or that has called others which the run lacks.
+    pub(crate) fn involves(&self, entity: &Address) -> bool {
+        self.entities.contains_key(entity)
+            || self.missed.contains(entity)
+            || self.hubs.contains(entity)
+    }
+
     /// Returns how many pieces of work the run begins with.
     pub(crate) fn work(&self) -> usize {
         self.entities.values().map(|saved| saved.work.len()).sum()

@@ -45,8 +45,11 @@ class Session:
     A saved failure has only each session's name and seed, so a replay runs your workload again, with the results of
     the present code. A session is stopped after 100 calls and sleeps, with a warning, and shrinking may stop it
     earlier. Under `--old`, a session runs the workload of the version in charge when it begins. Its exceptions
-    are only warnings before the deploy, once the other version has run a handler, and on the entities of a backup.
-    With `--from`, it keeps its own keys.
+    are only warnings before the deploy, and once the other version has run a handler.
+
+    With `--from`, a session keeps its own keys, and the survey tries its calls on the backup's entities. Its
+    exceptions are only warnings once it has involved one of these: by a call, by a `find` of that type, or through
+    sends between entities.
     """
 
     def __init__(self, types: Types, sessions: Sessions) -> None:
@@ -147,15 +150,15 @@ class Sessions:
         stuck = [] if self._waiting else [name for name, task in self._sessions if not task.done()]
         problem = "waits for something that no call or sleep will end, so the rest of it never ran"
         return self._warnings + [
-            NamedWarning("workload-unfinished", name, f"a session of {name} {problem}") for name in dict.fromkeys(stuck)
+            NamedWarning("workload-unfinished", name, f"the workload {name} {problem}") for name in dict.fromkeys(stuck)
         ]
 
     def _note_callback(self, variables: contextvars.Context, error: BaseException) -> None:
         """Warns of an exception in a callback of the event loop, which no session receives."""
         if (owner := variables.get(_OWNER)) is not None and not self._has_ended:
             name = self._sessions[owner][0]
-            text = f"a callback of the session {name} raised {type(error).__name__} at {place_of(error)}, unnoticed"
-            self._warnings.append(NamedWarning("workload-set-aside", name, text))
+            text = f"a callback of the workload {name} raised {type(error).__name__} at {place_of(error)}, unnoticed"
+            self._warnings.append(NamedWarning("workload-callback-fails", name, text))
 
     def _adopt(self, task: asyncio.Task[Any]) -> None:
         if (owner := _OWNER.get(None)) is not None:

@@ -1,4 +1,5 @@
 //! Aims the calls of a workload, which knows only its own keys, at the entities of the past.
+//! A session keeps its keys, since it asserts what it knows of them.
 
 use super::Past;
 use crate::directive::ClientCall;

@@ -10,7 +10,6 @@ use crate::directive::{Directive, MAX_SPAN, Session, Span};
 use crate::history::History;
 use crate::message::Reply;
 use crate::network::Network;
-use crate::past::Aim;
 use crate::waits::SHORT_WAIT;
 use chatroom_sim::names::Host;
 
@@ -38,7 +37,6 @@ pub(super) struct Sessions {
     /// Each with the steps that it has taken.
     begun: Vec<(Session, u64)>,
     steps: Vec<Step>,
-    aim: Aim,
 }
 
 impl Step {
@@ -122,18 +120,13 @@ impl Simulation<'_> {
     }
 
     fn take_steps(&mut self, network: &mut Network, session: usize, steps: Steps) -> Checked {
-        for (number, mut directive) in steps {
+        for (number, directive) in steps {
             let (line, taken) = &mut self.sessions.begun[session];
             if *taken == line.steps {
                 self.application.stop_session(line);
                 break;
             }
             *taken += 1;
-            if let Directive::Call(made) = &mut directive {
-                self.sessions
-                    .aim
-                    .redirect(&self.history.past, self.plan.seed, made);
-            }
             let requests = self.history.requests.len();
             let searches = self.history.searches.len();
             let awaits = if let Directive::Pass(Span::Time(time)) = directive {

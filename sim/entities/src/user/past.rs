@@ -1,8 +1,8 @@
 //! Makes the plans that begin with entities of a backup, and adds those that their runs reach.
 //!
 //! No restore runs: the simulator recreates a sample with calls of its own. Handlers then see the
-//! backup's log time, date, callers, and ids of tasks and deferred calls. Three in four of a
-//! workload's keys are replaced by keys of the sample, 15% of the seeds have no calls from clients,
+//! backup's log time, date, callers, and ids of tasks and deferred calls. Three in four keys of
+//! the plan's calls are replaced by keys of the sample, 15% of the seeds have no calls from clients,
 //! and in 40% a deploy comes at once. With `--old`, every fourth seed begins empty.
 //!
 //! A call to an entity that the backup has and the sample lacks is *withheld*, as if it were very

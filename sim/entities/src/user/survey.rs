@@ -8,6 +8,7 @@
 
 mod dry_run;
 mod findings;
+mod sends;
 mod workload;
 
 pub(super) use findings::Findings;

@@ -39,7 +39,7 @@ pub(super) const CHECK_NOTHING: &str = "check\t-\t-\t{}\n";
 /// noticed.
 const MAX_EVENTS: usize = 100_000;
 /// An entity of a backup with more items is checked once in a run, and not after each call.
-const MAX_CHECKED_ITEMS: usize = 5_000;
+pub(super) const MAX_CHECKED_ITEMS: usize = 5_000;
 /// A workload with this many calls has a session, if its worker has any.
 const CALLS_TO_SHOW_SESSIONS: u64 = 500;
 
@@ -94,6 +94,8 @@ pub(super) struct Worker {
     /// The version that clients and servers know, and what it declares to them.
     pub(super) serving: Code,
     declarations: Vec<String>,
+    /// The seed of the current run.
+    pub(super) seed: u64,
     pub(super) run: Run,
     pub(super) limits: Limits,
     pub(super) backup: Option<Arc<Backup>>,
@@ -120,6 +122,7 @@ impl Worker {
             broken_tasks: BTreeMap::new(),
             serving: Code::New,
             declarations: Vec::new(),
+            seed: 0,
             run: Run::default(),
             limits: Limits::default(),
             backup: None,
@@ -265,6 +268,7 @@ impl Worker {
             process.reset(seed, Breakpoints::Fail)?;
         }
         self.coverage = None;
+        self.seed = seed;
         self.begin_with(Code::New, false);
         self.process.reset(seed, breakpoints)?;
         if let Some(snapshot) = self.snapshot {
@@ -649,7 +653,7 @@ impl Application for Worker {
     fn stop_session(&mut self, Session { name, steps, .. }: &Session) {
         if *steps == MAX_STEPS {
             let text = format!(
-                "a session of {name} was stopped after {steps} steps, so the rest of it did not run: let it end earlier"
+                "the workload {name} was stopped after {steps} steps, so the rest of it did not run: let it end earlier"
             );
             self.warn(Name::WorkloadUnfinished, name, text);
         }

@@ -1,18 +1,19 @@
 //! What a worker's workloads ask for: the calls of a plan, and the steps of its sessions.
 
 use super::process::{Process, SETUP_TIMEOUT, setup_error, unexpected};
-use super::warning::{Name, Warning};
+use super::warning::Name;
 use super::worker::{INVARIANT, Worker};
 use crate::application::Steps;
 use crate::directive::{ClientCall, Directive, MAX_SPAN, Session, Span};
+use crate::effect::Effect;
 use crate::history::History;
-use crate::message::{Call, Lineage, Reply, fields};
+use crate::message::{Address, Call, Lineage, Reply, fields};
 use crate::rollout::Code;
 use crate::search::Find;
 use crate::{Checked, MS, violated};
 use chatroom_sim::random::Choice;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 /// How many steps a generated session may take, so that an endless one ends.
@@ -26,14 +27,52 @@ pub(super) struct Begun {
     code: Code,
     /// Whether the other version has run a handler meanwhile.
     is_mixed: bool,
-    /// Whether the entities are from a backup, so that it can't know their states.
-    has_past: bool,
+    /// The entities that it has called, and the types that it has searched.
+    called: BTreeSet<Address>,
+    searched: BTreeSet<String>,
 }
 
 impl Begun {
     /// Learns that a version runs a handler.
     pub(super) fn observe(&mut self, code: Code) {
         self.is_mixed |= code != self.code;
+    }
+
+    fn note_steps(&mut self, steps: &Steps) {
+        for (_, step) in steps {
+            if let Directive::Call(made) = step {
+                self.called.insert(made.call.target.entity.clone());
+            } else if let Directive::Find(find) = step {
+                self.searched.insert(find.kind.clone());
+            }
+        }
+    }
+
+    /// Returns an entity of the backup that may have shaped its results: one that it has called or
+    /// searched, or that a chain of sends, in either direction, links to such an entity.
+    fn link_to_backup<'a>(&'a self, history: &'a History) -> Option<&'a Address> {
+        let delivered = history.deliveries.iter().flat_map(|delivery| {
+            let runs = delivery.runs.iter();
+            runs.map(move |run| (delivery.task.entity(), run))
+        });
+        let ahead = history.ahead.iter();
+        let mut links = BTreeMap::<_, Vec<_>>::new();
+        for (sender, run) in delivered.chain(ahead.map(|ahead| (ahead.task.entity(), &ahead.run))) {
+            for (call, _) in run.answer.effects().iter().filter_map(Effect::sent) {
+                links.entry(sender).or_default().push(&call.target.entity);
+                links.entry(&call.target.entity).or_default().push(sender);
+            }
+        }
+        let all = history.entities.keys();
+        let searched = all.filter(|entity| self.searched.contains(&entity.kind));
+        let mut queue: VecDeque<_> = self.called.iter().chain(searched).collect();
+        while let Some(entity) = queue.pop_front() {
+            if history.past.involves(entity) {
+                return Some(entity);
+            }
+            queue.extend(links.remove(entity).unwrap_or_default());
+        }
+        None
     }
 }
 
@@ -51,9 +90,10 @@ impl Worker {
                 self.run.sessions.push(Begun {
                     code,
                     is_mixed: false,
-                    has_past: !history.past.entities.is_empty(),
+                    called: BTreeSet::new(),
+                    searched: BTreeSet::new(),
                 });
-                return self.read_steps(self.run.sessions.len() - 1, &answer);
+                return self.read_steps(self.run.sessions.len() - 1, &answer, history);
             }
         }
         let text =
@@ -71,7 +111,7 @@ impl Worker {
         let Reply { code, value } = result;
         let message = format!("resume\t{step}\t{}\t{code}\t{value}\n", history.date() / MS);
         let answer = self.ask_session(self.run.sessions[session].code, &message)?;
-        self.read_steps(session, &answer)
+        self.read_steps(session, &answer, history)
     }
 
     fn ask_session(&mut self, code: Code, message: &str) -> Checked<String> {
@@ -80,33 +120,42 @@ impl Worker {
             .exchange(message, timeout, "running a session")
     }
 
-    fn read_steps(&mut self, session: usize, answer: &str) -> Checked<Steps> {
-        let Begun {
-            code,
-            is_mixed,
-            has_past,
-        } = self.run.sessions[session];
-        let can_judge = !is_mixed && !has_past && self.run.checked_version == Some(code);
+    /// Returns why a session may fail although the code is right. Each reason has a name of its own,
+    /// so that accepting one does not hide another.
+    fn excuse(&self, session: &Begun, history: &History) -> Option<(Name, String)> {
+        if let Some(entity) = session.link_to_backup(history) {
+            let why = format!("it involved {entity}, whose past it can't know");
+            Some((Name::WorkloadOnBackup, why))
+        } else if self.is_before_deploy() {
+            let why = "only the old code had run, and the deploy may be its fix";
+            Some((Name::OldCodeFails, why.into()))
+        } else if session.is_mixed || self.run.checked_version != Some(session.code) {
+            let why = "both versions took part, and it may not know the other one";
+            Some((Name::WorkloadAcrossVersions, why.into()))
+        } else {
+            None
+        }
+    }
+
+    fn read_steps(&mut self, session: usize, answer: &str, history: &History) -> Checked<Steps> {
         match (fields(answer), parse_steps(answer)) {
-            (_, Some(steps)) => Ok(steps),
+            (_, Some(steps)) => {
+                self.run.sessions[session].note_steps(&steps);
+                Ok(steps)
+            }
             // A control only explains a failure of another run.
             (["violated", _, _], _) if self.run.is_control => Ok(Vec::new()),
-            (["violated", name, reason], _) if !can_judge => {
-                let excuse = if has_past {
-                    "the backup's entities have a past"
-                } else if self.is_before_deploy() {
-                    "the deploy may be its fix"
-                } else {
-                    "both versions took part, and it may not know the other one"
+            (["violated", workload, reason], _) => {
+                let Some((name, why)) = self.excuse(&self.run.sessions[session], history) else {
+                    return violated(INVARIANT, format!("{workload}\t{reason}"));
                 };
+                let seed = self.seed;
                 let text = format!(
-                    "the session {name} failed and was set aside, since {excuse}: {reason}"
+                    "the workload {workload} failed in seed {seed} and was set aside, since {why}: {reason}"
                 );
-                let warning = Warning::new(Name::WorkloadSetAside, name, text);
-                self.warnings.add_example(excuse.into(), warning);
+                self.warn(name, workload, text);
                 Ok(Vec::new())
             }
-            (["violated", name, reason], _) => violated(INVARIANT, format!("{name}\t{reason}")),
             _ => violated(
                 "protocol",
                 unexpected(

@@ -126,7 +126,8 @@ impl Summary {
             let id = shell_word(&warning.id.to_string());
             lines.push(format!("  to accept it: --accept {id}"));
         }
-        if let Some(first) = open.first() {
+        // Tests that accept the same code would let any later deploy pass without a rehearsal.
+        if let Some(first) = open.iter().find(|open| open.name() != Name::SameCode) {
             let id = first.id.to_string();
             let call = if is_python {
                 format!("testing.accept({id:?})")

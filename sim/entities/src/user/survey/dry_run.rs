@@ -1,4 +1,5 @@
-//! Runs each piece of an entity's pending work once against its stored state, and drops the effects.
+//! Runs each piece of an entity's pending work once against its stored state. It drops the effects,
+//! except that it [tries the sends](super::sends).
 
 use super::findings::{Concern, Failure};
 use super::{Surveyor, verdict, version_of};
@@ -39,6 +40,8 @@ pub(super) struct Trial<'a> {
     pub(super) lineage: Lineage<'a>,
     /// How long after the backup it would run.
     pub(super) delay: Duration,
+    /// What the trials that have led to this one have made of its entity.
+    pub(super) written: Option<&'a Version>,
 }
 
 impl Trial<'_> {
@@ -120,16 +123,32 @@ fn feature_of(at: Choice, effect: &Effect) -> Choice {
     }
 }
 
-/// Returns the version that an answer leaves, if it changes anything.
-fn version_after(entity: Option<SavedEntity<'_>>, answer: &Answer) -> Option<Version> {
-    let changes = |effect: &Effect| matches!(effect, Effect::State(_) | Effect::Map { .. });
+fn version_before(trial: Trial<'_>, entity: Option<SavedEntity<'_>>) -> Version {
+    let written = trial.written.cloned();
+    written
+        .or_else(|| entity.map(version_of))
+        .unwrap_or_default()
+}
+
+/// Returns the version that a trial's effects leave, if they change anything.
+pub(super) fn version_after(
+    trial: Trial<'_>,
+    entity: Option<SavedEntity<'_>>,
+    answer: &Answer,
+) -> Option<Version> {
+    let changes = |effect: &Effect| {
+        matches!(
+            effect,
+            Effect::State(_) | Effect::Map { .. } | Effect::Delete
+        )
+    };
     if !answer.effects().iter().any(changes) {
         return None;
     }
-    let mut version = entity.map(version_of).unwrap_or_default();
+    let mut version = version_before(trial, entity);
     version.state = answer.state_after(&version.state).into();
     version.maps = maps_after(&version.maps, answer.effects());
-    Some(version).filter(|version| !version.state.is_empty())
+    Some(version)
 }
 
 impl Surveyor<'_> {
@@ -148,6 +167,7 @@ impl Surveyor<'_> {
             invocation,
             lineage,
             delay,
+            written: None,
         };
         let callback = |invocation, lineage, delay| {
             own(Origin::Callback(UNFORESEEN), invocation, lineage, delay)
@@ -304,7 +324,12 @@ impl Surveyor<'_> {
             }
         }
         let failure = match &new {
-            Ending::Done(_) => return Ok(new),
+            Ending::Done(answer) => {
+                if trial.origin != Origin::Callback(UNFORESEEN) {
+                    self.try_sends(owner, trial, answer, shape)?;
+                }
+                return Ok(new);
+            }
             Ending::Unservable(reason) if is_old => {
                 self.findings
                     .excuse(owner, Concern::OldPostpones(handler.into()), reason);
@@ -318,6 +343,21 @@ impl Surveyor<'_> {
             Ending::Failed(_) if trial.origin == Origin::Callback(UNFORESEEN) => return Ok(new),
             Ending::Failed(failure) => failure.clone(),
         };
+        self.blame(owner, trial, failure, is_old, shape);
+        Ok(new)
+    }
+
+    /// Records a trial's failure against `owner`. `is_old` says that the old code fails alike.
+    pub(super) fn blame(
+        &mut self,
+        owner: SavedEntity<'_>,
+        trial: Trial<'_>,
+        failure: Failure,
+        is_old: bool,
+        shape: &mut Shape,
+    ) {
+        let handler = trial.invocation.handler;
+        let at = Choice::seed(0).on(owner.kind).on("has run").on(handler);
         shape.add(at.on("has failed").on(&failure.property));
         match (is_old, trial.delay > self.horizon) {
             // With that feature the entity is sampled, and its run warns of the old code's failure.
@@ -330,7 +370,6 @@ impl Surveyor<'_> {
                 .findings
                 .suspect(owner, Some(&trial.subject()), None, failure),
         }
-        Ok(new)
     }
 
     /// Has a version run a trial against a stored entity, and check the state that this leaves.
@@ -385,7 +424,10 @@ impl Surveyor<'_> {
                 arguments: &arguments,
                 ..trial.invocation
             },
-            state: entity.map_or("", |entity| entity.state),
+            state: match trial.written {
+                Some(version) => &version.state,
+                None => entity.map_or("", |entity| entity.state),
+            },
             lineage: trial.lineage,
             date: None,
         };
@@ -413,7 +455,7 @@ impl Surveyor<'_> {
                 .flat_map(SavedEntity::history)
                 .map(String::from);
             (
-                entity.map(version_of).unwrap_or_default().maps,
+                version_before(trial, entity).maps,
                 events.collect::<Vec<_>>(),
             )
         });
@@ -424,7 +466,8 @@ impl Surveyor<'_> {
         };
         self.findings.runs.count(code, &task, &answer);
         let is_background_task = matches!(trial.origin, Origin::Job(_));
-        let request = match (version_after(entity, &answer), answer.effects()) {
+        let version = version_after(trial, entity, &answer).filter(|left| !left.state.is_empty());
+        let request = match (version, answer.effects()) {
             (Some(version), _) => self
                 .worker
                 .check_request(code, trial.kind, trial.key, &version),

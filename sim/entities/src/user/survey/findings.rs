@@ -159,6 +159,8 @@ pub(in crate::user) struct Findings {
     pub(super) reported: BTreeSet<Warning>,
     /// Whether some of the workload's calls were not tried on some representatives.
     pub(super) has_untried_calls: bool,
+    /// Whether pending work has made sends that were too many, or to too large an entity.
+    pub(super) has_untried_sends: bool,
     /// The keys that would fail without the deploy, by type.
     excused: BTreeMap<String, BTreeSet<Box<str>>>,
     convictions: usize,
@@ -251,6 +253,7 @@ impl Findings {
         self.work += later.work;
         self.runs.merge(later.runs);
         self.reported.extend(later.reported);
+        self.has_untried_sends |= later.has_untried_sends;
         self.convictions += later.convictions;
         self.lost_workers += later.lost_workers;
         for (group_key, group) in later.groups {
@@ -293,6 +296,11 @@ impl Findings {
             }
         }
         summary.warnings.extend(self.reported.iter().cloned());
+        if self.has_untried_sends {
+            let text = "the survey did not try all the sends that pending work makes, since they are too many or their receivers too large";
+            let warning = Warning::new(Name::SurveyIncomplete, "sends", text);
+            summary.warnings.add(warning);
+        }
         let surveyed = self.surveyed;
         let (subject, text) = if surveyed < total {
             (

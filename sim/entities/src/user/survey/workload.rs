@@ -55,6 +55,7 @@ fn trial(ClientCall { call, lineage, .. }: &ClientCall) -> Trial<'_> {
             trace: "",
         },
         delay: Duration::ZERO,
+        written: None,
     }
 }
 
