@@ -210,7 +210,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn review_declined(&mut self, cx: &Cx<'_>) {
         let room = self.room(cx);
         let declined = &mut self.snapshots.declined;
-        let ended = declined.take_if(|it| room.fits(it.size) || it.retry_at <= cx.now());
+        let ended = declined.take_if(|offer| room.fits(offer.size) || offer.retry_at <= cx.now());
         if let Some(peer) = ended.and_then(|ended| ended.unanswered) {
             let status = self.consensus.group().peers()[peer as usize].status;
             let tip = PaxosMessage::Tip(status.frontier);
@@ -222,7 +222,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// has a peer's snapshot, so they would fill the disk.
     pub(crate) fn must_spare_disk(&self, cx: &Cx<'_>) -> bool {
         let declined = self.snapshots.declined;
-        declined.is_some_and(|it| !self.room(cx).can_finish(it.size, it.size / 4))
+        declined.is_some_and(|offer| !self.room(cx).can_finish(offer.size, offer.size / 4))
     }
 
     /// Returns the request for the next chunks of the incoming snapshot.
