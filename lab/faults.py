@@ -17,7 +17,9 @@ import socket
 import journal
 import process_tree
 import socket_table
-from master import LabError, TimedOut, dial, names, now, poll, ready
+from master_connection import dial
+from master_errors import LabError, TimedOut, names
+from master_waits import now, poll, ready
 from socket_table import TCP
 
 SILENCE_LIMIT = 2.0     # one second to notice silence, and one for a busy machine

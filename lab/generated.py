@@ -7,12 +7,15 @@ import sys
 import tempfile
 import threading
 
-import grading
 import pacing
 import replay_command
 from checks import FAULTS, header
 from checks.generators import generate
 from checks.shrink import REPEATS, SHORT, Shrinker
+from grader_addresses import Addresses
+from grader_case import Case
+from grader_output import make_folder, print_text
+from master_constants import HERE
 from replay_command import argument
 from stalls import now
 from texts import shown
@@ -44,10 +47,10 @@ def possible_faults(options):   # type: (Namespace) -> list[str]
     probe = [sys.executable, "-E", "-c", PROBE]
     commands = [probe, [sys.executable, "sandbox.py", "--"] + probe] if options.submission else [probe]
     with open(os.devnull, "w") as null:
-        if any(subprocess.call(each, cwd=os.path.join(grading.HERE, "lab"), stderr=null) == 0 for each in commands):
+        if any(subprocess.call(each, cwd=os.path.join(HERE, "lab"), stderr=null) == 0 for each in commands):
             return list(FAULTS)
     kinds = [kind for kind in FAULTS if kind not in LINK_FAULTS]
-    grading.print_text("grading.py: without network namespaces no link can be cut or held, so the scripts are those of"
+    print_text("grading.py: without network namespaces no link can be cut or held, so the scripts are those of"
                        " --faults %s" % ",".join(kinds), 2)
     return kinds
 
@@ -55,7 +58,7 @@ def possible_faults(options):   # type: (Namespace) -> list[str]
 def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
     """Makes a folder of the scripts the folder of the cases. Returns their names."""
     options.dir = os.path.join(kept, FOLDER, options.lab)
-    grading.make_folder(options.dir)
+    make_folder(options.dir)
     names = ["seed-%d" % seed for seed in options.seeds]
     vote = options.vote or os.environ.get("CHATROOM_VOTE")
     faults = options.faults or possible_faults(options)
@@ -67,12 +70,12 @@ def write_scripts(kept, options):   # type: (str, Namespace) -> list[str]
 class Counterexamples(object):
     """Shrinks the first script in which a submission breaks each property. The others mostly show the same bug."""
 
-    def __init__(self, pacer, addresses):   # type: (pacing.Pacer, grading.Addresses) -> None
+    def __init__(self, pacer, addresses):   # type: (pacing.Pacer, Addresses) -> None
         self.pacer = pacer
         self.addresses = addresses
-        self.first = {}     # type: dict[tuple[str, str], grading.Case]
+        self.first = {}     # type: dict[tuple[str, str], Case]
 
-    def explain(self, case, stopping):      # type: (grading.Case, threading.Event) -> None
+    def explain(self, case, stopping):      # type: (Case, threading.Event) -> None
         """Saves the counterexample of a case that has run, if there is one, and adds it to its faults."""
         path = os.path.join(case.kept, case.name + ".input")
         if os.path.exists(path):
@@ -91,7 +94,7 @@ class Counterexamples(object):
             case.faults.append("%s has a counterexample for this property" % first.label)
             case.stderr = []
             return
-        grading.print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
+        print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
         shrinker = Shrinker(case.options.lab, lines)
         trial = Search(case, shrinker, self.pacer, self.addresses).run(stopping)
         best = shrinker.best()
@@ -118,17 +121,17 @@ class Search(object):
     """Runs a shrinker's candidates on the servers of a case. A new one begins whenever one ends."""
 
     def __init__(self, case, shrinker, pacer, addresses):
-        # type: (grading.Case, Shrinker, pacing.Pacer, grading.Addresses) -> None
+        # type: (Case, Shrinker, pacing.Pacer, Addresses) -> None
         self.case = case
         self.shrinker = shrinker
         self.pacer = pacer
         self.addresses = addresses
         self.began = now()
         self.over = threading.Event()
-        self.running = {}   # type: dict[threading.Thread, tuple[Candidate, grading.Case]]
+        self.running = {}   # type: dict[threading.Thread, tuple[Candidate, Case]]
         self.failed = {shrinker.whole: case}
 
-    def run(self, stopping):    # type: (threading.Event) -> grading.Case
+    def run(self, stopping):    # type: (threading.Event) -> Case
         """Returns a run in which the shrinker's best script has failed as the case did."""
         folder = tempfile.mkdtemp(prefix="shrinking-", dir=self.case.kept)
         try:
@@ -165,7 +168,7 @@ class Search(object):
             thread.start()
             self.running[thread] = candidate, trial
 
-    def attempt(self, trial):   # type: (grading.Case) -> None
+    def attempt(self, trial):   # type: (Case) -> None
         for _ in range(ATTEMPTS):
             trial.reset()
             with self.pacer.turn(self.over):
@@ -174,7 +177,7 @@ class Search(object):
             if not (trial.violation and trial.stalled):
                 return
 
-    def note(self, candidate, trial):   # type: (Candidate, grading.Case) -> None
+    def note(self, candidate, trial):   # type: (Candidate, Case) -> None
         shutil.rmtree(trial.folder)
         found = None if trial.stalled or trial.failed_start else trial.violation
         if found and self.case.violation and found.name == self.case.violation.name:

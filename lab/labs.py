@@ -13,10 +13,12 @@ import stat
 import sys
 
 import checks
-import master
-from master import (BLANKS, DISOBEYED, FAULTS, FAULT_COMMANDS, Command, Disconnected, LabError, Master, TimedOut, names,
-                    now, number, poll, retry_on_eintr, still_runs)
 from chain_lab import Chain
+from master_base import Master
+from master_commands import FAULT_COMMANDS, FAULTS, Command, number
+from master_constants import BLANKS, DISOBEYED, IDLE_PAUSE, OPTIONAL, RECV_BYTES
+from master_errors import Disconnected, LabError, TimedOut, names, still_runs
+from master_waits import now, poll, ready, retry_on_eintr
 from ovid_lab import Ovid, is_address
 from paxos_lab import Paxos
 
@@ -169,7 +171,7 @@ class Commit(Master):
         while not condition():
             if now() >= until:
                 return False
-            self.receive(min(now() + (master.IDLE_PAUSE if self.foreign else 0.02), until))
+            self.receive(min(now() + (IDLE_PAUSE if self.foreign else 0.02), until))
         return True
 
     def await_acks(self):
@@ -325,7 +327,7 @@ def verbs(script):
 def needs_relays(script):
     """Returns the option `cuts` for a script. A `kill after` may never strike, so it can do without."""
     found = verbs(script)
-    return bool(found & {"cut", "hold"}) or "kill after" in found and master.OPTIONAL
+    return bool(found & {"cut", "hold"}) or "kill after" in found and OPTIONAL
 
 
 def lab_of(script):
@@ -366,12 +368,12 @@ def read_ahead(script):
     while True:
         if piped:
             try:
-                master.ready(0, min(now() + PEEK, until) if lab else until)
+                ready(0, min(now() + PEEK, until) if lab else until)
             except TimedOut:
                 break
             if now() >= until or len(kept) == AHEAD_PIECES:
                 break
-        data = retry_on_eintr(os.read, 0, master.RECV_BYTES)
+        data = retry_on_eintr(os.read, 0, RECV_BYTES)
         if not data:
             return b"".join(kept), True
         kept.append(script.feed(data))

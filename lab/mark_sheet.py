@@ -3,8 +3,8 @@ import os
 import shutil
 import sys
 
-import grading
 import reports
+from grader_output import make_folder
 from stalls import now
 
 MYPY = False
@@ -22,7 +22,7 @@ def prepare(paths):     # type: (list[str]) -> None
     targets = [os.path.realpath(path) for path in paths]
     for folder in map(os.path.dirname, paths):
         if folder and not os.path.isdir(folder):
-            grading.make_folder(folder)
+            make_folder(folder)
     for path, target in zip(paths, targets):
         if not os.path.exists(path):
             reports.save(path, b"")

@@ -9,8 +9,12 @@ import os
 import re
 import socket
 
-from master import (BLANKS, FAULT_COMMANDS, FAULTS, HERE, REPLY_LIMIT, Command, Connection, Disconnected, LabError,
-                    Master, TimedOut, now, number)
+from master_base import Master
+from master_commands import FAULTS, FAULT_COMMANDS, Command, number
+from master_connection import Connection
+from master_constants import BLANKS, HERE, REPLY_LIMIT
+from master_errors import Disconnected, LabError, TimedOut
+from master_waits import now
 
 COMMANDS = """\
   ID start PORT       start the box with the address ID, as in 127.0.0.1:5000, with master port PORT

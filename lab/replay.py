@@ -12,15 +12,14 @@ import shutil
 import sys
 import tempfile
 
-sys.path.insert(1, os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
-
 import installed
 import labs
-import master
 import replay_master
 import replay_sandbox
 import replay_script
 import texts
+from master_options import arguments
+from master_signals import Signalled, Signals
 
 MYPY = False
 if MYPY:
@@ -32,13 +31,13 @@ TIMEOUT = "300"     # seconds, as for the grader's longest scripts
 
 def check(options, script):     # type: (Namespace, bytes) -> int
     lab = labs.choose(options, script)
-    size = replay_script.check(lab(options, master.Signals()), script)
+    size = replay_script.check(lab(options, Signals()), script)
     print("%s %d" % (lab.name, size))
     return 0
 
 
 def run(options, script):   # type: (Namespace, bytes) -> int
-    signals = master.Signals()
+    signals = Signals()
     signals.catch()
     os.write(0, b"\n")
     if not os.read(0, 1):
@@ -61,7 +60,7 @@ def main(mode, path, *more):    # type: (str, str, *str) -> int
     if mode == "run" and more:
         return replay_sandbox.run(path, more[0])
     given = list(more) if mode == "show" else ["--servers=" + servers for servers in more] + ["--no-probes"]
-    options = master.arguments(given + ["--fail-fast", "--server-output",
+    options = arguments(given + ["--fail-fast", "--server-output",
                                         "--timeout", os.environ.get("CHATROOM_TIMEOUT") or TIMEOUT])
     try:
         return (check if mode == "check" else run)(options, replay_script.read(path))
@@ -70,7 +69,7 @@ def main(mode, path, *more):    # type: (str, str, *str) -> int
         place = texts.label(path) + (":%d" % at if at else "")
         os.write(2, ("error: %s: %s\nhint: %s\n" % (place, message, installed.reworded(hint))).encode("utf-8"))
         return INVALID
-    except master.Signalled as signalled:
+    except Signalled as signalled:
         return 128 + int(signalled.number)
 
 

@@ -2,8 +2,9 @@
 import os
 import sys
 
-import grading
 import installed
+from grader_output import KEPT
+from master_constants import HERE
 from texts import label, raw
 
 try:
@@ -25,7 +26,7 @@ def command(script, submission, options):   # type: (str, str | None, Namespace)
     if installed.PROGRAM:
         words += [quoted(installed.PROGRAM), "grade"]
     else:
-        words += ["python%d" % sys.version_info[0], argument(os.path.join(grading.HERE, "grading.py"))]
+        words += ["python%d" % sys.version_info[0], argument(os.path.join(HERE, "grading.py"))]
     words.append(argument(script))
     if submission:
         words += ["--submission", argument(submission)]
@@ -37,7 +38,7 @@ def command(script, submission, options):   # type: (str, str | None, Namespace)
             words += ["--" + name.replace("_", "-")] + ([] if value is True else [str(value)])
     if options.python != sys.executable:
         words += ["--python", quoted(options.python)]
-    if options.kept != (os.path.abspath("test_output") if installed.PROGRAM else grading.KEPT):
+    if options.kept != (os.path.abspath("test_output") if installed.PROGRAM else KEPT):
         words += ["--output", argument(options.kept)]
     for path in options.hide:
         words += ["--hide", argument(path)]

@@ -7,9 +7,16 @@ import os
 import socket
 
 import labs
-import master
+import master_servers
 import texts
-from master import FAULTS, Command, Connection, Disconnected, Master, Server, Signals, TimedOut, kind_of, now
+from master_base import Master
+from master_commands import FAULTS, Command
+from master_connection import Connection, kind_of
+from master_constants import STDERR_LIMIT
+from master_errors import Disconnected, LabError, TimedOut
+from master_servers import Server
+from master_signals import Signals
+from master_waits import now, write
 from relays import Batch, Relays
 from replay_page import Page
 from socket_table import UDP
@@ -80,7 +87,7 @@ class Watched(Master):
         self.next_line = b""
         self.verb = ""          # of the line that runs
         self.is_over = False
-        master.Connection = watched_connections(self)   # type: ignore[misc]
+        master_servers.Connection = watched_connections(self)   # type: ignore[attr-defined]
 
     def make_relays(self):      # type: () -> None
         try:
@@ -116,7 +123,7 @@ class Watched(Master):
         self.print_line(step)
         if command.verb in ("cut", "hold") and not self.relays:
             self.aborted = True     # the rest would show another run than the script's
-            raise master.LabError(b"links cannot be cut here", "see the warning at the start")
+            raise LabError(b"links cannot be cut here", "see the warning at the start")
 
     def spawn(self, command):   # type: (Command) -> Server
         """A server prints to our standard error, which is a pipe of its own meanwhile."""
@@ -151,7 +158,7 @@ class Watched(Master):
 
     def print_line(self, line):     # type: (bytes) -> None
         try:
-            master.write(1, texts.visible(line) + b"\n", now() + master.STDERR_LIMIT)
+            write(1, texts.visible(line) + b"\n", now() + STDERR_LIMIT)
         except (OSError, TimedOut):
             pass    # the page has it too
 

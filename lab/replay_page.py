@@ -10,7 +10,10 @@ import select
 import signal
 import threading
 
-from master import DETACH_LIMIT, END_LIMIT, ForeignServer, Master, Server, now, pause, poll, retry_on_eintr
+from master_base import Master
+from master_constants import DETACH_LIMIT, END_LIMIT
+from master_servers import ForeignServer, Server
+from master_waits import now, pause, poll, retry_on_eintr
 
 MYPY = False
 if MYPY:

@@ -6,10 +6,13 @@ import subprocess
 import sys
 import tempfile
 
-import grading
 import handed_in
 import submissions
 import texts
+from grader_jobs import catch_signals
+from grader_options import arguments
+from grader_output import print_text
+from master_constants import HERE
 from replay_page import LINE_BYTES, in_background
 
 MYPY = False
@@ -34,13 +37,13 @@ class ShownCase(submissions.SubmissionCase):
     """A case whose master reports to the page."""
 
     def master(self):   # type: () -> list[str]
-        return [os.path.join(grading.HERE, "lab", "replay.py"), "show", os.path.join(self.folder, self.name + ".input")]
+        return [os.path.join(HERE, "lab", "replay.py"), "show", os.path.join(self.folder, self.name + ".input")]
 
 
 def run(path, servers):     # type: (str, str) -> int
     if not handed_in.is_submission(servers):
         sys.exit("error: %s: expected a folder, or a ZIP or tar file" % texts.label(servers))
-    grading.catch_signals()
+    catch_signals()
     scratch = os.path.realpath(tempfile.mkdtemp(prefix="chatroom-up-"))
     try:
         return show(prepare(path, os.path.realpath(servers), scratch))
@@ -52,7 +55,7 @@ def prepare(path, servers, scratch):    # type: (str, str, str) -> ShownCase
     script = os.path.join(scratch, "script.input")
     shutil.copyfile(path, script)
     given = [texts.file_name(word.encode("latin-1")) for word in json.loads(os.environ.pop(OPTIONS, "[]"))]
-    options = grading.arguments(given or [script, "--output=test_output"])
+    options = arguments(given or [script, "--output=test_output"])
     options.dir = scratch
     submissions.check_namespaces(options)
     submission = submissions.Submission("servers", servers, os.path.join(scratch, "output", "servers"), options)
@@ -61,7 +64,7 @@ def prepare(path, servers, scratch):    # type: (str, str, str) -> ShownCase
     submission.prepare(scratch)
     if submission.broken or submission.unmarked:
         reason = "\n".join(submission.broken or [submission.unmarked])
-        grading.print_text("error: %s: %s" % (texts.label(servers), reason), 2)
+        print_text("error: %s: %s" % (texts.label(servers), reason), 2)
         sys.exit(1)
     return ShownCase("script", submission, scratch)
 

@@ -4,7 +4,10 @@ import os
 import texts
 from checks.masters.base import Checked, decoded
 from checks.model import Step
-from master import BLANKS, FAULTS, Command, LabError, Master
+from master_base import Master
+from master_commands import FAULTS, Command
+from master_constants import BLANKS
+from master_errors import LabError
 
 MAX_SERVERS = 64    # as many as the page can show
 

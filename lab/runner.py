@@ -2,8 +2,11 @@
 import threading
 
 import generated
-import grading
 import pacing
+from grader_addresses import Addresses
+from grader_case import Case
+from grader_jobs import run_all
+from grader_output import print_text
 
 MYPY = False
 if MYPY:
@@ -12,14 +15,14 @@ if MYPY:
 
 
 def run_cases(cases, options, done):
-    # type: (list[grading.Case], Namespace, Callable[[grading.Case], None]) -> None
+    # type: (list[Case], Namespace, Callable[[Case], None]) -> None
     """Runs all cases, `options.jobs` at a time or else as the machine allows. Calls `done` in their order."""
-    addresses = grading.Addresses(options.base_port)
+    addresses = Addresses(options.base_port)
     most = pacing.capacity() if options.namespaces else 1
     pacer = pacing.Pacer(most)
     counterexamples = generated.Counterexamples(pacer, addresses)
 
-    def attempt(case, stopping, alone=False):   # type: (grading.Case, threading.Event, bool) -> bool
+    def attempt(case, stopping, alone=False):   # type: (Case, threading.Event, bool) -> bool
         """Runs a case once. Returns whether a failure may be the machine's fault."""
         case.reset()
         if options.jobs or not case.starts_servers():
@@ -30,14 +33,14 @@ def run_cases(cases, options, done):
                 case.attempt(addresses, stopping)
         return turn.was_crowded or bool(case.stalled)
 
-    def run(case, stopping):    # type: (grading.Case, threading.Event) -> None
+    def run(case, stopping):    # type: (Case, threading.Event) -> None
         if case.restored:
             return
         is_doubtful = attempt(case, stopping)
         # Our own servers get no second chance in the written cases, which are their tests.
         for alone in (False, True) if options.submission or options.seeds else ():
             if case.faults and is_doubtful and not stopping.is_set():
-                grading.print_text("grading.py: the machine was overloaded, so %s runs again" % case.label, 2)
+                print_text("grading.py: the machine was overloaded, so %s runs again" % case.label, 2)
                 is_doubtful = attempt(case, stopping, alone)
         if stopping.is_set():
             return
@@ -47,4 +50,4 @@ def run_cases(cases, options, done):
             case.conclude()     # now with its counterexample
 
     with pacer:
-        grading.run_all(cases, options.jobs or most, run, done)
+        run_all(cases, options.jobs or most, run, done)

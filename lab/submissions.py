@@ -24,13 +24,17 @@ import runner
 import sandbox
 import saved_runs
 from expected_logs import ExpectedLogs
-from grading import (HERE, REPLAYS, SPAWNING, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
-                     say_where, show_faults, shown)
+from grader_addresses import SPAWNING
+from grader_case import Case
+from grader_jobs import run_all
+from grader_output import REPLAYS, make_folder, print_text, run_folder, say_where, show_faults
+from grader_selection import all_cases
 from handed_in import lines_of, names
 from installed import reworded
 from mark_sheet import MarkSheet
-from master import BINARY, SERVER_ONLY, STOPALL_LIMIT
-from texts import command_line, file_name, label, raw
+from master_constants import BINARY, HERE, SERVER_ONLY, STOPALL_LIMIT
+from master_waits import now
+from texts import command_line, file_name, label, raw, shown
 
 BUILD_SECONDS = 600
 BUILD_MEMORY = 4096     # MiB

@@ -110,7 +110,7 @@ def completions(before, word, n, running, commands):
 
 def execute(master, line):
     """Runs a command that exists only on a terminal. Returns False if this is none."""
-    from master import write
+    from master_waits import write
     if line == b"help":
         write(1, (master.commands + COMMANDS).encode("ascii"), master.deadline)
         return True
@@ -129,7 +129,7 @@ class Watch(object):
     """Shows what one server reports to `watch`, above the line that is being typed."""
 
     def __init__(self, master, server):
-        from master import Connection
+        from master_connection import Connection
         self.master, self.pid = master, server.pid
         self.ended = False
         with server.network:
@@ -142,7 +142,7 @@ class Watch(object):
 
     def close(self):
         """Ends the watch, and waits for its thread, unless a stopped terminal holds that up."""
-        from master import END_LIMIT
+        from master_constants import END_LIMIT
         self.ended = True
         try:
             self.connection.socket.shutdown(socket.SHUT_RDWR)

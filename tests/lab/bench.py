@@ -58,7 +58,7 @@ class Bench(unittest.TestCase):
         self.folder = tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, self.folder)
         copy_tools(self.folder)
-        self.change("master.py", 'default="3"', 'default="30"')     # the start limit, for a busy machine
+        self.change("lab/master_options.py", 'default="3"', 'default="30"')     # the start limit, for a busy machine
         self.write("process", '#!/bin/sh\nexec "%s" "%s" "$@"\n' % (sys.executable, FAKE), 0o755)
         self.grid = self.path("grid")
         os.mkdir(self.grid)

@@ -91,9 +91,9 @@ class Verdicts(Bench):
         self.expect(None, "master.py did not start", ["--python", "true"])
 
     def test_a_master_that_fails_gives_no_mark(self):
-        self.change("master.py", "self.prepare()", "1 // 0")
+        self.change("lab/master_base.py", "self.prepare()", "1 // 0")
         self.expect(None, "master.py failed: ZeroDivisionError")
-        self.change("master.py", "1 // 0", "os.kill(os.getpid(), 9)")
+        self.change("lab/master_base.py", "1 // 0", "os.kill(os.getpid(), 9)")
         self.expect(None, "master.py was stopped during the script")
 
     def test_a_machine_that_cannot_cut_links_gives_no_mark(self):
@@ -150,7 +150,7 @@ class Verdicts(Bench):
 
     def test_a_reply_without_a_newline_shows(self):
         self.write("ann/process", "#!/bin/sh\n" + SERVER.replace("plain", "unended"))
-        self.change("master.py", "REPLY_LIMIT = 10.0", "REPLY_LIMIT = 3.0")
+        self.change("lab/master_constants.py", "REPLY_LIMIT = 10.0", "REPLY_LIMIT = 3.0")
         self.expect(0, "within 3 s; server 0 sent no newline after `alive 0`")
 
     def test_an_incomplete_frame_shows_in_one_line(self):

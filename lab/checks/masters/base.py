@@ -8,7 +8,13 @@ import functools
 
 import journal
 import texts
-from master import Command, Connection, Disconnected, LabError, Master, Server, Signals, TimedOut, now
+from master_base import Master
+from master_commands import Command
+from master_connection import Connection
+from master_errors import Disconnected, LabError, TimedOut
+from master_servers import Server
+from master_signals import Signals
+from master_waits import now
 
 from checks.answers import Answers
 from checks.model import CONFORMANCE, Checker, Step, Violation

@@ -3,7 +3,11 @@ import re
 
 from chain_lab import PAUSE, Chain
 from labs import DIE_LIMIT
-from master import OPTIONAL, Command, Server, Signals, now
+from master_commands import Command
+from master_constants import OPTIONAL
+from master_servers import Server
+from master_signals import Signals
+from master_waits import now
 
 from checks.chain import GRACE, PROGRESS, PROPAGATION, UPDATES, ChainChecker
 from checks.masters.base import Checked, decoded

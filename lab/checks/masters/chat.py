@@ -6,7 +6,11 @@ import contextlib
 import re
 
 import texts
-from master import CONNECT_AFTER, Command, LabError, Signals, TimedOut, now
+from master_commands import Command
+from master_constants import CONNECT_AFTER
+from master_errors import LabError, TimedOut
+from master_signals import Signals
+from master_waits import now
 
 from checks.chat import MOST_BYTES, MOST_TEXTS, REPLIES, SENDS, ChatChecker, texts_of
 from checks.masters.base import ASK_AGAIN, Checked, decoded, encoded

@@ -2,7 +2,10 @@
 import re
 
 from labs import SETTLE, Commit
-from master import Command, Server, Signals, now
+from master_commands import Command
+from master_servers import Server
+from master_signals import Signals
+from master_waits import now
 
 from checks.commit import TERMINATION, CommitChecker
 from checks.masters.base import Checked, decoded

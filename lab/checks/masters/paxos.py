@@ -1,5 +1,9 @@
 """The master of a checked script in the Paxos lab."""
-from master import Command, LabError, Server, Signals, now
+from master_commands import Command
+from master_errors import LabError
+from master_servers import Server
+from master_signals import Signals
+from master_waits import now
 from paxos_lab import ACK_LIMIT, LEAVE_LIMIT, Paxos
 
 from checks.masters.base import Checked, decoded
