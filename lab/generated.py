@@ -92,7 +92,7 @@ class Counterexamples(object):
         first = self.first.setdefault((case.servers(), case.violation.name), case)
         if first is not case:
             case.faults.append("%s has a counterexample for this property" % first.label)
-            case.stderr = []
+            case.stderr, case.timeline = [], []
             return
         print_text("grading.py: shrinking %s, which violates %s" % (argument(path), case.violation.name), 2)
         shrinker = Shrinker(case.options.lab, lines)
@@ -109,7 +109,7 @@ class Counterexamples(object):
         case.faults.extend("  " + shown(line.encode("ascii")) for line in smaller)
         if best != shrinker.whole and trial.violation:
             case.faults.append("after which " + trial.violation.detail)
-        case.stderr = trial.stderr
+        case.stderr, case.timeline = trial.stderr, trial.timeline
         if shrinker.failures[best] == 1 or any(best <= passed for passed in shrinker.passed):
             case.faults.append("it has failed in %d of %d runs, and may depend on a race"
                                % (shrinker.failures[best], shrinker.runs(best)))

@@ -13,6 +13,8 @@ import checks
 import installed
 import journal
 import texts
+import timeline
+import timeline_excerpt
 from expected_logs import ExpectedLogs
 from grader_addresses import SPAWNING
 from master_constants import DISOBEYED, HERE
@@ -43,6 +45,7 @@ class Case(object):
         self.stalled = False    # the machine stood still during the run
         self.note = None
         self.stderr = []        # standard error, if something was wrong
+        self.timeline = []      # an excerpt of the timeline, if something was wrong
         self.cause = None       # the first error of master.py, if something was wrong
 
     def trial(self, name, folder):
@@ -126,16 +129,22 @@ class Case(object):
         finally:
             holder.close()
 
+    def timeline_path(self):
+        return os.path.join(self.kept, self.name + ".timeline")
+
     def spawn(self, host, records, **streams):
         """Starts master.py, which writes its journal to the file `records`."""
         command, environment = self.command(), self.environment(host)
-        with SPAWNING:
-            inherited = fcntl.fcntl(records, fcntl.F_DUPFD, 3)      # unlike the original, it survives exec
+        with SPAWNING, open(self.timeline_path(), "wb") as events:
+            inherited = []
             try:
-                environment[journal.VARIABLE] = str(inherited)
+                for variable, stream in ((journal.VARIABLE, records), (timeline.VARIABLE, events)):
+                    inherited.append(fcntl.fcntl(stream, fcntl.F_DUPFD, 3))     # unlike the original, it survives exec
+                    environment[variable] = str(inherited[-1])
                 return subprocess.Popen(command, env=environment, close_fds=False, **streams)
             finally:
-                os.close(inherited)
+                for descriptor in inherited:
+                    os.close(descriptor)
 
     @staticmethod
     def end(master):    # type: (subprocess.Popen[bytes]) -> None
@@ -186,6 +195,10 @@ class Case(object):
             own = set(told.errors)
             others = [line for line in err.split(b"\n") if line and line not in own]
             self.stderr = excerpt(others) + excerpt(told.errors)
+            # If the master itself failed, only standard error says why. It also has the warnings before the run.
+            if told.started and not told.failures and os.path.exists(self.timeline_path()):
+                warnings = itertools.takewhile(lambda line: line.startswith("warning: "), self.stderr)
+                self.timeline = list(warnings) + timeline_excerpt.read(self.timeline_path())
             if errors is None:
                 hint = [line.strip() for line in told.errors[1:2] if line.startswith(b" ")]
                 self.cause = u" ".join(shown(line) for line in told.errors[:1] + hint)

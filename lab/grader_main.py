@@ -21,7 +21,7 @@ def grade(names, kept, options):
 
     def done(case):
         print_text(u"%s %s" % (case.label, "wrong" if case.faults else "correct"))
-        show_faults(case.faults, case.stderr)
+        show_faults(case.faults, case.stderr, case.timeline)
         if case.note and not case.faults:
             print_text(u"%s: %s" % (case.label, case.note), 2)
 

@@ -21,8 +21,9 @@ In the lab ovid, kvs.json is the configuration of all cases whose names begin
 with kvs.
 
 The output is kept in test_output/, as NAME.output and NAME.stderr (in run-K/
-there for the K-th run of --repeat). The exit status is 0 only if every case is
-correct.
+there for the K-th run of --repeat). NAME.timeline has the script's lines, the
+commands (<), the replies (>) and what servers printed (|), with times and server
+ids. The exit status is 0 only if every case is correct.
 
 Line endings and byte order marks make no difference. A case that passes only
 some runs of --repeat is flaky, and gets no points. In --points, the first

@@ -31,13 +31,13 @@ def say_where(kept):
     print_text(u"grading.py: what was printed is in %s/" % texts.label(kept), 2)
 
 
-def show_faults(faults, stderr):
+def show_faults(faults, stderr, timeline=()):
     """Prints what is wrong with a case, below its verdict."""
     for line in faults:
         print_text(u"    " + line)
-    if faults and stderr:
-        print_text(u"    standard error:")
-        for line in stderr:
+    if faults and (timeline or stderr):
+        print_text(u"    timeline:" if timeline else u"    standard error:")
+        for line in timeline or stderr:
             print_text(u"      " + line)
 
 

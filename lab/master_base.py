@@ -5,6 +5,7 @@ server or a reader does. Text stays bytes throughout: nothing here decodes what 
 terminal.py has what only a person at a terminal needs.
 """
 import binascii
+import functools
 import os
 import re
 import signal
@@ -16,6 +17,7 @@ import journal
 import process_tree
 import stalls
 import texts
+import timeline
 from master_commands import COMMANDS, FAULTS, REQUESTS, number, parse
 from master_connection import Connection, kind_of
 from master_constants import (BLANKS, CONNECT_AFTER, CRASH_LIMIT, DELIVERY_LIMIT, END_LIMIT, HERE, MARK, OPTIONAL, PY2,
@@ -45,6 +47,7 @@ class Master(object):
         if options.connect_after is not None or not self.foreign:
             self.connect_after = options.connect_after or 0
         self.journal = journal.Writer()
+        self.timeline = timeline.Timeline()
         self.spawned = 0        # how often ./process was run
         self.signals = signals
         self.interactive = os.isatty(0) and os.isatty(1)
@@ -72,6 +75,7 @@ class Master(object):
 
     def print_stderr(self, *texts):
         lines = [line if isinstance(line, bytes) else line.encode("utf-8") for line in texts]
+        self.timeline.note(None, b"\n".join(lines), timeline.ERROR)
         data = visible(2, b"\n".join(lines))
         if self.interactive and os.isatty(2):
             import terminal
@@ -101,6 +105,15 @@ class Master(object):
     def debug(self, message):
         if self.options.debug:
             self.print_stderr(("[%9.3f] " % (now() - self.began)).encode("ascii") + message)
+
+    def note_traffic(self, pid, kind, mark, data):
+        """Sees what is sent or received on a server's connection of that kind."""
+        if kind == "command":
+            self.timeline.traffic(pid, mark, data)
+
+    def capture(self, pid):
+        """Returns the ServerOutput for a new server, or None if it prints directly to standard error."""
+        return self.timeline.capture(pid)
 
     # The run
 
@@ -230,6 +243,7 @@ class Master(object):
                 if command.verb == "exit":
                     return False
                 self.before(command)
+                self.timeline.step(self.at, line)
                 if self.relays:
                     import faults
                     faults.check_links(self)
@@ -339,7 +353,8 @@ class Master(object):
     def forget(self, server):
         server.drop("command")
         server.drop("probe")
-        self.servers.pop(server.pid, None)
+        if self.servers.pop(server.pid, None) and server.process.returncode is not None:
+            self.timeline.note(server.pid, b"./process ended with " + server.exit_status().encode("ascii"))
 
     # Commands
 
@@ -415,6 +430,7 @@ class Master(object):
         self.compare_sizes(command)
         with self.signals:      # a server that is started must also be recorded
             server = self.servers[command.pid] = self.spawn(command)
+            server.observer = functools.partial(self.note_traffic, command.pid)
         self.n = command.n
         self.lost.discard(command.pid)
         if self.connect_after:
@@ -461,19 +477,27 @@ class Master(object):
         self.spawned += 1
         mark = "%s-%d" % (self.mark, self.spawned)
         environment = dict(self.environment(), **{process_tree.MARK: mark})
+        output = None
         try:
+            output = self.capture(command.pid)
+            if output:
+                environment["PYTHONUNBUFFERED"] = "1"   # or a killed Python server loses what it has printed
+            log = output.inlet if output else 2
             with open(os.devnull, "r+b") as null, alone, network:
                 # Our sockets close on exec, so the child need not look for descriptors to close.
                 process = Process(
                     self.signals,
                     self.command_line(program) + self.arguments(command),
-                    stdin=null, stdout=2 if self.options.debug or self.options.server_output else null,
+                    stdin=null, stdout=log if self.options.debug or self.options.server_output else null, stderr=log,
                     cwd=self.folder(), env=environment, close_fds=False, **own_session)
             if self.foreign:
                 return ForeignServer(command, self.host, process, network, mark)
             return Server(command, self.host, process, network)
         except OSError as error:
             raise LabError(b"Master or testcase error!", "%s: %s" % (program, why_not_run(program, error)))
+        finally:
+            if output:
+                os.close(output.inlet)
 
     def command_line(self, program):
         return texts.command_line(program) if self.foreign else [program]
@@ -616,6 +640,7 @@ class Master(object):
     def stop(self, forced):
         """Ends every server, first by SIGTERM unless `forced`, and runs ./stopall. No signal
         interrupts this."""
+        self.timeline.end_script()
         servers = self.running()
         for server in servers:
             if not forced:
@@ -637,6 +662,7 @@ class Master(object):
                 self.fail("Master or testcase error!",
                           "server %d ended with %s after SIGTERM" % (server.pid, server.exit_status()))
             self.forget(server)
+        self.timeline.close()   # before ./stopall, which may kill the master
         self.stop_all()
 
     def stop_all(self):

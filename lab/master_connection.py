@@ -10,6 +10,7 @@ import socket
 import struct
 
 import texts
+import timeline
 from master_constants import PY2, RECV_BYTES
 from master_errors import Disconnected
 from master_waits import now, ready, retry_on_eintr
@@ -127,6 +128,7 @@ class Connection(object):
         self.broadcasts = []    # the script's lines of those sent since the last reply: each may still be refused
         self.probed = False     # the next `alive` answers the master's own question, not the script's
         self.on_send = self.on_line = lambda data: None
+        self.observer = lambda mark, data: None
         self.socket = dial(host, port, until)
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -147,12 +149,14 @@ class Connection(object):
             known = len(self.lines.complete)
             self.lines.feed(data)
             for line in itertools.islice(self.lines.complete, known, None):
+                self.observer(timeline.RECEIVED, line)
                 self.on_line(line)
         else:
             self.ended = Disconnected("it closed the connection", self.lines.take_partial())
 
     def send(self, data, until):
         """Sends all of `data`. Reads meanwhile, so that no server waits for us."""
+        self.observer(timeline.SENT, data)
         self.on_send(data)
         data = memoryview(data)
         while len(data):

@@ -1,5 +1,6 @@
 """The server processes that the master has started. Python 2.7 and 3."""
 import errno
+import functools
 import os
 import signal
 import socket
@@ -59,6 +60,7 @@ class Server(object):
         self.armed = False      # a command told it to end at a later moment
         self.doomed = False     # `kill after` may end it at any moment
         self.on_send = self.on_line = lambda data: None     # they see the traffic of `command`
+        self.observer = lambda kind, mark, data: None       # records the traffic of both connections
 
     def connection(self, kind, until):
         """Returns the open connection of that kind, or a new one if there is none."""
@@ -67,6 +69,7 @@ class Server(object):
             with self.network:
                 held = Connection(self.address[0], self.address[1], until)
             setattr(self, kind, held)
+            held.observer = functools.partial(self.observer, kind)
             if kind == "command":
                 self.replies = held.lines
                 held.on_send, held.on_line = self.on_send, self.on_line

@@ -110,6 +110,7 @@ class Ovid(Master):
         try:
             with server.network:
                 connection = Connection(server.address[0], server.address[1], self.limit(1.0))
+            connection.observer = lambda mark, data: server.observer("command", mark, data)
             try:
                 lines = [b"service agents", b"agent " + agent, message, b""]
                 connection.send(b"\n".join(lines), self.deadline)

@@ -49,7 +49,6 @@ def run(options, script):   # type: (Namespace, bytes) -> int
     state = tempfile.mkdtemp(prefix="chatroom-up-")
     if lab.name in ("commit", "paxos"):     # our servers would share their files with those of any other master
         os.environ["CHATROOM_STATE"] = state
-    os.environ["PYTHONUNBUFFERED"] = "1"    # or Python keeps what a server prints until it ends
     try:
         return int(lab(options, signals).run(lambda _: lines))
     finally:

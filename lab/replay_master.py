@@ -3,15 +3,14 @@
 Until the script is over, it sends servers nothing that the lab's own master would not, since a further
 question could hide the failure that the script is to show.
 """
-import os
 import socket
 
 import labs
-import master_servers
 import texts
+import timeline
 from master_base import Master
 from master_commands import FAULTS, Command
-from master_connection import Connection, kind_of
+from master_connection import kind_of
 from master_constants import STDERR_LIMIT
 from master_errors import Disconnected, LabError, TimedOut
 from master_servers import Server
@@ -19,6 +18,7 @@ from master_signals import Signals
 from master_waits import now, write
 from relays import Batch, Relays
 from replay_page import Page
+from server_output import ServerOutput
 from socket_table import UDP
 
 MYPY = False
@@ -33,27 +33,6 @@ LOG_LIMIT = 1.0     # how long a server has for its log after the script
 HEADER_BYTES = {socket.AF_INET: 28, socket.AF_INET6: 48}     # of IP and UDP
 # The request for a server's log, and the first word of the reply.
 LOGS = {"chat": (b"get\n", b"messages"), "paxos": (b"get chatLog\n", b"chatLog")}
-
-
-def watched_connections(owner):     # type: (Watched) -> type[Connection]
-    """Returns a class of connections that show `owner` their commands and replies."""
-
-    class WatchedConnection(Connection):
-        def __init__(self, host, port, until):      # type: (str, int, float) -> None
-            Connection.__init__(self, host, port, until)
-            self.port = port
-
-        def send(self, data, until):    # type: (bytes, float) -> None
-            owner.note_command(owner.ids[self.port], data)
-            Connection.send(self, data, until)
-
-        def fill(self):     # type: () -> None
-            known = len(self.lines.complete)
-            Connection.fill(self)
-            for reply in list(self.lines.complete)[known:]:
-                owner.note_reply(owner.ids[self.port], reply)
-
-    return WatchedConnection
 
 
 class WatchedRelays(Relays):
@@ -83,11 +62,9 @@ class Watched(Master):
     def __init__(self, options, signals):   # type: (Namespace, Signals) -> None
         super(Watched, self).__init__(options, signals)
         self.page = Page(self)
-        self.ids = {}           # type: dict[int, int]  # by master port
         self.next_line = b""
         self.verb = ""          # of the line that runs
         self.is_over = False
-        master_servers.Connection = watched_connections(self)   # type: ignore[attr-defined]
 
     def make_relays(self):      # type: () -> None
         try:
@@ -125,24 +102,20 @@ class Watched(Master):
             self.aborted = True     # the rest would show another run than the script's
             raise LabError(b"links cannot be cut here", "see the warning at the start")
 
+    def capture(self, pid):     # type: (int) -> ServerOutput
+        return self.page.capture(pid)
+
     def spawn(self, command):   # type: (Command) -> Server
-        """A server prints to our standard error, which is a pipe of its own meanwhile."""
-        self.ids[command.port] = command.pid
-        output, inherited = os.pipe()
-        ours = os.dup(2)
-        os.dup2(inherited, 2)
-        os.close(inherited)
-        try:
-            server = super(Watched, self).spawn(command)    # type: Server
-        finally:
-            os.dup2(ours, 2)
-            os.close(ours)
-        self.page.add(server, output)
+        server = super(Watched, self).spawn(command)    # type: Server
+        self.page.add(server)
         return server
 
     def forget(self, server):   # type: (Server) -> None
         self.page.remove(server)
         super(Watched, self).forget(server)
+
+    def note_traffic(self, pid, kind, mark, data):      # type: (int, str, bytes, bytes) -> None
+        (self.note_command if mark == timeline.SENT else self.note_reply)(pid, data)
 
     def note_command(self, pid, line):      # type: (int, bytes) -> None
         verb, _, text = line.partition(b" ")

@@ -4,7 +4,6 @@ Standard input is a socket to the page, which reads the records in cli/up/src/sc
 queued: a writer waits while the socket is full.
 """
 import copy
-import io
 import os
 import select
 import signal
@@ -14,13 +13,13 @@ from master_base import Master
 from master_constants import DETACH_LIMIT, END_LIMIT
 from master_servers import ForeignServer, Server
 from master_waits import now, pause, poll, retry_on_eintr
+from server_output import LINE_BYTES, ServerOutput
 
 MYPY = False
 if MYPY:
     from typing import Callable
 
 SAMPLE_INTERVAL = 0.02  # seconds between two looks at the servers and the cuts
-LINE_BYTES = 4096       # a longer line of a server's output is split
 
 
 class Page(object):
@@ -31,6 +30,7 @@ class Page(object):
         self.lock = threading.RLock()
         self.is_over = False
         self.servers = {}       # type: dict[int, Server]
+        self.outputs = {}       # type: dict[int, ServerOutput]
         self.followers = {}     # type: dict[int, threading.Thread]
         self.statuses = {}      # type: dict[int, bytes]
         self.cuts = set()       # type: set[tuple[int, int]]
@@ -80,8 +80,18 @@ class Page(object):
             self.statuses[pid] = status
             self.record(status, (pid,))
 
-    def add(self, server, output):      # type: (Server, int) -> None
-        """Shows a new server, which prints to the descriptor `output`."""
+    def capture(self, pid):     # type: (int) -> ServerOutput
+        def show(lines):    # type: (list[bytes]) -> None
+            for line in lines:
+                for at in range(0, len(line) or 1, LINE_BYTES):
+                    self.record(b"output", (pid,), line[at:at + LINE_BYTES])
+
+        self.outputs[pid] = ServerOutput(show)
+        return self.outputs[pid]
+
+    def add(self, server):      # type: (Server) -> None
+        """Shows a new server, whose output is being captured."""
+        output = self.outputs.pop(server.pid)
         with self.lock:
             self.servers[server.pid] = server
             self.set_status(server.pid, b"starting")
@@ -93,11 +103,9 @@ class Page(object):
                 del self.servers[server.pid]
                 self.set_status(server.pid, b"down")
 
-    def follow(self, server, output):   # type: (Server, int) -> None
-        """Reports what a server prints, and then its end, which the master may notice much later."""
-        with io.open(output, "rb") as lines:
-            for line in iter(lambda: lines.readline(LINE_BYTES), b""):
-                self.record(b"output", (server.pid,), line)
+    def follow(self, server, output):   # type: (Server, ServerOutput) -> None
+        """Reports the end of a server, which the master may notice much later."""
+        output.thread.join()
         if isinstance(server, ForeignServer):
             # It may have redirected its output. One look can miss a daemon that is just starting.
             tree = copy.copy(server.tree)

@@ -13,7 +13,8 @@ from grader_jobs import catch_signals
 from grader_options import arguments
 from grader_output import print_text
 from master_constants import HERE
-from replay_page import LINE_BYTES, in_background
+from replay_page import in_background
+from server_output import LINE_BYTES
 
 MYPY = False
 if MYPY:

@@ -82,7 +82,8 @@ def save(path, data):
 
 
 def as_json(results):
-    rows = [dict(row(result), difference=result.faults, stderr=result.stderr) for result in results]
+    rows = [dict(row(result), difference=result.faults, stderr=result.stderr, timeline=result.timeline)
+            for result in results]
     return json.dumps(rows, indent=1, sort_keys=True).encode("ascii") + b"\n"
 
 
@@ -118,6 +119,7 @@ def junit(results):
         elif result.verdict != "correct":
             failure = xml.SubElement(case, "failure", type=result.verdict, message=fit(reason(result)))
             failure.text = fit("\n".join(result.faults))
+            xml.SubElement(case, "system-out").text = fit("\n".join(result.timeline))
             xml.SubElement(case, "system-err").text = fit("\n".join(result.stderr))
     for suite in by_name.values():
         suite.set("tests", str(len(suite)))

@@ -340,6 +340,7 @@ class Result(object):
         wrong = [run for run in taken if run.faults]
         self.faults = wrong[0].faults if wrong else []
         self.stderr = wrong[0].stderr if wrong else []
+        self.timeline = wrong[0].timeline if wrong else []
         self.cause = wrong[0].cause if wrong else None
         self.failed_start = bool(wrong) and wrong[0].failed_start
 
@@ -506,7 +507,7 @@ def show_failed_start(result):
     words = frozenset(re.sub("[0-9]+", "", line) for line in result.stderr)
     first = result.submission.failed_starts.setdefault(words, result.name)
     if first == result.name:
-        show_faults([result.cause or result.faults[0]], result.stderr)
+        show_faults([result.cause or result.faults[0]], result.stderr, result.timeline)
     else:
         show_faults([u"a server did not start, as in %s" % first], [])
 
@@ -537,7 +538,7 @@ def run_cases(planned, points, options, sheet):
         if result.failed_start:
             show_failed_start(result)
         else:
-            show_faults(result.faults, result.stderr)
+            show_faults(result.faults, result.stderr, result.timeline)
         if not result.submission.is_reference and result.faults and reference.get(case.name, "correct") != "correct":
             print_text(u"    the reference is %s here too" % reference[case.name])
 
